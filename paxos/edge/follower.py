@@ -14,6 +14,7 @@ import math
 import random
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
+from typing import NamedTuple
 
 import trio
 
@@ -29,7 +30,9 @@ from paxos.edge.requests import (
     About,
     about_query,
     decode_about,
+    decode_names,
     decode_since,
+    names_query,
     since_query,
     take_command,
 )
@@ -81,6 +84,13 @@ FORBIDDEN_S = 60.0
 
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
 """Pauses after a failure, doubled each time and spread, so that many edges do not come at once."""
+
+
+class _Goal(NamedTuple):
+    """A copy that has come to this revision has all that was acknowledged before ``asked_at``."""
+
+    revision: int
+    asked_at: int
 
 
 class _RelayWrong(Exception):
@@ -211,6 +221,7 @@ class Follower:
         # Any replica, with all that is acknowledged by then.
         max_age = first_age = None if is_relayed else 0.0
         due = -math.inf  # when to find out how the copy stands, though there may be no news
+        goal: _Goal | None = None
         while True:
             asked_at, is_due = elapsed(), trio.current_time() >= due
             query = since_query(self._scope, self._through)
@@ -234,6 +245,7 @@ class Follower:
                 how, max_age = CORRECTS if isinstance(why, RevisionInFuture) else GOES_ON, first_age
                 present = await self._loader.load(source, present, how, max_age=max_age)
                 self._move(present.revision)
+                goal = None
                 continue
             if not data:
                 continue  # it is due
@@ -249,11 +261,23 @@ class Follower:
             if later > self._through:
                 self._move(later)
             await self._budget.spend(len(data))
-            if is_due and is_all:
-                if not is_relayed:
-                    self._met(asked_at)
-                    max_age = FRESH_S  # no replica is behind what this client has seen
-                due = self._soon()
+            if not is_due:
+                continue
+            if is_relayed:
+                due = self._soon() if is_all else due
+                continue
+            # A scope that never rests has news in each answer: none shows that it was all.
+            goal = _Goal(later, asked_at) if is_all else goal or await self._goal(source)
+            if self._through >= goal.revision:
+                self._met(goal.asked_at)
+                max_age = FRESH_S  # no replica is behind what this client has seen
+                due, goal = self._soon(), None
+
+    async def _goal(self, cluster: Client) -> _Goal:
+        """Ask where the cluster is now."""
+        asked_at = elapsed()
+        answer = await cluster.read(MACHINE, names_query(self._scope[0], "", 1, None), max_age=0.0)
+        return _Goal(decode_names(answer.data)[0], asked_at)
 
     async def _check(self, cluster: Client) -> None:
         """Compare what came through a relay with the cluster, again and again."""

@@ -172,6 +172,31 @@ def test_site_that_may_not_write_follows_all_the_same() -> None:
         trio.run(follow, clock=MockClock(autojump_threshold=0))
 
 
+def test_site_whose_scope_never_rests_knows_its_age_all_the_same() -> None:
+    async def follow() -> None:
+        cluster = Cluster(keep=10_000)
+        edge = Edge(cluster, random.Random(1))
+
+        async def cross(seconds: float) -> bool:
+            """Lose nothing, and have a change made while each question is on its way."""
+            cluster.apply(client.put_command("a/2", b"%d" % cluster.slot))
+            await trio.sleep(0.1)
+            return True
+
+        edge.link.cross = cross
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(edge.run)
+            for _ in range(30):
+                await trio.sleep(1)
+                age = edge.ages.age(elapsed(), 0)
+                assert age < 2 * follower.REFRESH_S * 1e6
+                then = cluster.revision_at((elapsed() - age) / 1e6 - 0.001)
+                assert edge.machine._store.revision >= then
+            nursery.cancel_scope.cancel()
+
+    trio.run(follow, clock=MockClock(autojump_threshold=0))
+
+
 if __name__ == "__main__":
     for number in range(*map(int, sys.argv[1:])):
         try:
