@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
+import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -93,3 +94,10 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
     finally:
         watching.start()
+
+
+@pytest.fixture
+def short_path():
+    """A directory for Unix sockets: ``tmp_path`` may be longer than their names can be."""
+    with tempfile.TemporaryDirectory() as directory:
+        yield Path(directory)

@@ -14,6 +14,7 @@ from paxos.transport import Transport, TransportError
 from transports import address
 from transports.memory import MemoryTransport
 from transports.tcp import TcpTransport
+from transports.unix import UnixTransport
 
 if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
@@ -148,3 +149,4 @@ def dialler_for(scheme: str, proxy: str = "") -> address.Dial:
 
 
 register(MemoryTransport, *MemoryTransport.schemes)
+register(UnixTransport, *UnixTransport.schemes)

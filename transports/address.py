@@ -150,6 +150,8 @@ def bound_url(scheme: str, sock: socket.socket) -> str:
 
 def remote_of(sock: socket.socket | trio.socket.SocketType) -> str:
     """Return the address at the other end, for logs."""
+    if sock.family == socket.AF_UNIX:
+        return f"unix:{sock.fileno()}"  # the other end has no name
     try:
         host, port = sock.getpeername()[:2]
     except OSError:
@@ -159,6 +161,8 @@ def remote_of(sock: socket.socket | trio.socket.SocketType) -> str:
 
 def tune(sock: socket.socket | trio.socket.SocketType) -> None:
     """Have ``sock`` send at once, and close about a minute after the other machine vanished."""
+    if sock.family == socket.AF_UNIX:
+        return
     try:
         for level, option, value in _OPTIONS:
             sock.setsockopt(level, option, value)

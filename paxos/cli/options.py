@@ -97,7 +97,9 @@ def one_endpoint(_ctx: click.Context, _param: click.Parameter, value: str | None
 
 def _check_url(url: str) -> None:
     import transports
+    from paxos.transport import TransportError
     from transports.address import WEB_PORTS
+    from transports.unix import path_of
 
     try:
         parts = urlsplit(url)
@@ -107,7 +109,12 @@ def _check_url(url: str) -> None:
     if parts.scheme not in transports.schemes():
         known = ", ".join(f"{scheme}://" for scheme in transports.schemes())
         raise click.BadParameter(f"{url!r} must begin with one of {known}, as in {EXAMPLE_URL}")
-    if not host or not (port or (port is None and parts.scheme in WEB_PORTS)):
+    if parts.scheme == "unix":
+        try:
+            path_of(url)
+        except TransportError as error:
+            raise click.BadParameter(str(error)) from error
+    elif not host or not (port or (port is None and parts.scheme in WEB_PORTS)):
         raise click.BadParameter(f"{url!r} needs a host and a port, as in {EXAMPLE_URL}")
 
 

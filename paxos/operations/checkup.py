@@ -60,7 +60,7 @@ class Check(NamedTuple):
 def addresses(cluster: ClusterFile) -> Check:
     """Look for addresses at which others cannot reach a node."""
     parts = {entry.id: urlsplit(entry.url) for entry in cluster.nodes}
-    hosts = {node: part.hostname or "" for node, part in parts.items()}
+    hosts = {node: part.hostname or "localhost" for node, part in parts.items()}
     return Check(
         "addresses",
         ", ".join(dict.fromkeys(hosts.values())),

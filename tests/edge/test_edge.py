@@ -377,3 +377,18 @@ async def test_edge_that_was_away_for_10_000_changes_fetches_under_200_kb(
             there = await settled(edge, "site-7/device-0990/settings", b"y" * 200)
             assert there == await client.config.list("site-7/")
         assert meter.bytes < 200_000
+
+
+@pytest.mark.processes
+@trio_test
+async def test_edge_on_a_unix_socket_serves_programs_and_the_command_line(tmp_path, short_path):
+    main, url = Cluster(tmp_path / "cluster"), f"unix://{short_path}/edge.sock"
+    async with (
+        main.up() as client,
+        open_edge([main.url], tmp_path / "edge", scope=SCOPE, listen=url),
+        paxos.open_client(url) as near,
+    ):
+        await near.config.put("site-7/fps", 25)
+        await settled(client, "site-7/fps", 25)
+        get = [sys.executable, "-m", "paxos.cli", "config", "get", "site-7/fps", "--endpoints", url]
+        assert (await trio.run_process(get, capture_stdout=True)).stdout.strip() == b"25"

@@ -78,7 +78,7 @@ EXAMPLES = [
     default=site.LISTEN,
     show_default=True,
     metavar="URL",
-    help="Where clients connect.",
+    help="Where clients connect: tcp://, ws://, or unix:///path/of/a/socket.",
 )
 @click.option(
     "--pass-on",
@@ -138,7 +138,10 @@ def edge(
         ),
     )
     observe.configure(log_format, log_level)
-    anew = f"An edge holds nothing that its cluster lacks: delete {data}, and start it again."
+    anew = (
+        f"Move {data} aside, and start the edge again: it fetches a new copy. Writes that still"
+        " waited for the cluster are not in that."
+    )
     with exit_statuses(anew, anew):
         if "://" not in upstream:
             show_certificate(read_cluster(Path(upstream)))

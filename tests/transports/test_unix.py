@@ -1,0 +1,63 @@
+"""Unix sockets: the suite of all transports, and the file that stands for one."""
+
+from __future__ import annotations
+
+import socket
+from itertools import count
+
+import pytest
+from trio.testing import trio_test
+
+from paxos.doorbell import Doorbell
+from paxos.testing.transport_suite import TransportSuite
+from paxos.transport import Channel, TransportError
+from transports.unix import UnixTransport
+
+
+async def listen(url):
+    with Doorbell() as bell:
+        async with UnixTransport().listen(url, bell, Channel.close):
+            pass
+
+
+class TestUnix(TransportSuite):
+    @pytest.fixture(autouse=True)
+    def _place(self, short_path):
+        self._urls = (f"unix://{short_path}/{number} ü.sock" for number in count())
+
+    @property
+    def url(self):
+        return next(self._urls)
+
+    def make(self, frame_bytes_max):
+        return UnixTransport(frame_bytes_max)
+
+    @trio_test
+    async def test_url_without_sense_is_refused_by_name(self):
+        """In place of the suite's: a path without a host makes sense here."""
+        for url in ("nonsense", "unix://", "unix://edge.sock", "unix://host:1"):
+            with pytest.raises(TransportError, match=f"'{url}' is not a url like"):
+                await listen(url)
+            with pytest.raises(TransportError, match=f"'{url}' is not a url like"):
+                await UnixTransport().connect(url, None, None)
+
+
+@trio_test
+async def test_socket_of_a_killed_process_is_replaced_and_none_is_left(short_path):
+    with socket.socket(socket.AF_UNIX) as killed:
+        killed.bind(f"{short_path}/s")
+    await listen(f"unix://{short_path}/s")
+    assert list(short_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "said"),
+    [("precious", "no socket"), ("absent/s", "no directory"), ("s" * 200, "too long")],
+    ids=["file", "absent", "long"],
+)
+@trio_test
+async def test_path_that_cannot_be_a_socket_is_refused_and_left_as_it_is(short_path, name, said):
+    (short_path / "precious").write_text("kept")
+    with pytest.raises(TransportError, match=said):
+        await listen(f"unix://{short_path}/{name}")
+    assert (short_path / "precious").read_text() == "kept"
