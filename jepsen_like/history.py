@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, get_args
 
@@ -303,3 +303,13 @@ class _Order:
             raise ValueError(f"{type_} of process {process} is for {(f, key)}, not {asked}")
         if type_ == "info" and not self._process_reused:
             self._gone.add(process)
+
+
+def answers(history: Sequence[Entry], *names: str) -> Iterator[tuple[int, Entry, Entry]]:
+    """Yield operations of these names that were done, as they ended: position, begin and end."""
+    begun: dict[int | str, Entry] = {}
+    for position, entry in enumerate(history):
+        if entry.type == "invoke":
+            begun[entry.process] = entry
+        elif entry.type == "ok" and entry.f in names:
+            yield position, begun[entry.process], entry

@@ -10,10 +10,9 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from jepsen_like.checkers.watches import Judgement
-from jepsen_like.history import Entry
+from jepsen_like.history import Entry, answers
 
 
 @dataclass(slots=True)
@@ -54,16 +53,13 @@ class Fence:
 def check_fencing(history: Sequence[Entry]) -> Judgement:
     """Judge a history of the workload ``locks``; its words are told there."""
     fence = Fence()
-    asked: dict[int | str, Any] = {}
-    for entry in history:
-        if entry.type == "invoke":
-            asked[entry.process] = entry.value
-        elif entry.type == "ok" and entry.f in ("take", "write") and entry.value.get("done"):
+    for _, began, entry in answers(history, "take", "write"):
+        if entry.value.get("done"):
             revision = entry.value["revision"]
             if entry.f == "take":
                 fence.takes(revision)
             else:
-                fence.writes(revision, asked[entry.process]["token"])
+                fence.writes(revision, began.value["token"])
     trouble = fence.trouble()
     if trouble:
         return Judgement("no", trouble)

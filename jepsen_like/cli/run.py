@@ -233,12 +233,13 @@ def run_command(
     healed and every key read a last time. The history is saved before it is checked. The verdict is
     "yes" only if one order explains every answer and the run proved that it tested something.
     """
-    from jepsen_like.live.menu import network_for, refusal
+    from jepsen_like.live.menu import misfit, network_for, refusal
     from jepsen_like.live.plan import Plan
 
     _refuse_what_would_fail_later(workload, machine, out, no_report)
     kinds = chosen["kinds"]
-    unfit = refusal(kinds, network_for(kinds, chosen["network"]), nodes)
+    network = network_for(kinds, chosen["network"])
+    unfit = refusal(kinds, network, nodes) or misfit(workload, kinds, network)
     if unfit:
         raise click.BadParameter(unfit, param_hint="--nemesis")
     plan = Plan(

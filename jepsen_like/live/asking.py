@@ -7,16 +7,22 @@ always says why, but for the "no" of a compare-and-set, which is an answer.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from jepsen_like.history import EntryType
 from jepsen_like.live.generator import Op
 from jepsen_like.workload.base import AnswerSenseless, Reply, Request, Workload
-from paxos.runtime.client import Client, OutcomeUnknown, RequestFailed, RequestRefused
+from paxos.core.client import Done
+from paxos.runtime.client import Answer, Client, OutcomeUnknown, RequestFailed, RequestRefused
 
 MACHINE = "tested"
 """Under which name a tested cluster hosts the workload's state machine."""
+
+
+def hosted_as(workload: Workload) -> str:
+    """Return that name; edges follow the machine "config", and no other."""
+    return "config" if workload.asks == "edges" else MACHINE
 
 
 class Ending(NamedTuple):
@@ -43,6 +49,7 @@ class ClientAsker:
         workload: What operations mean.
         patience: How long an operation that begins now may take, in seconds; None leaves it to
             the client.
+        edges: A client of each edge, for a workload that asks them.
     """
 
     def __init__(
@@ -50,7 +57,10 @@ class ClientAsker:
         client: Client,
         workload: Workload,
         patience: Callable[[], float | None] = lambda: None,
+        edges: Sequence[Client] = (),
     ) -> None:
+        self._edges = edges
+        self._machine = hosted_as(workload)
         self._client = client
         self._workload = workload
         self._patience = patience
@@ -58,8 +68,10 @@ class ClientAsker:
     async def ask(self, op: Op) -> Ending:
         """Carry out one operation, however long the client takes."""
         request = self._workload.request(op.f, op.key, op.value)
+        wishes = op.value if self._workload.asks != "leader" and isinstance(op.value, dict) else {}
+        client = self._client if wishes.get("edge") is None else self._edges[wishes["edge"]]
         try:
-            data = await self._answer(request)
+            answer = await self._answer(client, request, wishes.get("max_age"))
         except RequestFailed as failure:
             reason = failure.reason
             return _ending(op, lambda: self._workload.refusal(op.f, reason))
@@ -67,17 +79,21 @@ class ClientAsker:
             return Ending("info", op.value, unknown.reason or "outcome unknown")
         except RequestRefused as refused:
             return Ending("fail", op.value, refused.reason or "refused")
-        return _ending(op, lambda: self._workload.reply(op.f, op.value, data))
+        ending = _ending(op, lambda: self._workload.reply(op.f, op.value, answer.data))
+        if ending.type == "ok" and answer.age is not None:
+            return ending._replace(value=ending.value | {"age": answer.age})
+        return ending
 
-    async def _answer(self, request: Request) -> bytes:
-        timeout = self._patience()
+    async def _answer(
+        self, client: Client, request: Request, max_age: float | None
+    ) -> Done | Answer:
+        machine, timeout = self._machine, self._patience()
         if request.kind == "command":
-            return (await self._client.submit(MACHINE, request.data, timeout=timeout)).data
+            return await client.submit(machine, request.data, timeout=timeout)
         if request.kind == "query":
-            return (await self._client.read(MACHINE, request.data, timeout=timeout)).data
+            return await client.read(machine, request.data, max_age=max_age, timeout=timeout)
         # A watch may have nothing to tell for as long as it likes: then it ends as refused.
-        answer = await self._client.watch_once(MACHINE, request.data, timeout=WATCH_TIMEOUT_S)
-        return answer.data
+        return await client.watch_once(machine, request.data, timeout=WATCH_TIMEOUT_S)
 
 
 WATCH_TIMEOUT_S = 1.0

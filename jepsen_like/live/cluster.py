@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import trio
 
 import transports
+from jepsen_like.live.edges import LiveEdges, open_edges
 from jepsen_like.live.namespaces import open_namespaces
 from jepsen_like.live.network import Direct, Network, Party, node_party, site_party
 from jepsen_like.live.proxy import open_proxy
@@ -97,6 +98,7 @@ class LiveCluster:
         self.network = network
         self.network_kind: NetworkKind = network_kind
         self.sites: tuple[Party, ...] = tuple(site_party(site) for site in range(sites))
+        self.edges: LiveEdges | None = None
         self._present: dict[NodeId, NodeEntry] = {entry.id: entry for entry in file.nodes}
         self._files = files  # the cluster file that each node runs on
         self._homes: dict[NodeId, Path] = {}  # directories that were made for one node alone
@@ -145,6 +147,7 @@ class LiveCluster:
         *,
         timeout: float,  # noqa: ASYNC109 - of each request, not of this call
         rng: random.Random | None = None,
+        near: NodeId | None = None,
     ) -> AsyncIterator[Client]:
         """Run a client inside the context, whose connections all go over the links of its site.
 
@@ -152,14 +155,15 @@ class LiveCluster:
             site: Where it connects from.
             timeout: How long a request may take, in seconds.
             rng: For jitter and its session.
+            near: The node that its reads go to, if not to the leader.
         """
         now = replace(self.file, nodes=tuple(self._present[node] for node in self.nodes))
         if self.network_kind == "direct":
-            opening = service.open_client(now, timeout=timeout, rng=rng)
+            opening = service.open_client(now, timeout=timeout, rng=rng, near=near)
         else:
             transport = _SiteTransport(self, self.sites[site])
             opening = service.open_client(
-                now, timeout=timeout, transport_for=lambda _: transport, rng=rng
+                now, timeout=timeout, transport_for=lambda _: transport, rng=rng, near=near
             )
         async with opening as client:
             yield client
@@ -286,19 +290,19 @@ class _SiteTransport:
 
     def __init__(self, cluster: LiveCluster, site: Party) -> None:
         network = cluster.network
-        self._urls: dict[str, str] = {}
+        self.doors: dict[str, str] = {}
         for entry in cluster.file.nodes:
             scheme, node = _scheme(entry.url), entry.id
             door = _url(scheme, network.address(site, node))
             diallers = [node_party(other) for other in cluster.nodes]
             known = [network.listen_address(node), *(network.address(d, node) for d in diallers)]
-            self._urls.update((_url(scheme, address), door) for address in known)
+            self.doors.update((_url(scheme, address), door) for address in known)
         self._below = transports.transport_for(door)
         self.schemes = self._below.schemes
 
     async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
         """See the port."""
-        return await self._below.connect(self._urls[url], doorbell, nursery)
+        return await self._below.connect(self.doors[url], doorbell, nursery)
 
     def listen(self, *_: Any) -> Any:
         """Refuse: a client is never dialled."""
@@ -328,6 +332,7 @@ async def open_cluster(
     transport: Literal["tcp", "ws"] = "tcp",
     timing: Timing | None = None,
     rng: random.Random | None = None,
+    with_edges: bool = False,
 ) -> AsyncIterator[LiveCluster]:
     """Found a cluster, start its nodes, and run it inside the context; nothing is left afterwards.
 
@@ -343,6 +348,7 @@ async def open_cluster(
         transport: The scheme of the nodes' URLs.
         timing: The cluster's durations; the product's own if None.
         rng: For the network's weather.
+        with_edges: Whether each site has an edge.
 
     Raises:
         NotHere: This machine cannot run that network.
@@ -385,7 +391,12 @@ async def open_cluster(
             )
         )
         await processes.start_all(tuple(file.urls))
-        yield LiveCluster(file, processes, between, network, sites, files)
+        cluster = LiveCluster(file, processes, between, network, sites, files)
+        if with_edges:
+            doors = [_SiteTransport(cluster, site).doors for site in cluster.sites]
+            opening = open_edges(file, doors, logs / "edges", warden.guard)
+            cluster.edges = await stack.enter_async_context(opening)
+        yield cluster
 
 
 @contextmanager

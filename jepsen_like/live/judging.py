@@ -12,7 +12,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from jepsen_like.checkers.ages import check_ages, check_outboxes
 from jepsen_like.checkers.fencing import check_fencing
+from jepsen_like.checkers.holders import check_elections, check_leases
 from jepsen_like.checkers.linearizability import Budget, check
 from jepsen_like.checkers.tasks import check_each_task, check_queue
 from jepsen_like.checkers.transactions import check_transactions
@@ -113,6 +115,8 @@ def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
     impossible = [f"senseless answer: {each}" for load in run.loads for each in load.senseless]
     impossible += run.findings
     verdict, reason = _verdict(checks, impossible, missing)
+    if verdict == "yes" and run.plan.workload.asks != "leader":
+        reason = checks[0].reason  # such answers may be old: no one order is asked of them
     first = evidences[0]
     return Judged(
         verdict=verdict,
@@ -143,10 +147,19 @@ def _verdict(
     return worst(each.verdict for each in checks), "every answer is explained by one order"
 
 
+def _quick(judged_by: Callable[[Sequence[Entry]], Judgement]) -> Judge:
+    """Return a judge that searches nothing, and so needs no budget."""
+    return lambda history, _: judged_by(history)
+
+
 WHOLE: Mapping[str, Mapping[str, Judge]] = {
-    "transactions": {"transactions": lambda history, _: check_transactions(history)},
-    "locks": {"locks": lambda history, _: check_fencing(history)},
-    "tasks": {"tasks": lambda history, _: check_queue(history), "task": check_each_task},
+    "transactions": {"transactions": _quick(check_transactions)},
+    "locks": {"locks": _quick(check_fencing)},
+    "leases": {"leases": _quick(check_leases), "locks": _quick(check_fencing)},
+    "elections": {"elections": _quick(check_elections), "locks": _quick(check_fencing)},
+    "ages": {"ages": _quick(check_ages)},
+    "edges": {"ages": _quick(check_ages), "outboxes": _quick(check_outboxes)},
+    "tasks": {"tasks": _quick(check_queue), "task": check_each_task},
 }
 """By model: who judges histories without keys, each under a name of its own."""
 

@@ -73,6 +73,28 @@ class ClientCut:
         return await _cut(stage, self.kind, links, self.how, target, leader)
 
 
+@dataclass(frozen=True, slots=True)
+class EdgeReboot:
+    """A site loses all its links; then its edge is killed, and must start without them."""
+
+    how: Cut = "hold"
+    kind: ClassVar[str] = "edge-reboot"
+
+    async def begin(self, stage: Stage) -> Spell | None:
+        """See the port."""
+        cluster = stage.cluster
+        edge = stage.rng.randrange(len(cluster.sites))
+        if cluster.edges is None or cluster.edges.processes.ended(edge) is not None:
+            return None
+        processes, site = cluster.edges.processes, cluster.sites[edge]
+        links = between([site], [node_party(node) for node in cluster.nodes])
+        spell = await _cut(stage, self.kind, links, self.how, f"{self.how}: {site}", None)
+        await trio.sleep(stage.rng.uniform(0.2, 1.0))  # so that writes wait there
+        await processes.kill(edge)
+        await processes.start(edge)
+        return spell
+
+
 async def _cut(
     stage: Stage, kind: str, links: Sequence[Link], how: Cut, target: str, leader: Party | None
 ) -> Spell:

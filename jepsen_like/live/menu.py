@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from jepsen_like.live.cluster import NetworkKind
 from jepsen_like.live.damage_faults import Damage
 from jepsen_like.live.inner_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
-from jepsen_like.live.link_faults import BadWeather, ClientCut, Partition
+from jepsen_like.live.link_faults import BadWeather, ClientCut, EdgeReboot, Partition
 from jepsen_like.live.member_faults import Churn
 from jepsen_like.live.network import Cut, Weather
 from jepsen_like.live.process_faults import Kill, KillAll, Pause, RestartStorm
@@ -19,6 +19,7 @@ from jepsen_like.live.rot import Aim
 from jepsen_like.live.shapes import shapes_for
 from jepsen_like.live.spells import Fault, Target
 from jepsen_like.sim.partitions import ONE_WAY
+from jepsen_like.workload.base import Workload
 
 Draw = Callable[[random.Random, int], Fault]
 """Draws a fault of a kind, for a cluster of so many nodes."""
@@ -84,6 +85,7 @@ DRAWS: Mapping[str, Sequence[Draw]] = {
     "loss": (_loss,),
     "bandwidth": (_bandwidth,),
     "client-cut": (_client_cut,),
+    "edge-reboot": (lambda rng, nodes: EdgeReboot(rng.choice(("hold", "reset"))),),
     "disk-full": (lambda rng, nodes: DiskFull(_target(rng)),),
     "slow-sync": (lambda rng, nodes: SlowSync(rng.choice((0.02, 0.1, 0.4)), _target(rng)),),
     "clock-jump": (_clock_jump,),
@@ -112,7 +114,7 @@ KINDS: tuple[str, ...] = tuple(DRAWS)
 
 LANES: Mapping[str, Sequence[str]] = {
     "processes": ("kill", "kill-all", "restart-storm", "pause", "failed-sync"),
-    "links": ("partition", "delay", "loss", "bandwidth", "client-cut"),
+    "links": ("partition", "delay", "loss", "bandwidth", "client-cut", "edge-reboot"),
     "inside": ("disk-full", "slow-sync", "clock-jump", "clock-rate"),
     "years": ("churn", "damage"),
 }
@@ -172,6 +174,17 @@ def refusal(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) 
             )
         if kind in PROXY_KINDS and network != "proxy":
             return f"{kind!r} needs the proxy network: the packet filter cannot do it"
+    return ""
+
+
+def misfit(workload: Workload, kinds: Sequence[str], network: NetworkKind) -> str:
+    """Return why a workload cannot have these faults there; empty if it can."""
+    if workload.is_timed and "clock-rate" in kinds:
+        return f"{workload.name!r} judges times, which 'clock-rate' makes wrong: leave that out"
+    if workload.asks != "edges" and "edge-reboot" in kinds:
+        return "'edge-reboot' needs edges: take --workload edges"
+    if workload.asks == "edges" and network != "proxy":
+        return "edges need the proxy network: leave out --network, 'churn' and 'damage'"
     return ""
 
 

@@ -10,13 +10,14 @@ from __future__ import annotations
 import signal
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 
 import trio
 
-from jepsen_like.live.asking import MACHINE, ClientAsker
+from jepsen_like.checkers.ages import ARRIVED
+from jepsen_like.live.asking import ClientAsker, hosted_as
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster, open_cluster
 from jepsen_like.live.driver import Driver
 from jepsen_like.live.generator import TimeLimit
@@ -25,6 +26,7 @@ from jepsen_like.live.nemesis import Nemesis
 from jepsen_like.live.plan import FINAL_TIMEOUT_S, HEAL_TIMEOUT_S, Plan
 from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.report.facts import Band, Phase
+from paxos import service
 from paxos.runtime.errors import plain_errors
 from paxos.testing.processes import ReplicaProcessFailed
 
@@ -64,8 +66,15 @@ class Load:
             def patience() -> float | None:
                 return plan.timeout_of(thread) if self.among_faults else None
 
-            async with cluster.open_client(thread % SITES, timeout=plan.timeout_s) as client:
-                yield ClientAsker(client, plan.workload, patience)
+            near = None
+            if plan.workload.asks == "replicas":
+                near = cluster.nodes[thread // SITES % len(cluster.nodes)]
+            openings = [cluster.open_client(thread % SITES, timeout=plan.timeout_s, near=near)]
+            for url in cluster.edges.urls if cluster.edges else ():
+                openings.append(service.open_client([url], timeout=plan.timeout_s))
+            async with AsyncExitStack() as stack:
+                client, *edges = [await stack.enter_async_context(each) for each in openings]
+                yield ClientAsker(client, plan.workload, patience, edges)
 
         rng = plan.rng(f"load {plan.workload.name}")
         self._driver = Driver(plan.workload, plan.threads, connect, self.recorder, self._clock, rng)
@@ -158,11 +167,12 @@ class Run:
             open_cluster(
                 self._directory,
                 replicas=plan.replicas,
-                machines={MACHINE: plan.machine},
+                machines={hosted_as(plan.workload): plan.machine},
                 program="node" if needs_node_program(plan.kinds) else "serve",
                 network=network_for(plan.kinds, plan.network),
                 transport=plan.transport,
                 sites=SITES,
+                with_edges=plan.workload.asks == "edges",
             ) as cluster,
             trio.open_nursery() as nursery,
         ):
@@ -184,6 +194,9 @@ class Run:
                 await self._all(partial(Load.go_on, seconds=plan.calm_s))
         with self._phase(FINAL), trio.move_on_after(FINAL_TIMEOUT_S):
             await self._all(Load.finish)
+            if cluster.edges:
+                await cluster.edges.wait_level()
+                self.loads[0].recorder.note(ARRIVED, await cluster.edges.arrived())
 
     async def _torment(self, cluster: LiveCluster) -> None:
         plan, recorder = self.plan, self.loads[0].recorder
@@ -208,6 +221,9 @@ class Run:
         self._tell_of_faults(False)
         with self._phase(HEAL):
             await nemesis.heal_all(HEAL_TIMEOUT_S)
+            if cluster.edges:
+                with trio.move_on_after(HEAL_TIMEOUT_S):  # if not, the calm phase shows it
+                    await cluster.edges.wait_level()
 
     def _tell_of_faults(self, there_are: bool) -> None:
         for load in self.loads:
@@ -216,6 +232,8 @@ class Run:
     async def _look_at_the_end(self, cluster: LiveCluster) -> None:
         """Every node must be there, with the same state; only a killed one may have ended."""
         self.findings += cluster.ended_alone.values()
+        if cluster.edges:
+            self.findings += cluster.edges.ended_alone
         try:
             await cluster.wait_equal(HEAL_TIMEOUT_S)
         except ClusterFailed as failure:

@@ -43,7 +43,7 @@ def facts_of(run: Run, judged: Judged, replay: str) -> Facts:
     return Facts(
         title=f"live run: {plan.workload.name} on {plan.replicas} nodes under {faults}",
         verdict=judged.verdict,
-        sentence=_sentence(judged),
+        sentence=_sentence(judged, is_ordered=plan.workload.asks == "leader"),
         replay=replay,
         warnings=judged.warnings,
         history=judged.history,
@@ -55,10 +55,10 @@ def facts_of(run: Run, judged: Judged, replay: str) -> Facts:
     )
 
 
-def _sentence(judged: Judged) -> str:
+def _sentence(judged: Judged, *, is_ordered: bool) -> str:
     words = {
-        "yes": "Linearizable",
-        "no": "Not linearizable",
+        "yes": "Linearizable" if is_ordered else "As promised",
+        "no": "Not linearizable" if is_ordered else "Not as promised",
         "unknown": "Nothing wrong was found, and too little was shown",
     }
     return f"{words[judged.verdict]}: {judged.reason}."

@@ -95,6 +95,9 @@ class Workload:
         lacking: From a history to what it has not tried, in a sentence each: then it proves too
             little, whatever was asked.
         beside: Another load on the same state machine, on keys of its own, with its own history.
+        asks: Whom: the "leader"; or, with the ``max_age`` and at the ``edge`` that an operation's
+            value names, any of the "replicas", or "edges". An answer's ``age`` joins its result.
+        is_timed: Whether what is judged holds only while all clocks run at the right speed.
     """
 
     name: str
@@ -114,6 +117,8 @@ class Workload:
     beside: Workload | None = None
     closing: Callable[[Random, View], Draw] | None = None
     lacking: Callable[[Sequence[Entry]], list[str]] = lacks_nothing
+    asks: Literal["leader", "replicas", "edges"] = "leader"
+    is_timed: bool = False
 
 
 def was_done(entry: Entry) -> bool:

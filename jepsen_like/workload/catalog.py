@@ -1,7 +1,7 @@
 """The workloads, by the names that the command line knows.
 
-Each joins a state machine, a model and a way of asking. All but three speak the words of ``keyed``
-to a machine of ``machines``; ``config``, ``locks`` and ``tasks`` speak to those that ship.
+Each joins a state machine, a model and a way of asking. Those that are made here speak the words of
+``keyed`` to a machine of ``machines``; the others speak to those that ship.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any
 
 from jepsen_like.history import Entry
 from jepsen_like.workload import drawing
+from jepsen_like.workload.ages import AGES, AT_EDGES
 from jepsen_like.workload.base import (
     ANSWERED,
     AnswerSenseless,
@@ -27,7 +28,7 @@ from jepsen_like.workload.base import (
 )
 from jepsen_like.workload.config import CONFIG, learn_register
 from jepsen_like.workload.keyed import pack
-from jepsen_like.workload.locks import LOCKS
+from jepsen_like.workload.locks import ELECTIONS, LEASES, LOCKS
 from jepsen_like.workload.machines import ANOTHER_VALUE
 from jepsen_like.workload.tasks import TASKS
 
@@ -242,6 +243,10 @@ WORKLOADS: Mapping[str, Workload] = {
             settled=_was_answered,
         ),
         LOCKS,
+        LEASES,
+        ELECTIONS,
+        AGES,
+        AT_EDGES,
         TASKS,
     )
 }

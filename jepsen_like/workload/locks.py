@@ -4,11 +4,15 @@ The history has no keys. A holder asks for a lease (``grant``), hangs the lock o
 writes on condition that the lock is still its own (``write``), and renews its lease or ends it,
 when chance has it so. Any process may speak for any holder, and now and then one writes with a
 token that is long over. Judged is what went through: see ``checkers.fencing``.
+
+``leases`` asks the same, and is also judged by when leases end. An election is a lock whose holder
+others look up: in ``elections`` they do (``leader``). For both see ``checkers.holders``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from random import Random
 from typing import Any, NamedTuple
 
@@ -56,6 +60,10 @@ def _draw(rng: Random, view: View) -> Draw:
     return Draw(rng.choice(view.free), *_turn(rng, name, holder))
 
 
+def _draw_with_onlookers(rng: Random, view: View) -> Draw:
+    return Draw(rng.choice(view.free), "leader", None) if rng.random() < 0.3 else _draw(rng, view)
+
+
 def _turn(rng: Random, name: str, holder: Holder) -> tuple[str, dict[str, Any]]:
     if not holder.lease:
         return "grant", {"who": name, "seconds": rng.choice(LEASES_S)}
@@ -82,7 +90,7 @@ def _request(f: str, _key: str | None, value: Any) -> Request:
         mine = Condition(LOCK, "created", "==", value["token"])
         put = Put(GUARDED, b"%d" % value["token"])
         return Request("command", config.transaction_command([mine], [put]))
-    return Request("query", config.get_query(GUARDED))
+    return Request("query", config.get_query(LOCK if f == "leader" else GUARDED))
 
 
 def _reply(f: str, _value: Any, answer: bytes) -> Reply:
@@ -96,6 +104,9 @@ def _reply(f: str, _value: Any, answer: bytes) -> Reply:
         if f == "look":
             item = config.decode_get(answer).item
             return Reply(True, None if item is None else int(item.value))
+        if f == "leader":
+            item = config.decode_get(answer).item
+            return Reply(True, item and {"who": item.value.decode(), "token": item.create_revision})
         done = config.decode_transaction(answer)
     except AnswerInvalid as error:
         raise AnswerSenseless(str(error)) from error
@@ -150,4 +161,20 @@ LOCKS = Workload(
     settled=was_done,
     keyed=False,
     lacking=_lacking,
+)
+
+LEASES = replace(
+    LOCKS,
+    name="leases",
+    summary="as locks, and no lease may end early or come back",
+    model="leases",
+    is_timed=True,
+)
+
+ELECTIONS = replace(
+    LOCKS,
+    name="elections",
+    summary="as locks, and others look who leads",
+    model="elections",
+    draw=_draw_with_onlookers,
 )

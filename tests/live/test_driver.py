@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from jepsen_like.checkers.fencing import check_fencing
+from jepsen_like.checkers.holders import check_elections, check_leases
 from jepsen_like.checkers.linearizability import check
 from jepsen_like.checkers.tasks import check_tasks, unfinished
 from jepsen_like.checkers.transactions import check_transactions
@@ -81,6 +82,15 @@ def test_history_of_a_lock_on_a_sound_machine_is_fenced(tmp_path: Path) -> None:
     assert (told.verdict, driver.senseless) == ("yes", []), told.reason
     assert plan.workload.lacking(entries) == []
     assert count(entries, plan.workload).observed > 80
+
+
+@pytest.mark.parametrize(
+    ("name", "judge"), [("leases", check_leases), ("elections", check_elections)]
+)
+def test_history_of_holders_on_a_sound_machine_is_explained(name, judge, tmp_path):
+    entries, driver = record(plan_of(WORKLOADS[name]), tmp_path / "h.jsonl", trouble=0.05)
+    told = judge(entries)
+    assert (told.verdict, driver.senseless) == ("yes", []), told.reason
 
 
 def test_history_of_a_lock_that_looks_at_no_token_is_refuted(tmp_path: Path) -> None:

@@ -51,6 +51,9 @@ def result(directory: Path) -> dict[str, Any]:
         (("--workload", "register", "--machine", "nowhere:Nothing"), "no module 'nowhere'"),
         (("--workload", "register", "--nemesis", "churn,partition"), "'partition' cannot be had"),
         (("--workload", "register", "--nemesis", "damage", "--nodes", "2"), "needs 3 nodes"),
+        (("--workload", "register", "--nemesis", "edge-reboot"), "take --workload edges"),
+        (("--workload", "edges", "--nemesis", "churn"), "edges need the proxy network"),
+        (("--workload", "ages", "--nemesis", "clock-rate"), "'ages' judges times"),
         (("--workload", "register", "--time", "1"), "--time"),
         (("--workload", "register", "--time", "2500ms"), "2.5 is not in the range"),
         (("--workload", "register", "--time", "nan"), "'nan' is not a duration"),
@@ -170,6 +173,20 @@ def test_run_of_a_lock_under_kill_and_pause_lets_nobody_write_behind_the_holder(
     assert [(each["model"], each["verdict"]) for each in result(out)["checks"]] == [
         ("locks", "yes")
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("workload", "faults", "models"),
+    [("ages", "pause,partition", ["ages"]), ("edges", "kill,edge-reboot", ["ages", "outboxes"])],
+)
+def test_run_of_reads_with_an_age_finds_none_older_than_it_says(workload, faults, models, tmp_path):
+    out = tmp_path / "out"
+    ended = run("--workload", workload, "--nemesis", faults, "--time", "12", "--rate", "100",
+                "--no-report", "--out", out, "--seed", "5")  # fmt: skip
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert [each["model"] for each in result(out)["checks"]] == models
 
 
 @pytest.mark.slow

@@ -1,0 +1,86 @@
+"""Is an answer as young as it says, and does a site keep what it was given?
+
+Judges histories of the workloads ``ages`` and ``edges``; their words are told there. An age counts
+back from when its answer came, which a history knows only roughly. So it is counted from when the
+read began: a busy machine can hide a small lie then, and never invent one.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from operator import itemgetter
+
+from jepsen_like.checkers.watches import Judgement
+from jepsen_like.history import NEMESIS, Entry, answers
+
+ARRIVED = "arrived"
+"""The run's note of what the cluster has of the sites' writes, once none waits any more."""
+
+
+class Rising:
+    """The highest revision that was told before a moment; moments are noted in order."""
+
+    def __init__(self) -> None:
+        self._told: list[tuple[float, int]] = [(float("-inf"), 0)]
+
+    def note(self, time: int, revision: int) -> None:
+        """A revision was told."""
+        self._told.append((time, max(revision, self._told[-1][1])))
+
+    def before(self, time: float) -> int:
+        """Return the highest before ``time``; 0 if none was told."""
+        return self._told[bisect_left(self._told, time, key=itemgetter(0)) - 1][1]
+
+
+def check_ages(history: Sequence[Entry]) -> Judgement:
+    """Judge reads: each shows what was written, is as young as it says, and no edge goes back."""
+    written = {each.value for each in history if (each.type, each.f) == ("invoke", "write")}
+    written -= {each.value for each in history if (each.type, each.f) == ("fail", "write")}
+    values: dict[int, int | None] = {0: None}
+    revisions: dict[int | None, int] = {None: 0}
+    acknowledged, aged = Rising(), 0
+    shown: dict[int, Rising] = defaultdict(Rising)
+    for position, began, ended in answers(history, "write", "read"):
+        revision = ended.value["revision"]
+        value = began.value if began.f == "write" else ended.value["value"]
+        pair = (values.setdefault(revision, value), revisions.setdefault(value, revision))
+        if pair != (value, revision) or not (value is None or value in written):
+            return Judgement("no", f"revision {revision} never had the value {value}", position)
+        if began.f == "write":
+            acknowledged.note(ended.time, revision)
+            continue
+        if began.value["max_age"] is not None:
+            aged += 1
+            age = min(began.value["max_age"], ended.value["age"])
+            if revision < (due := acknowledged.before(began.time - age * 1e9)):
+                why = f"an answer lacks revision {due}, which is older than the {age:.3f} s it says"
+                return Judgement("no", why, position)
+        if (edge := began.value["edge"]) is not None:
+            if revision < (had := shown[edge].before(began.time)):
+                why = f"edge {edge} went back from revision {had} to {revision}"
+                return Judgement("no", why, position)
+            shown[edge].note(ended.time, revision)
+    if not aged:
+        return Judgement("unknown", "no answer said how old it is")
+    return Judgement("yes", f"none of {aged} answers is older than it says")
+
+
+def check_outboxes(history: Sequence[Entry]) -> Judgement:
+    """Judge writes at edges: each that was taken is applied or kept as a conflict, and once."""
+    found = next((e.value for e in history if (e.process, e.f) == (NEMESIS, ARRIVED)), None)
+    if found is None:
+        return Judgement("unknown", "the edges did not get all their writes to the cluster")
+    times = Counter(found["applied"] + found["kept"])
+    allowed = {"ok": (1,), "fail": (0,), "info": (0, 1)}
+    for position, each in enumerate(history):
+        if each.f == "offer" and each.type in allowed:
+            number = each.value["number"]
+            if times[number] not in allowed[each.type]:
+                why = f"write {number} ended as {each.type}, and arrived {times[number]} times"
+                return Judgement("no", why, position)
+    if not times:
+        return Judgement("unknown", "nothing was written at an edge")
+    applied, kept = len(found["applied"]), len(found["kept"])
+    return Judgement("yes", f"{applied} writes at edges were applied once, {kept} kept aside")
