@@ -47,15 +47,15 @@ services:
   node-1:
     <<: *replica
     command: [start.sh, /founding/cluster/machine-1.tgz]
-    volumes: ["founding:/founding:ro", "data-1:/data"]
+    volumes: ["founding:/founding", "data-1:/data"]
   node-2:
     <<: *replica
     command: [start.sh, /founding/cluster/machine-2.tgz]
-    volumes: ["founding:/founding:ro", "data-2:/data"]
+    volumes: ["founding:/founding", "data-2:/data"]
   node-3:
     <<: *replica
     command: [start.sh, /founding/cluster/machine-3.tgz]
-    volumes: ["founding:/founding:ro", "data-3:/data"]
+    volumes: ["founding:/founding", "data-3:/data"]
 
   # For `docker compose run`; `up` does not start it.
   client:

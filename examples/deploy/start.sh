@@ -22,6 +22,9 @@ if [ ! -e "$data/cluster.toml" ]; then
     sync
     tar xzf "$archive" -C "$data" cluster.toml
     sync
+    # Else a replica whose volume is lost would begin from it again, without its votes.
+    rm -f "$archive" 2>/dev/null || echo "$archive cannot be deleted from here: take it away" >&2
+    sync
 fi
 directory=$(echo "$data"/node-*)
 exec paxos serve --config "$data/cluster.toml" --node "${directory##*-}" --log-format json "$@"

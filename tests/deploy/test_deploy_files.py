@@ -97,6 +97,18 @@ def test_kubernetes_keeps_a_majority_and_probes_pages_that_exist() -> None:
     assert mounted == {volume["name"] for volume in volumes}
 
 
+@pytest.mark.slow
+def test_kubernetes_manifest_fits_the_schemas_of_its_api() -> None:
+    import kubernetes_validate
+
+    *others, replicas = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    for document in (*others, replicas):
+        kubernetes_validate.validate(document, "1.34", strict=True)
+    replicas["spec"]["replica"] = 3
+    with pytest.raises(kubernetes_validate.ValidationError):
+        kubernetes_validate.validate(replicas, "1.34", strict=True)
+
+
 def test_prometheus_understands_the_rules_and_what_it_is_to_scrape() -> None:
     checked = run("promtool", "check", "config", DEPLOY / "prometheus.yaml")
     assert checked.returncode == 0, checked.stdout + checked.stderr

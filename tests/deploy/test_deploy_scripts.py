@@ -89,7 +89,7 @@ def test_started_replica_begins_from_its_archive_once(tmp_path: Path) -> None:
             replica.send_signal(signal.SIGTERM)
             replica.communicate(timeout=END_TIMEOUT_S)
         assert replica.returncode == 0
-        archive.unlink(missing_ok=True)
+        assert not archive.exists()
     empty = tmp_path / "empty"
     empty.mkdir()
     lost = start(archive, empty)

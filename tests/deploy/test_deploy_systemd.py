@@ -1,0 +1,97 @@
+"""The unit under a real systemd, set up by the lines of ``docs/deploy.md``.
+
+That runs in a container with a network of its own, which sees /usr of this machine and cannot
+change it. Where none can be booted, ``test_deploy_files`` has the unit verified all the same.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+
+import pytest
+
+from tests.docs.pages import ROOT
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.processes,
+    pytest.mark.skipif(
+        os.geteuid() != 0 or shutil.which("systemd-nspawn") is None,
+        reason="to boot systemd takes root and systemd-nspawn",
+    ),
+]
+
+PAXOS = f"""#!/bin/sh
+export PYTHONPATH=/opt/source:/opt/packages LD_LIBRARY_PATH=/opt/python/lib
+exec /opt/python/bin/python3.{sys.version_info.minor} -m paxos.cli "$@"
+"""
+
+UNIT = """[Unit]
+SuccessAction=exit-force
+FailureAction=exit-force
+[Service]
+ExecStart=/bin/sh -c 'sh -eux /opt/paxos/story >/opt/paxos/said 2>/opt/paxos/trace'
+"""
+
+STORY = """
+trap 'journalctl --unit paxos@1 >&2' EXIT
+export PATH=/opt/paxos/bin:$PATH PAXOS_CONFIG=/tmp/founding/cluster.toml
+show() {{ systemctl show paxos@1 --value --property "$1"; }}
+cd /tmp
+cp /opt/source/examples/deploy/paxos* .
+paxos init founding --host 127.0.0.1 >&2
+(cd founding/machine-1 && tar czf /tmp/machine-1.tgz *)
+{page}
+show StatusText
+paxos config put fps 25
+kill -9 "$(show MainPID)"
+paxos config get fps --timeout 60s
+systemctl start paxos@1
+show NRestarts
+systemctl stop paxos@1
+echo "$(show Result) $(show ExecMainStatus)"
+"""
+
+
+def test_replica_under_systemd_gets_ready_survives_a_kill_and_stops_cleanly(tmp_path):
+    section = (ROOT / "docs" / "deploy.md").read_text().split("## systemd")[1].split("##")[0]
+    page = "\n".join(re.findall(r"^\$ (.+)", section, re.M))
+    home, root = tmp_path / "paxos", tmp_path / "root"
+    for directory in (home / "bin", root / "usr", root / "etc/systemd/system"):
+        directory.mkdir(parents=True)
+    (home / "bin" / "paxos").write_text(PAXOS)
+    (home / "bin" / "paxos").chmod(0o755)
+    (home / "story").write_text(STORY.format(page=page))
+    (root / "etc/systemd/system/story.service").write_text(UNIT)
+    (root / "etc/machine-id").touch()  # else it is a first boot, which asks questions
+    shutil.copy("/etc/os-release", root / "etc")
+    for name in ("bin", "sbin", "lib", "lib64"):
+        (root / name).symlink_to(f"usr/{name}")
+    booted = subprocess.run(
+        [
+            *("systemd-nspawn", f"--directory={root}", "--private-network", "--register=no"),
+            *("--keep-unit", "--link-journal=no", "--bind-ro=/usr", f"--bind={home}:/opt/paxos"),
+            *(f"--bind-ro={ROOT}:/opt/source", f"--bind-ro={sys.base_prefix}:/opt/python"),
+            f"--bind-ro={sysconfig.get_path('purelib')}:/opt/packages",
+            *("--boot", "systemd.unit=story.service"),
+        ],
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=180,
+        check=False,
+    )
+    if not (home / "said").exists():
+        pytest.skip(f"systemd does not boot here: {booted.stdout[-300:]} {booted.stderr[-300:]}")
+    assert (home / "said").read_text().splitlines() == [
+        "listens on tcp://127.0.0.1:7001",
+        "put fps (revision 1)",
+        "25",
+        "1",
+        "success 0",
+    ], (home / "trace").read_text()
