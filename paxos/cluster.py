@@ -18,7 +18,7 @@ import os
 import secrets
 import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar, get_args
@@ -767,7 +767,8 @@ def found(
         storage: What keeps the logs.
         secure: Whether connections are encrypted: with an authority and certificates of its own.
         hosts: The machine of each node, where they are several: all listen on ``base_port`` there.
-        http: Host and port of each node's pages for monitoring; empty for none.
+        http: Host and port of each node's pages for monitoring; empty for none. Nodes on one
+            machine take this port and those after it.
 
     Raises:
         MakingUnavailable: It is to be secure, and what makes certificates is not installed.
@@ -808,6 +809,9 @@ def found(
     # What we write must be what we would read; also checks every argument at one place.
     text = dump(cluster)
     cluster = parse(text, cluster.path)
+    if http and not hosts and replicas > 1:
+        text = dump(_with_pages_apart(cluster))
+        cluster = parse(text, cluster.path)
     directory.mkdir(parents=True, exist_ok=True)
     try:
         for entry in nodes:
@@ -823,6 +827,13 @@ def found(
             cluster.path.unlink()
         raise
     return cluster
+
+
+def _with_pages_apart(cluster: ClusterFile) -> ClusterFile:
+    host, _, first = cluster.serving.http.rpartition(":")
+    ports = enumerate(cluster.nodes, int(first))
+    nodes = tuple(replace(entry, http=f"{host}:{port}") for port, entry in ports)
+    return replace(cluster, nodes=nodes, serving=replace(cluster.serving, http=""))
 
 
 def create_data_directory(cluster: ClusterFile, node: NodeId) -> None:

@@ -128,10 +128,16 @@ def test_init_wants_either_a_number_of_replicas_or_their_machines(
     assert "give --replicas for this machine, or --host for each of several" in made.stderr
 
 
-@pytest.mark.parametrize(("replicas", "http"), [("1", "9101"), ("3", "127.0.0.1:9101")])
+@pytest.mark.parametrize(("replicas", "http"), [("1", "9101"), ("3", "127.0.0.1:65534")])
 def test_init_refuses_an_address_for_pages_that_not_every_replica_can_open(
     tmp_path: Path, replicas: str, http: str
 ) -> None:
     made = paxos("init", str(tmp_path / "c"), "--replicas", replicas, "--http", http)
     assert (made.exit_code, "http" in made.stderr) == (2, True)
     assert not (tmp_path / "c").exists()
+
+
+def test_init_gives_replicas_on_one_machine_a_port_each_for_their_pages(tmp_path: Path) -> None:
+    assert paxos("init", str(tmp_path), "--replicas", "3", "--http", "[::1]:9101").exit_code == 0
+    file = cluster.load(tmp_path / "cluster.toml")
+    assert [file.http(node) for node in file.urls] == ["[::1]:9101", "[::1]:9102", "[::1]:9103"]

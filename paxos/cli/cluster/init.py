@@ -66,7 +66,8 @@ EXAMPLES = [
     "--http",
     default="",
     metavar="HOST:PORT",
-    help="Where each machine's replica has its pages for monitoring, like 0.0.0.0:9101.",
+    help="Where each machine's replica has its pages for monitoring, like 0.0.0.0:9101."
+    " Replicas on one machine take this port and those after it.",
 )
 @click.option(
     "--secure",
@@ -100,10 +101,6 @@ def init(
 
     if (replicas is None) is not bool(hosts):
         raise click.UsageError("give --replicas for this machine, or --host for each of several")
-    if http and (replicas or 1) > 1:
-        raise click.UsageError(
-            "replicas on one machine cannot share --http: name each one's in its [[nodes]] table"
-        )
     try:
         made = cluster.found(
             directory,
