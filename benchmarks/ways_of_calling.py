@@ -1,6 +1,7 @@
 """Writes per second from trio, asyncio and plain threads, with 64 under way, on the same replicas.
 
 They take turns, so that what else the machine does disturbs all of them alike: compare the ratios.
+Those are to the trio client of release 0.2.0, which runs from its wheel in ``tests/golden``.
 
     python -m benchmarks.ways_of_calling
 """
@@ -9,10 +10,14 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import statistics
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +25,9 @@ import trio
 
 import paxos
 from benchmarks.cluster import founded, load_average
+from paxos.cluster import load
 from statemachines.edge_config_client import put_command
+from tests.golden import release
 
 UNDER_WAY = 64
 COMMAND = put_command("site-7/fps", b"25")
@@ -98,6 +105,18 @@ WAYS: dict[str, Way] = {
 }
 
 
+def _released(unpacked: Path, config: Path, seconds: float) -> int:
+    """Write from trio tasks, in a process in which ``paxos`` is the release."""
+    urls = list(load(config).urls.values())  # it cannot read the file of a later release
+    program = (
+        "from benchmarks.ways_of_calling import WAYS;"
+        f" print(WAYS['64 trio tasks']({urls!r}, {seconds}))"
+    )
+    environment = release.environment(unpacked)
+    environment["PYTHONPATH"] += f"{os.pathsep}{Path(__file__).parent.parent}"
+    return int(subprocess.check_output([sys.executable, "-c", program], env=environment))
+
+
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the measurement."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -105,14 +124,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--seconds", type=float, default=1.0, help="of each turn")
     parser.add_argument("--directory", type=Path, help="where data is kept")
     options = parser.parse_args(arguments)
-    rates: dict[str, list[float]] = {name: [] for name in WAYS}
     with founded("ways", 3, options.directory) as cluster:
+        released = partial(_released, release.unpack_release(cluster.owned.directory))
+        ways = {"64 trio tasks of 0.2.0": released, **WAYS}
+        rates: dict[str, list[float]] = {name: [] for name in ways}
         cluster.serve_all()
         for _ in range(options.turns):
-            for name, way in WAYS.items():
+            for name, way in ways.items():
                 rates[name].append(way(cluster.config, options.seconds) / options.seconds)
     first = next(iter(rates.values()))
-    print("| from | writes per second | of trio's |\n|---|---|---|")
+    print("| from | writes per second | of 0.2.0's |\n|---|---|---|")
     for name, found in rates.items():
         ratio = statistics.median(rate / base for rate, base in zip(found, first, strict=True))
         print(f"| {name} | {statistics.median(found):,.0f} | {ratio:.2f} |")
