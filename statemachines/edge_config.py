@@ -76,10 +76,11 @@ class EdgeConfig:
             form.RETAIN: self._retain,
         }
         # Unknown to releases that may still run beside this one before ``FEATURE_CALENDAR``.
-        self._lease_commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
+        self._later_commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.GRANT: self._grant,
             form.RENEW: self._renew,
             form.END: self._end,
+            form.ADD: self._add,
         }
         self._queries: dict[int, Callable[[Fields], Fields]] = {
             form.GET: self._get,
@@ -99,7 +100,7 @@ class EdgeConfig:
         fields = unpack_fields(command, FORMAT)
         handler = self._commands.get(fields[1])
         if handler is None and at.has_calendar:
-            handler = self._lease_commands.get(fields[1])
+            handler = self._later_commands.get(fields[1])
         if handler is None:
             raise CommandFailed(form.UNKNOWN_COMMAND)
         return self._pack(handler(fields, at))
@@ -263,6 +264,16 @@ class EdgeConfig:
         time = at.calendar
         results = [self._operate(operation, time) for operation in operations]
         return FORMAT, succeeded, self._commit(), results
+
+    def _add(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 4)
+        _, _, key, digits = fields
+        form.check_key(key, self._limits)
+        present = self._store.live(key)
+        before = 0 if present is None else form.whole_number(present[VALUE], key)
+        total = b"%d" % (before + form.whole_number(digits, "the command"))
+        form.whole_number(total, "the sum")
+        return *self._put((FORMAT, form.PUT, key, total, form.JSON), at), total
 
     def _compact(self, fields: Fields, _at: Stamp) -> Fields:
         expect_fields(fields, 3)

@@ -15,6 +15,7 @@ Everything is one msgpack array that begins with FORMAT. A command or query name
     GRANT, length                                                 -> revision, lease
     RENEW, lease                                                  -> revision
     END, lease                                                    -> revision, keys deleted
+    ADD, key, digits                                              -> revision, digits of the sum
 
     GET, key, revision                                            -> revision, item
     RANGE, prefix, start, stop, limit, revision, keys_only        -> revision, items, next key
@@ -38,8 +39,8 @@ delete, an item for a get. An item is nil (absent) or (key, value, content_type,
 version, time): with a value of nil it is a deletion, with an integer in place of the value
 (keys_only) it is the value's size.
 
-A lease is a number, its length is in microseconds, or nil once it has ended. All that is said of
-leases here is unknown to the state machine before ``FEATURE_CALENDAR``, as to earlier releases.
+A lease is a number, its length is in microseconds, or nil once it has ended. ADD, and all that is
+said of leases, is unknown to the state machine before ``FEATURE_CALENDAR``, as to earlier releases.
 """
 
 from __future__ import annotations
@@ -74,6 +75,13 @@ LEASE: Final = 15
 SINCE: Final = 16
 NAMES: Final = 17
 DIGEST: Final = 18
+ADD: Final = 19
+
+DIGITS_MAX: Final = 600
+"""Of what is added up. Python can be told to convert no more than 640, on one replica alone."""
+
+NO_NUMBER: Final = f"holds no whole number of up to {DIGITS_MAX} digits"
+_WHOLE_NUMBER: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
 
 UNKNOWN_COMMAND: Final = "malformed: unknown command"
 """How a kind of command is refused that the state machine does not know, or not yet."""
@@ -335,3 +343,10 @@ def parse_future_revision(text: str) -> tuple[int, int] | None:
 def _parse(pattern: str, text: str) -> tuple[int, int] | None:
     found = re.fullmatch(pattern, text)
     return None if found is None else (int(found[1]), int(found[2]))
+
+
+def whole_number(digits: object, where: str) -> int:
+    """Return the number that a value spells; ``where`` names it in the refusal."""
+    if type(digits) is not bytes or not _WHOLE_NUMBER.fullmatch(digits):
+        raise CommandFailed(f"{where} {NO_NUMBER}")
+    return int(digits)

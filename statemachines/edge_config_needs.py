@@ -19,9 +19,9 @@ def command_needs(command: bytes, leases: Leases, limits: EdgeConfigLimits) -> I
     """Yield what a command could touch; ``leases`` are the present ones."""
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
-    if kind in (form.PUT, form.DELETE, form.COMPARE_AND_SET):
+    if kind in (form.PUT, form.DELETE, form.COMPARE_AND_SET, form.ADD):
         key = _key(fields, limits)
-        if kind == form.COMPARE_AND_SET:
+        if kind in (form.COMPARE_AND_SET, form.ADD):
             yield Need("read", key)
         yield Need("write", key)
     elif kind == form.TRANSACTION:

@@ -1,23 +1,21 @@
-"""A number that many add to, and none of them twice."""
+"""A number that many add to, and none of them twice.
+
+The store adds by itself. With a read and a conditional write, a client that is a little slower than
+the others would lose for as long as they go on.
+"""
 
 from __future__ import annotations
 
-from statemachines.edge_config_client import (
-    Condition,
-    EdgeConfigClient,
-    Get,
-    KeyValue,
-    Put,
-    RequestInvalid,
-    json_value,
-)
-from statemachines.edge_config_format import JSON
+from paxos.core.state_machine import CommandFailed
+from statemachines import edge_config_format as form
+from statemachines.edge_config_client import EdgeConfigClient
 from statemachines.machine_client import MachineClient
+from statemachines.machine_requests import RequestInvalid, answer_fields, request
 from statemachines.recipes.names import single_key
 
 
 class Counter:
-    """An integer of any size; 0 until somebody adds to it.
+    """An integer of up to 600 digits; 0 until somebody adds to it.
 
     Args:
         client: The connection.
@@ -26,38 +24,36 @@ class Counter:
     """
 
     def __init__(self, client: MachineClient, name: str, machine: str = "config") -> None:
-        self._store = EdgeConfigClient(client, machine)
+        self._client = client
+        self._machine = machine
         self._key = single_key("counter", name)
 
     async def get(self) -> int:
         """Return its present value."""
-        return self._number((await self._store.get(self._key)).item)
+        item = (await EdgeConfigClient(self._client, self._machine).get(self._key)).item
+        try:
+            return 0 if item is None else form.whole_number(item.value, self._key)
+        except CommandFailed as failure:
+            raise RequestInvalid(str(failure)) from None
 
     async def add(self, number: int = 1) -> int:
-        """Add ``number``, which may be negative, and return what that made.
-
-        Tries again for as long as others are faster: one of them always gets through.
-        """
+        """Add ``number``, which may be negative, and return what that made."""
         if type(number) is not int:
             raise TypeError(f"a counter counts in int, not {type(number).__name__}")
-        found = (await self._store.get(self._key, level="session")).item
-        while True:
-            total = self._number(found) + number
-            changed = 0 if found is None else found.mod_revision
-            done = await self._store.transaction(
-                [Condition(self._key, "revision", "==", changed)],
-                [Put(self._key, json_value(total), JSON)],
-                [Get(self._key)],
-            )
-            if done.succeeded:
-                return total
-            (now,) = done.results
-            found = now if isinstance(now, KeyValue) else None
-
-    def _number(self, item: KeyValue | None) -> int:
-        if item is None:
-            return 0
         try:
-            return int(item.value)
-        except ValueError:
-            raise RequestInvalid(f"{self._key} holds no whole number") from None
+            _, answer = await self._client.execute(self._machine, add_command(self._key, number))
+        except CommandFailed as failure:
+            if str(failure) == form.UNKNOWN_COMMAND:
+                raise CommandFailed(
+                    "this cluster knows no counters yet: upgrade all its nodes, then run"
+                    " `paxos upgrade`"
+                ) from None
+            if str(failure).endswith(form.NO_NUMBER):
+                raise RequestInvalid(str(failure)) from None
+            raise
+        return int(answer_fields(answer, 2, form.FORMAT, "edge configuration")[1])
+
+
+def add_command(key: str, number: int) -> bytes:
+    """Add to the number that a key holds."""
+    return request(form.FORMAT, form.ADD, key, b"%d" % number)

@@ -1,13 +1,14 @@
 """Clients of each kind at work while leaders are killed: every call ends, and in time, as it says.
 
 Each call writes a key of its own. So the keys that are there in the end, and how often each was
-written, show what became of every call.
+written, show what became of every call. Every second call adds to a counter that all share instead.
 """
 
 from __future__ import annotations
 
 import threading
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -24,6 +25,7 @@ from tests.client.ways import WAYS
 LIMIT_S = 5.0
 PATIENCE_S = 5.0  # for a machine that does much else
 CALLS_BETWEEN = 200
+COUNTER = "counter/calls"
 
 
 class Call(NamedTuple):
@@ -38,7 +40,11 @@ async def write(client: Any, name: str, calls: list[Call], enough: threading.Eve
         number += 1
         key, began = f"{name}/{number}", time.monotonic()
         try:
-            await client.config.put(key, number)
+            if number % 2:
+                await client.config.put(key, number)
+            else:
+                key = COUNTER
+                await client.counter("calls").add()
             end = "done"
         except paxos.OutcomeUnknown:
             end = "unknown"
@@ -55,14 +61,14 @@ async def written(config: Path) -> dict[str, int]:
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    ("clients", "kills"),
+    ("clients", "kills", "every_s"),
     [
-        pytest.param(2, 2, marks=pytest.mark.slow),
-        pytest.param(16, 12, marks=pytest.mark.nightly),
+        pytest.param(2, 2, 0, marks=pytest.mark.slow),
+        pytest.param(16, 12, 5, marks=pytest.mark.nightly),
     ],
 )
 def test_calls_while_leaders_are_killed_end_in_time_and_as_they_say(
-    clients: int, kills: int, tmp_path: Path
+    clients: int, kills: int, every_s: float, tmp_path: Path
 ) -> None:
     replicas = Replicas(tmp_path / "cluster", "tcp", 3, "segments")
     calls: list[Call] = []
@@ -88,20 +94,29 @@ def test_calls_while_leaders_are_killed_end_in_time_and_as_they_say(
             ]
             try:
                 for _ in range(kills):
+                    due = time.monotonic() + every_s
                     work_goes_on()
                     leader = replicas.leader()
                     replicas.kill(leader)
                     work_goes_on()
                     replicas.start(leader)
+                    enough.wait(due - time.monotonic())
             finally:
                 enough.set()
             for each in working:
                 each.result()
         there = trio.run(written, replicas.config)
+        with paxos.blocking.open_client(replicas.config) as client:
+            counted = client.counter("calls").get()
     finally:
         replicas.close()
     ended = {end: {call.key for call in calls if call.end == end} for end in ("done", "unknown")}
-    assert {key.split("/")[0] for key in ended["done"]} == set(WAYS)
+    assert {key.split("/")[0] for key in ended["done"]} == {*WAYS, "counter"}
     assert ended["done"] <= there.keys() <= ended["done"] | ended["unknown"]
+    added = [call.end for call in calls if call.key == COUNTER]
+    assert 0 <= counted - added.count("done") <= added.count("unknown")
+    assert there.pop(COUNTER) == counted
     assert set(there.values()) == {1}
-    assert max(call.took_s for call in calls) < LIMIT_S + PATIENCE_S
+    longest_s = max(call.took_s for call in calls)
+    print(Counter(call.end for call in calls), f"counted {counted}, longest {longest_s:.2f} s")
+    assert longest_s < LIMIT_S + PATIENCE_S

@@ -9,6 +9,7 @@ import trio
 
 import paxos
 from statemachines.edge_config_client import RequestInvalid
+from statemachines.recipes.counter import add_command
 from tests.client.ways import MACHINES, WAYS
 
 
@@ -36,6 +37,9 @@ def test_counter_refuses_what_it_cannot_count(run: Any) -> None:
             await client.counter("visitors").add()
         await client.config.put("counter/visitors", "41")  # as the command line writes it
         assert await client.counter("visitors").add() == 42
+        with pytest.raises(RequestInvalid, match="the sum holds no whole number of up to 600"):
+            await client.counter("visitors").add(10**600 - 1)
+        assert await client.counter("visitors").get() == 42
         for name in ("", "/site-7", "site-7/@/it"):
             with pytest.raises(RequestInvalid, match="the name of a counter"):
                 client.counter(name)
@@ -59,3 +63,21 @@ def test_counter_that_many_add_to_misses_and_repeats_nothing() -> None:
             assert await client.counter("visitors").get() == 80
 
     trio.run(main)
+
+
+def test_counter_lets_through_who_is_overtaken_with_each_request() -> None:
+    async def scenario(client: Any) -> None:
+        class Slow:
+            query = client.query
+
+            async def execute(self, machine, command):
+                assert await client.counter("visitors").add() < 10, "it never gets through"
+                return await client.execute(machine, command)
+
+        assert await type(client.counter("visitors"))(Slow(), "visitors").add(100) == 101
+
+    WAYS["trio"](scenario)
+
+
+def test_addition_keeps_the_bytes_that_logs_hold() -> None:
+    assert add_command("n", -12) == b"\x94\x01\x13\xa1n\xc4\x03-12"

@@ -14,6 +14,7 @@ from statemachines.edge_config import EdgeConfig
 from statemachines.edge_config_client import Condition, Delete, Put
 from statemachines.edge_config_format import EdgeConfigLimits
 from statemachines.edge_config_lease_requests import LeaseEnded, LeaseState
+from statemachines.recipes.counter import add_command
 from statemachines.snapshot_records import SnapshotDamaged, cut_records, read_records
 
 SECOND = 1_000_000
@@ -204,6 +205,7 @@ def test_numbers_of_leases_are_not_given_again_after_a_restore() -> None:
     ("command", "text"),
     [
         (leases.grant_command(1), "malformed: unknown command"),
+        (add_command("a", 1), "malformed: unknown command"),
         (leases.renew_command(1), "malformed: unknown command"),
         (leases.end_command(1), "malformed: unknown command"),
         (

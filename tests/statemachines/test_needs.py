@@ -14,6 +14,7 @@ from statemachines import task_log_format as task_form
 from statemachines import task_log_requests as tasks
 from statemachines.edge_config import EdgeConfig
 from statemachines.machine_requests import request
+from statemachines.recipes.counter import add_command
 from statemachines.task_log import TaskLog
 
 FPS, CODEC = "site-7/cam-3/fps", "site-7/codec"
@@ -55,6 +56,7 @@ BRANCHES = config.transaction_command(
         (request(1, config_form.COMPACT, 1), [Need("administer")]),
         (request(1, config_form.RETAIN, 1), [Need("administer")]),
         (leases.grant_command(1.0), [Need("lease", None)]),
+        (add_command(FPS, 1), [Need("read", FPS), Need("write", FPS)]),
         (leases.renew_command(1), [Need("lease", None), Need("lease", FPS)]),
         (leases.end_command(1), [Need("lease", None), WRITE]),
         (leases.end_command(2), [Need("lease", None)]),
