@@ -124,7 +124,7 @@ def understand(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
     long_s = timing.heartbeat_interval_s  # nobody misses a node for less
     found = [
         fault
-        for fault in (*stopped, *cuts)
+        for fault in (*stopped, *_joined(cuts))
         if fault.ended > since
         and fault.ended - fault.began >= long_s
         and voting.issuperset(fault.nodes)
@@ -140,14 +140,17 @@ def _at(event: Event) -> float:
     return float(event["at"])
 
 
+def _ballot(event: Event) -> tuple[int, int]:
+    number, _, node = event["ballot"].partition(".")
+    return int(number), int(node)
+
+
 def _leaders(nodes: Mapping[int, Sequence[Event]], since: float) -> tuple[int, ...]:
     """Return who led, in the order of their ballots: also the one that led when the time began."""
     heard: dict[tuple[int, int], float] = {}
     for event in (each for events in nodes.values() for each in events):
         if event["event"] == "leader changed" and event["leader"]:
-            number, _, node = event["ballot"].partition(".")
-            ballot = (int(number), int(node))
-            at = _at(event)
+            ballot, at = _ballot(event), _at(event)
             heard[ballot] = min(heard.get(ballot, at), at)
     ballots = sorted(heard)
     first = max((n for n, each in enumerate(ballots) if heard[each] <= since), default=0)
@@ -202,22 +205,40 @@ def _cuts(nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float) -
 def _unheard(
     nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float
 ) -> Iterator[Fault]:
-    """Tell when others missed a leader: until it heard that another leads."""
+    """Tell when others missed a leader: until it heard that another leads.
+
+    A node may go from one leader straight to the next. It has missed the first only if that learns
+    of it much later: else the lead was handed over.
+    """
     for node, events in nodes.items():
         leader = 0
         for event in events:
             if event["event"] != "leader changed":
                 continue
-            if not event["leader"] and leader in nodes and leader != node:
+            if leader in nodes and leader not in (node, event["leader"]):
                 missed = event["at"]
                 heard = (
                     each["at"]
                     for each in nodes[leader]
-                    if each["event"] == "leader changed" and each["at"] > missed
+                    if each["event"] == "leader changed"
+                    and each["leader"]
+                    and (each["at"] > missed or _ballot(each) >= _ballot(event) > (0, 0))
                 )
                 ended = min(heard, default=last)
-                yield Fault(CUT, tuple(sorted((node, leader))), missed - timeout_s, ended)
+                if not event["leader"] or ended > missed + timeout_s:
+                    yield Fault(CUT, tuple(sorted((node, leader))), missed - timeout_s, ended)
             leader = event["leader"]
+
+
+def _joined(cuts: Iterable[Fault]) -> list[Fault]:
+    """Make one of cuts that overlap: both sides tell of it, and each in two ways."""
+    joined: list[Fault] = []
+    for cut in sorted(cuts, key=lambda cut: (cut.nodes, cut.began)):
+        if joined and joined[-1].nodes == cut.nodes and cut.began <= joined[-1].ended:
+            joined[-1] = replace(joined[-1], ended=max(joined[-1].ended, cut.ended))
+        else:
+            joined.append(cut)
+    return joined
 
 
 def _explains(stopped: Fault, cut: Fault, timeout_s: float) -> bool:

@@ -18,6 +18,9 @@ BEFORE_NAME = "events.before.jsonl"
 FILE_BYTES_MAX = 512 * 1024
 """Some 4,000 events. Then the file takes the place of the one before."""
 
+STANDING = ("began", "leader changed")
+"""Each file begins with the latest of these: without them, later events cannot be understood."""
+
 
 class FlightRecorder:
     """Writes events down until it is closed.
@@ -32,6 +35,7 @@ class FlightRecorder:
         self._before = directory / BEFORE_NAME
         self._bytes_max = bytes_max
         self._lost = 0
+        self._standing: dict[str, str] = {}
 
     def note(self, event: str, **fields: object) -> None:
         """Write an event down. What cannot be written is counted, and told once it can."""
@@ -40,6 +44,8 @@ class FlightRecorder:
         try:
             # Opened each time: events are rare, and a file that was deleted comes back.
             with self._path.open("ab") as file:
+                if not file.tell():
+                    file.writelines(f"{each}\n".encode() for each in self._standing.values())
                 file.write(line.encode() + b"\n")
                 is_full = file.tell() >= self._bytes_max
             if is_full:
@@ -47,6 +53,8 @@ class FlightRecorder:
             self._lost = 0
         except OSError:  # a full disk
             self._lost += 1
+        if event in STANDING:
+            self._standing[event] = line
 
 
 def read_events(directory: Path) -> list[dict[str, Any]]:
@@ -58,10 +66,11 @@ def read_events(directory: Path) -> list[dict[str, Any]]:
         OSError: There are none, or they cannot be read.
     """
     before, latest = directory / BEFORE_NAME, directory / EVENTS_NAME
-    texts = [path.read_text("utf-8") for path in (before, latest) if path.exists()]
+    texts = [path.read_text("utf-8", "replace") for path in (before, latest) if path.exists()]
     if not texts:
         raise FileNotFoundError(f"{directory}: no events are kept there")
-    return [event for text in texts for line in text.splitlines() if (event := _event(line))]
+    lines = dict.fromkeys(line for text in texts for line in text.splitlines())  # some stand twice
+    return [event for line in lines if (event := _event(line))]
 
 
 def _event(line: str) -> dict[str, Any] | None:

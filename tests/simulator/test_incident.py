@@ -13,6 +13,7 @@ from jepsen_like.sim import incident, replay
 from jepsen_like.sim.faults.recorded import CUT, DOWN, PAUSE
 from jepsen_like.sim.incident import Fault, IncidentUnclear, find, has_elections, understand
 from paxos.core.limits import Timing
+from paxos.runtime.flight import FlightRecorder, read_events
 from tests.cli.replicas import objects, paxos
 
 TIMING = asdict(Timing())
@@ -42,6 +43,16 @@ NOT_HEARD = [
     events(2, ONE, missed(10.6), leads(11.0, "2.1")),
     events(6, ONE, leads(13.0, "2.1")),
 ]
+HEARD_THE_NEXT_FIRST = [
+    events(1, ONE, missed(10.5), leads(11.0, "2.1"), (12.0, "peer disconnected", {"peer": 6})),
+    events(2, ONE, leads(10.6, "2.1")),
+    events(6, ONE, missed(10.7), leads(13.0, "2.1")),
+]
+HANDED_OVER = [
+    events(1, ONE, leads(11.0, "2.1"), (30.0, "snapshot", {})),
+    events(2, ONE, leads(15.0, "2.1")),
+    events(6, ONE, leads(11.1, "2.1")),
+]
 LOST_CONNECTION = [
     events(1, ONE, (20.0, "peer disconnected", {"peer": 2}), (25.0, "peer connected", {"peer": 2})),
     events(2, ONE),
@@ -59,6 +70,8 @@ BEGAN_AGAIN = [
     [
         (STOOD_STILL, [Fault(PAUSE, (6,), 10.0, 14.0)], (6, 1)),
         (NOT_HEARD, [Fault(CUT, (1, 6), 10.0, 13.0), Fault(CUT, (2, 6), 10.1, 13.0)], (6, 1)),
+        (HEARD_THE_NEXT_FIRST, [Fault(CUT, (1, 6), 10, 13), Fault(CUT, (2, 6), 10.1, 13)], (6, 1)),
+        (HANDED_OVER, [], (6, 1)),
         (LOST_CONNECTION, [Fault(CUT, (1, 2), 19.5, 25.0)], (6,)),
         (BEGAN_AGAIN, [Fault(DOWN, (2,), 20.0, 28.0)], (6,)),
     ],
@@ -131,3 +144,15 @@ def test_replay_command_without_enough_events_or_seeds_says_so(
     monkeypatch.setattr(incident, "find", lambda *_: None)
     monkeypatch.setattr(incident, "understand", lambda *_: understand(STOOD_STILL, 600))
     assert paxos("replay", str(tmp_path)).exit_code == 1
+
+
+def test_node_that_has_run_for_many_files_of_events_is_still_understood(tmp_path: Path) -> None:
+    recorder = FlightRecorder(tmp_path, bytes_max=1000)
+    recorder.note("began", node=1, voters=[1], timing=TIMING)
+    recorder.note("leader changed", leader=1, ballot="1.1")
+    for slot in range(100):
+        recorder.note("snapshot", slot=slot)
+        kept = read_events(tmp_path)
+        assert [each["event"] for each in kept].count("began") == 1
+        assert understand([kept], 600).leaders == (1,)
+    assert len(kept) < 50
