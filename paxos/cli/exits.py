@@ -11,7 +11,7 @@ from typing import IO, Any
 
 import click
 
-from paxos.cli.output import print_line
+from paxos.cli.output import warn
 
 
 class Exit(IntEnum):
@@ -56,6 +56,4 @@ class CommandError(click.ClickException):
 
     def show(self, file: IO[Any] | None = None) -> None:
         """Print the message, and the hint below it."""
-        print_line(f"paxos: {self.message}", err=True)
-        if self.hint:
-            print_line(f"       {self.hint}", err=True)
+        warn(self.message, remedy=self.hint)

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import base64
 import json
+import os
+import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -19,6 +21,8 @@ from paxos.runtime.visible import one_line, visible, visible_block
 TROUBLE: Final = "bold red"
 LEADING: Final = "bold green"
 """Styles of what stands out on a terminal."""
+
+_INDENT = " " * len("paxos:")
 
 
 class Marked(str):
@@ -161,6 +165,24 @@ def bytes_text(count: int | None) -> str:
 
 def warn(text: str, style: str = "", remedy: str = "") -> None:
     """Tell the person something on standard error, and what to do about it below."""
-    print_line(f"paxos: {text}", err=True, style=style)
-    if remedy:
-        print_line(f"       {remedy}", err=True)
+    for line in _folded("paxos:", text):
+        print_line(line, err=True, style=style)
+    for line in _folded(_INDENT, remedy) if remedy else ():
+        print_line(line, err=True)
+
+
+def _folded(front: str, text: str) -> list[str]:
+    """Break a text between words where a terminal ends; a `command` stays whole, to be copied."""
+    try:
+        columns = os.get_terminal_size(sys.stderr.fileno()).columns
+    except (AttributeError, OSError, ValueError):  # closed, or no terminal
+        columns = 0
+    if not columns:
+        return [f"{front} {text}"]
+    lines = [front]
+    for gap, word in re.findall(r"( +)((?:`[^`]*`|[^ ])+)", f" {visible(text)}"):
+        if lines[-1] != front and len(lines[-1] + gap + word) > columns:
+            lines.append(f"{_INDENT} {word}")
+        else:
+            lines[-1] += gap + word
+    return lines

@@ -23,6 +23,7 @@ FIELDS = (
     "lag",
     "digest",
     "connections",
+    "sessions",
     "disk_bytes",
     "disk_full",
     "part",

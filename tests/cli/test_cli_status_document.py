@@ -52,6 +52,7 @@ def test_status_has_the_fields_that_scripts_rely_on() -> None:
     document = cluster_document("c" * 32, [answer(1, 7, 7, "leader"), answer(2, 7, 5)])
     assert document["cluster_id"] == "c" * 32
     assert document["nodes"][0] == {
+        "sessions": None,
         "node": 1,
         "url": "tcp://127.0.0.1:7001",
         "reachable": True,

@@ -111,3 +111,15 @@ def test_values_in_a_pipe_are_as_they_are_stored(cluster):
         "show/c\u202egnp = 25".encode(),
         b"",
     ]
+
+
+def test_advice_is_broken_between_words_and_never_inside_a_command():
+    advice = "word " * 12 + "`paxos member replace 3`."
+    program = f"from paxos.cli.output import warn; warn('trouble', remedy={advice!r})"
+    with on_terminal(sys.executable, "-c", program) as terminal:
+        terminal.read_until("3`.")
+        assert terminal.lines[:3] == [
+            "paxos: trouble",
+            "      " + " word" * 12,
+            "       `paxos member replace 3`.",
+        ]
