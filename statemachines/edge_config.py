@@ -563,6 +563,9 @@ class EdgeConfig:
         store = self._store
         if first <= store.oldest:
             raise form.compacted(first - 1, store.oldest, store.begins)
+        if self._watches.is_quiet(pattern, exact, first - 1):
+            # A thousand edges ask again and again: none need look through the others' changes.
+            return min(store.revision, first - 1 + self._limits.scan_max), []
         room = _Room(self._limits, self._limits.answer_items_max)
         events: list[Fields | None] = []
         through = first - 1

@@ -28,9 +28,10 @@ KeysAt = Callable[[int], Iterable[str]]
 class Interest:
     """One key or prefix that somebody waits for, until the first change that touches it."""
 
-    __slots__ = ("exact", "pattern", "touched_at", "waiting")
+    __slots__ = ("exact", "pattern", "since", "touched_at", "waiting")
 
-    def __init__(self, pattern: str, exact: bool) -> None:
+    def __init__(self, pattern: str, exact: bool, since: int) -> None:
+        self.since = since  # every change after this revision is held against it
         self.pattern = pattern
         self.exact = exact
         self.touched_at = 0  # the first revision that touched it; 0: none yet
@@ -92,6 +93,12 @@ class WatchIndex:
             self._waiting.move_to_end(query)
         return waiting
 
+    def is_quiet(self, pattern: str | tuple[str, ...], exact: bool, after: int) -> bool:
+        """Whether other watches show that nothing touched it between ``after`` and ``through``."""
+        table = self._keys if exact else self._prefixes
+        patterns = (pattern,) if isinstance(pattern, str) else pattern
+        return all(each in table and table[each].since <= after for each in patterns)
+
     def wait(self, query: bytes, pattern: str | tuple[str, ...], exact: bool, after: int) -> None:
         """Remember a watch that found nothing between ``after`` and ``through``.
 
@@ -113,7 +120,7 @@ class WatchIndex:
         table = self._keys if exact else self._prefixes
         interest = table.get(pattern)
         if interest is None:
-            interest = table[pattern] = Interest(pattern, exact)
+            interest = table[pattern] = Interest(pattern, exact, self.through)
             if not exact:
                 self._count_length(len(pattern), 1)
         interest.waiting += 1

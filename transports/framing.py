@@ -26,7 +26,11 @@ HEADER_BYTES_MAX = 5
 """Of a ``bin`` object: one byte for its type, up to four for its length."""
 
 BUFFER_BYTES_FIRST = 16 * 1024
-"""What a cutter holds at first; an idle connection never needs more."""
+"""What a cutter's buffer holds at first."""
+
+PLAIN_BYTES_MAX = 1024
+"""Pieces up to this size are cut by hand for as long as each is whole frames. An unpacker takes
+40 KB before its buffer, which a thousand quiet connections need not pay."""
 
 SHORT_BYTES_MAX = 0xFFFF
 """The longest frame whose header has fewer than four bytes of length."""
@@ -61,6 +65,18 @@ def wrap(frames: Iterable[bytes], frame_bytes_max: int = FRAME_BYTES_MAX) -> byt
     return b"".join(parts)
 
 
+def _whole_frames(piece: bytes) -> list[bytes] | None:
+    """Return the short frames that ``piece`` is made of; None if it holds anything else."""
+    frames, end = [], 0
+    while end < len(piece):
+        if piece[end] not in (0xC4, 0xC5):
+            return None
+        start = end + (2 if piece[end] == 0xC4 else 3)
+        end = start + int.from_bytes(piece[end + 1 : start])
+        frames.append(piece[start:end])
+    return frames if end == len(piece) else None
+
+
 class FrameCutter:
     """Cuts one direction of one stream into frames.
 
@@ -80,7 +96,9 @@ class FrameCutter:
         """Whether a frame is not whole yet."""
         self._frame_bytes_max = frame_bytes_max
         self._buffer_bytes_max = frame_bytes_max + HEADER_BYTES_MAX + piece_bytes_max
-        self._begin()
+        self._is_plain = frame_bytes_max >= PLAIN_BYTES_MAX
+        if not self._is_plain:
+            self._begin()
 
     def _begin(self) -> None:
         """Begin with an empty buffer: a cutter's own never shrinks."""
@@ -103,6 +121,12 @@ class FrameCutter:
 
         Sets ``fault`` when what follows them is no frame; from then on nothing is returned.
         """
+        if self._is_plain:
+            whole = _whole_frames(bytes(piece)) if len(piece) <= PLAIN_BYTES_MAX else None
+            if whole is not None:
+                return whole
+            self._is_plain = False
+            self._begin()
         frames: list[Any] = []
         if self.fault:
             return frames

@@ -150,7 +150,8 @@ class Follower:
         self.replicas: tuple[str, ...] = ()
         self._through = 0  # as far as is known; the copy is told of quiet revisions at times
         self._told_at = trio.current_time()  # when the copy was told last
-        self._moved = trio.Event()
+        self._moved = trio.Event()  # set when ``_through`` has changed
+        self._changed = trio.Event()  # and when the copy has
         self._is_doubtful = False  # a relay was wrong: nothing of the copy counts
         self._relay_after = 0.0  # when a relay is asked again
         self._pause_s = RETRY_MIN_S
@@ -202,7 +203,7 @@ class Follower:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._send, sender)
                 nursery.start_soon(_rest, writer)
-                nursery.start_soon(self._reporter.run, writer, lambda: self._moved)
+                nursery.start_soon(self._reporter.run, writer, lambda: self._changed)
                 nursery.start_soon(self._follow, source, present, is_relayed)
                 if is_relayed:
                     nursery.start_soon(self._check, cluster)
@@ -245,6 +246,7 @@ class Follower:
                 how, max_age = CORRECTS if isinstance(why, RevisionInFuture) else GOES_ON, first_age
                 present = await self._loader.load(source, present, how, max_age=max_age)
                 self._move(present.revision)
+                self._note_change()
                 goal = None
                 continue
             if not data:
@@ -255,6 +257,7 @@ class Follower:
             if items or is_far:
                 await self._local.submit(MACHINE, take_command(present, later, items))
                 present, self._told_at = present._replace(revision=later), now
+                self._note_change()
             is_all = not items and later - self._through != SCAN
             if not is_due and later <= self._through:
                 await trio.sleep(RETRY_MIN_S)  # it answers, and has no news: no sound relay does
@@ -308,6 +311,10 @@ class Follower:
         self._through = through
         self._moved.set()
         self._moved = trio.Event()
+
+    def _note_change(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
 
     async def _moved_to(self, revision: int) -> bool:
         """Wait until more is known, unless all through ``revision`` is; return whether that is."""

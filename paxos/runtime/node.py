@@ -330,7 +330,7 @@ class Node(Passes):
     @property
     def applied_through(self) -> int:
         """The last slot that this node's state machines reflect."""
-        return self._status().applied_through
+        return self._replica.executor.applied_through
 
     def status(self) -> dict[str, Any]:
         """Return what ``paxos status`` shows of this node.

@@ -115,6 +115,21 @@ def test_question_what_changed_costs_the_same_after_any_number_of_other_changes(
     assert calls(10) == calls(1000)
 
 
+def test_quiet_watch_that_comes_back_with_a_later_revision_reads_no_changes_of_others() -> None:
+    def calls(writes: int) -> int:
+        machine, scope = EdgeConfig(), ("site-1/", "global/")
+        machine.apply(client.put_command("global/fps", b"1"), AT)
+        assert machine.watch(since_query(scope, 1)) is None
+        for number in range(writes):
+            machine.apply(client.put_command(f"site-2/{number}", b"1"), AT)
+        assert len(decode_since(machine.watch(since_query(scope, 0)))[1]) == 1
+        with CallCounter() as counter:
+            assert machine.watch(since_query(scope, 5)) is None
+        return counter.calls
+
+    assert calls(10) == calls(1000)
+
+
 def test_watches_are_asked_only_when_one_of_them_may_have_news() -> None:
     machine = EdgeConfig(EdgeConfigLimits(keep_revisions=1000))
     queries = [client.watch_query(f"site-{number}/", 0) for number in range(10)]

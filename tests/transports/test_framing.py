@@ -125,8 +125,21 @@ def test_cut_of_nothing_ever_complete_stops_at_the_bound() -> None:
 def test_idle_cutter_holds_little_memory() -> None:
     with traced() as peak_bytes:
         cutters = [FrameCutter() for _ in range(20)]
+        for cutter in cutters:
+            assert cutter.cut(wrap([b"hello", b"x" * 300])) == [b"hello", b"x" * 300]
+        assert peak_bytes() < len(cutters) * 1024
+        for cutter in cutters:
+            assert cutter.cut(wrap([b"hello"])[:-1]) == []
         # Most of it is msgpack's own parse stack.
         assert peak_bytes() < len(cutters) * 64 * 1024
+
+
+@given(st.lists(st.lists(st.sampled_from(b"\x00\x01\x02\xc4\xc5"), max_size=8).map(bytes)))
+def test_cut_by_hand_gives_what_the_unpacker_gives(pieces: list[bytes]) -> None:
+    by_hand, unpacking = FrameCutter(), FrameCutter()
+    unpacking.cut(wrap([bytes(2000)]))
+    for piece in pieces:
+        assert (by_hand.cut(piece), by_hand.fault) == (unpacking.cut(piece), unpacking.fault)
 
 
 @given(st.lists(st.binary(max_size=SMALL), max_size=20), st.data())
