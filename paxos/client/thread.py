@@ -322,7 +322,7 @@ class ClientThread:
         # Taken first: whoever gave up had handed over before, so that all of these begin below.
         # What begins and is given up in one go never leaves.
         given_up = [self._given_up.popleft() for _ in range(len(self._given_up))]
-        gathered = 0
+        gathered = 1  # one alone leaves at once: even a sleep of 0 takes some 50 microseconds
         while len(asked) > gathered:
             # Threads that were told together ask again one after the other. To let those that are
             # ready go first makes larger batches: a fifth more commands with 64 threads.
