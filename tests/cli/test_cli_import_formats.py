@@ -204,6 +204,10 @@ def test_toml_ini_env_and_csv_give_the_keys_that_they_show() -> None:
         (".env", "A=1\n\nB\n", "line 3: not NAME=VALUE: B"),
         (".env", "A=1\nA=2\n", "line 2: A stands twice"),
         ("a.csv", "key,value\na,1\n\na,2\n", "line 4: a stands twice"),
+        ("a.csv", "key,value\ngain,1,5\n", "line 2: 3 columns instead of 2; put a value"),
+        ("a.csv", "a,1\nkey,value\nb,2\n", "Line 2 names the columns"),
+        ("a.csv", "a,1\n a ,2\n", "line 2: a stands twice"),
+        ("a.csv", "\n", "it is empty"),
         ("a.csv", "a,b,c\n1,2,3\n", "3 columns"),
         ("a.csv", "a,b\nc\n", "line 2: 1 columns instead of 2"),
     ],
@@ -222,3 +226,21 @@ def test_format_whose_library_is_missing_is_refused_with_what_to_install(
     monkeypatch.delitem(sys.modules, "paxos.cli.config.import_yaml", raising=False)
     monkeypatch.setitem(sys.modules, module, None)
     assert refusal(text, name).endswith(f"needs the package {package}: pip install {package}")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'Cameras,\n,\nkey,value\ngain,"1,5"\n',
+        "# Exported Monday, at noon\nKey;Value\ngain;1,5;\n",
+        'key, value\ngain, "1,5"\n',
+        "Setting;Value\ngain;1,5\n",
+    ],
+)
+def test_table_with_titles_or_spaces_gives_its_keys_alone(text) -> None:
+    assert read(text, "a.csv")[1] == {"gain": ("text", b"1,5")}
+
+
+def test_table_keeps_a_long_value_and_its_spaces() -> None:
+    value = " x" * 100_000
+    assert read(f"key,value\na,{value}\n", "a.csv")[1] == {"a": ("text", value.encode())}

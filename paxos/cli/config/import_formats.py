@@ -8,12 +8,12 @@ format is guessed from text that could be read in two ways.
 from __future__ import annotations
 
 import configparser
-import csv
 import io
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import PurePath
 from typing import Final
 
+from paxos.cli.config.import_csv import read_csv
 from paxos.cli.config.import_exports import Found, known_export, text_entry
 from paxos.input.json_document import parse_json_lines, written_number
 from paxos.input.text import InputInvalid
@@ -33,7 +33,6 @@ _SUFFIXES: Final = {
     ".csv": "csv",
     ".tsv": "csv",
 }
-_DELIMITERS = ",;\t|"
 
 
 def read_entries(text: str, name: str, asked: str | None = None) -> Found:
@@ -160,50 +159,6 @@ def _env(text: str) -> Found:
     return Found("an .env file", list(entries.values()))
 
 
-def _csv(text: str) -> Found:
-    rows = _rows(text)
-    line, header = next(rows, (1, []))
-    names = [cell.strip().casefold() for cell in header]
-    columns = (0, 1)
-    first = [(line, header)]
-    if names.count("key") == 1 and names.count("value") == 1:
-        columns = (names.index("key"), names.index("value"))
-        first = []
-    elif len(header) != 2:
-        raise InputInvalid(
-            f"{len(header)} columns, and none are named key and value; name them in this line", line
-        )
-    entries: dict[str, Put] = {}
-    for line, row in (*first, *rows):
-        if len(row) <= max(columns):
-            raise InputInvalid(f"{len(row)} columns instead of {len(header)}", line)
-        key, value = (row[column] for column in columns)
-        if key in entries:
-            raise InputInvalid(f"{key} stands twice; take one out", line)
-        entries[key] = text_entry(key.strip(), value)
-    return Found("a table in CSV", list(entries.values()))
-
-
-def _rows(text: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield the rows that are not empty, with their lines; the first one shows the delimiter."""
-    lines = text.split("\n")
-    skipped = 0
-    delimiter = ""
-    if lines[0].lower().startswith("sep=") and len(lines[0]) == 5:  # Excel's own hint
-        delimiter, skipped = lines[0][4], 1
-    first = next((line for line in lines[skipped:] if line.strip()), "")
-    delimiter = delimiter or max(_DELIMITERS, key=first.count)
-    reader = csv.reader(io.StringIO("\n".join(lines[skipped:])), delimiter=delimiter, strict=True)
-    begins = 1 + skipped
-    try:
-        for row in reader:
-            if any(cell.strip() for cell in row):
-                yield begins, row
-            begins = reader.line_num + 1 + skipped
-    except csv.Error as error:
-        raise InputInvalid(f"not CSV: {error}", begins) from None
-
-
 def _missing(what: str, package: str) -> InputInvalid:
     return InputInvalid(f"{what} needs the package {package}: pip install {package}")
 
@@ -215,6 +170,6 @@ FORMATS: Final[dict[str, Callable[[str], Found]]] = {
     "toml": _toml,
     "ini": _ini,
     "env": _env,
-    "csv": _csv,
+    "csv": read_csv,
 }
 """Readers by the name that --format gives; ``document`` is JSON that is taken for no export."""
