@@ -27,6 +27,10 @@ class Places(Generic[Holder]):
     def __len__(self) -> int:
         return len(self._party_of)
 
+    def held_by(self, party: str) -> int:
+        """Return how many places a party has."""
+        return len(self._holders.get(party, ()))
+
     def take(self, holder: Holder, party: str) -> Holder | None:
         """Give ``holder`` a place.
 

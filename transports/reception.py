@@ -93,7 +93,7 @@ class Reception:
         remote = address.remote_of(sock)
         host = host_of(remote)
         why = ""
-        if self._failures.are_too_many(host):
+        if self._failures.are_too_many(host, self._places.held_by(host)):
             self._is_crowded = True
             why = "too many handshakes of its address failed"
         elif _speaks_nonsense(sock):
@@ -201,9 +201,13 @@ class _Failures:
     def __init__(self) -> None:
         self._noted: dict[str, tuple[float, float]] = {}  # how many, and when that was so
 
-    def are_too_many(self, host: str) -> bool:
-        """Whether what comes from ``host`` is not worth a look now."""
-        return host in self._noted and self._count(host) >= FAILURES_MAX
+    def are_too_many(self, host: str, waiting: int) -> bool:
+        """Whether what comes from ``host`` is not worth a look now.
+
+        Those of it that are ``waiting`` count too. They take seconds to fail: meanwhile hundreds
+        would get in for one that was forgiven.
+        """
+        return host in self._noted and self._count(host) + waiting >= FAILURES_MAX
 
     def note(self, host: str) -> None:
         """Count one more."""

@@ -541,3 +541,24 @@ def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_f
             await still_serves(far, near, scheme, sound)
 
     in_trio(test)
+
+
+def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
+    scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
+) -> None:
+    monkeypatch.setattr(reception, "FAILURES_MAX", 3)
+    monkeypatch.setattr(reception, "FORGIVEN_PER_S", 0.0)
+    monkeypatch.setattr(reception, "HANDSHAKE_TIMEOUT_S", 600.0)
+    sound = certificates.credentials()
+
+    async def test() -> None:
+        async with sides(scheme, sound) as (far, near):
+            where = ("127.0.0.1", int(far.url.rpartition(":")[2]))
+            with socket.create_connection(where) as failing:
+                failing.sendall(b"nonsense")  # it is there before the connection is taken
+                assert await log.heard("makes no sense")
+            with socket.create_connection(where), socket.create_connection(where):
+                await refused(near, scheme, sound, far.url)
+                assert await log.heard("too many handshakes of its address failed")
+
+    in_trio(test)
