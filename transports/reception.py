@@ -37,6 +37,9 @@ FAILURES_MAX = 1_000
 What comes from there then is closed unheard, until some are forgiven."""
 
 FORGIVEN_PER_S = 20.0
+GRUDGE = 10
+"""The last tenth below the limit is forgiven so many times slower. Who stays at the limit spends
+each pardon on a handshake, and twenty of those a second show in the latency of everybody else."""
 
 CROWDED_PAUSE_S = 0.02
 """While such connections come they are closed many at a time: to wake for each costs more."""
@@ -217,7 +220,9 @@ class _Failures:
 
     def _count(self, host: str) -> float:
         count, since = self._noted.get(host, (0.0, 0.0))
-        return max(0.0, count - FORGIVEN_PER_S * (trio.current_time() - since))
+        pardons = FORGIVEN_PER_S * (trio.current_time() - since)
+        grudged = min(max(0.0, count - 0.9 * FAILURES_MAX), pardons / GRUDGE)
+        return max(0.0, count - grudged - (pardons - grudged * GRUDGE))
 
 
 class _Turns:

@@ -562,3 +562,14 @@ def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
                 assert await log.heard("too many handshakes of its address failed")
 
     in_trio(test)
+
+
+@pytest.mark.parametrize(("seconds", "room"), [(1, 2), (50, 100), (55, 200), (95, 1000)])
+def test_address_at_the_limit_is_forgiven_slowly_at_first(seconds, room, monkeypatch) -> None:
+    monkeypatch.setattr(trio, "current_time", lambda: 0.0)
+    failures = reception._Failures()
+    for _ in range(reception.FAILURES_MAX):
+        failures.note("crowd")
+    monkeypatch.setattr(trio, "current_time", lambda: seconds)
+    assert not failures.are_too_many("crowd", room - 1)
+    assert failures.are_too_many("crowd", room)
