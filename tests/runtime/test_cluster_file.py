@@ -148,7 +148,7 @@ def test_cluster_file_names_nodes_by_a_transport_that_a_program_registered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     text = edited("tcp://127.0.0.1:7001", "pigeon://loft/1")
-    assert "one of memory, tcp, ws" in refusal(text)
+    assert "one of memory, tcp, unix, ws" in refusal(text)
     monkeypatch.setattr(transports, "_makers", dict(transports._makers))
     transports.register(transports.MemoryTransport, "pigeon")
     assert cluster.parse(text, PATH).urls[1] == "pigeon://loft/1"
@@ -280,7 +280,7 @@ def test_cluster_file_absent_is_refused_with_the_command_that_makes_one(tmp_path
         ('data = "node-3"', "data = 3", ["number 3", "'data'", "text"]),
         ("batch_bytes_max = 1048576", "command_bytes_max = 4194304", ["TOML"]),
         ("command_bytes_max = 2097152", "command_bytes_max = 4194304", ["submission_bytes_max"]),
-        ("tcp://127.0.0.1:7002", "http://127.0.0.1:7002", ["'url'", "tcp, ws"]),
+        ("tcp://127.0.0.1:7002", "http://127.0.0.1:7002", ["'url'", "tcp, unix, ws"]),
         ("tcp://127.0.0.1:7002", "tcp://127.0.0.1:7002/x", ["'url'", "nothing may follow"]),
         (CLUSTER, "xyz", ["'cluster'", "32"]),
         ("alpha = 64", "alpha = 0", ["'alpha' is 0", "whole number"]),
