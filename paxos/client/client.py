@@ -14,19 +14,16 @@ import math
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
-from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, assert_never, cast
+from typing import TYPE_CHECKING, assert_never, cast
 
 import trio
 
 from paxos import codec
-from paxos.client import admin, backup
-from paxos.client.admin import AdminDone
+from paxos.client.administering import Administers
 from paxos.client.awaited import AwaitedCall, Threads, Waiting, tell
 from paxos.client.awaited import Callback as Callback
 from paxos.client.calls import Home, check_many, check_one
-from paxos.client.explanation import Explanation, explanation_of
 
 # Programs find these here too.
 from paxos.client.freshness import LEVELS as LEVELS
@@ -41,15 +38,6 @@ from paxos.client.outcomes import (
     RequestRefused,
 )
 from paxos.client.recipes import OffersRecipes
-from paxos.client.survey import (
-    Ask,
-    Told,
-    ask_members,
-    ask_nodes,
-    decided_through,
-    latest_configuration,
-    node_status,
-)
 from paxos.core import client as pure
 from paxos.core.client import (
     Answered,
@@ -69,18 +57,15 @@ from paxos.core.client import (
     Transmit,
     Unknown,
 )
-from paxos.core.config import FEATURE, Configuration, Governing
+from paxos.core.config import FEATURE
 from paxos.core.errors import PaxosError
-from paxos.core.ids import NodeId, RequestName, Slot
+from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import (
     ClientAnswer,
     Level,
     ReadAnswer,
-    Reconfigure,
     Redirect,
-    SnapshotName,
     StatusAnswer,
-    TransferLeader,
 )
 from paxos.core.rights import NOT_ALLOWED
 from paxos.doorbell import Doorbell
@@ -110,9 +95,6 @@ PORTION = 256
 """So many commands of tasks leave before the rest is asked, so that replicas work meanwhile."""
 
 _NO_MACHINE = ""  # no state machine can be named so
-
-ADMIN_TIMEOUT_S = 60.0
-"""A change of membership waits for elections and for nodes that catch up."""
 
 
 @asynccontextmanager
@@ -151,7 +133,7 @@ async def running(
             client.close()
 
 
-class Client(OffersRecipes):
+class Client(OffersRecipes, Administers):
     """Submits commands, reads and watches. Made by ``running``; used by any number of tasks.
 
     All of them in the trio run in which it was made: a request from another one, or after a fork,
@@ -203,6 +185,11 @@ class Client(OffersRecipes):
     def cluster(self) -> str:
         """The id of the cluster, as given or as the first replica said; empty before."""
         return self._cluster
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        """Where replicas are: as was said when this client was made, and by the cluster since."""
+        return distinct(url for url in (*self.endpoints, *self._learned) if url)
 
     @property
     def seen_through(self) -> Slot:
@@ -418,175 +405,6 @@ class Client(OffersRecipes):
         deadline = self._deadline(math.inf if timeout is None else timeout)
         token = self._core.watch(machine, query, deadline)
         return self._answer(await self._outcome(token))
-
-    async def status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:
-        """Ask every endpoint about itself.
-
-        Returns:
-            By URL: the node's status with ``"reachable": True``, or ``"reachable": False`` and
-            the ``"reason"``.
-        """
-        told = await ask_nodes(self._asking(timeout), self.endpoints)
-        return {url: _status_fields(each) for url, each in told.items()}
-
-    def _asking(self, timeout: float | None, request: RequestName | None = None) -> Ask:
-        return partial(
-            node_status,
-            transport_for=self._transport_for,
-            cluster=self._cluster,
-            timeout_s=self._timeout_s if timeout is None else timeout,
-            request=request,
-        )
-
-    async def explain(
-        self, request: str | None = None, *, timeout: float | None = None
-    ) -> Explanation:
-        """Ask all replicas why a command waits, or what became of it.
-
-        Args:
-            request: Its name, as ``OutcomeUnknown.request`` has it. None: of the commands of this
-                client that have no answer yet, the one that has waited longest.
-            timeout: Seconds for each replica's answer; the client's own if None.
-
-        Raises:
-            ValueError: That is no name of a request.
-        """
-        name, obstacle = self._core.oldest
-        if request is not None:
-            name = RequestName.read(request)
-        elif name is None:
-            return Explanation(None, "waiting", None, None, (f"nothing has left: {obstacle}",))
-        told = await ask_members(self._asking(timeout, name), self.urls)
-        return explanation_of(str(name), told)
-
-    # --- for administrators --------------------------------------------------
-
-    async def members_status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:
-        """As ``status``, of every member, and of other endpoints that answer.
-
-        Who the members are the cluster says: one that does not answer has its ``"node"``.
-        """
-        told = await ask_members(self._asking(timeout), self.urls)
-        latest = latest_configuration(told.values())
-        answers = {url: _status_fields(each) for url, each in told.items()}
-        if latest is None:
-            return answers
-        members = {plain(each.url): each.node for each in latest.configuration.members if each.url}
-        return {
-            url: answer if answer["reachable"] else {**answer, "node": members[plain(url)]}
-            for url, answer in answers.items()
-            if answer["reachable"] or plain(url) in members
-        }
-
-    async def governing(self, *, timeout: float | None = None) -> Governing:
-        """Return the latest decided configuration that any node knows, and its first slot.
-
-        Raises:
-            NoReplicaReachable: No node answered.
-        """
-        told = await ask_members(self._asking(timeout), self.urls)
-        latest = latest_configuration(told.values())
-        if latest is None:
-            reasons = "; ".join(
-                f"{url}: {each if isinstance(each, str) else 'told none'}"
-                for url, each in told.items()
-            )
-            raise NoReplicaReachable(f"no node told its configuration ({reasons})")
-        return latest
-
-    async def reconfigure(
-        self, configuration: Configuration, *, timeout: float = ADMIN_TIMEOUT_S
-    ) -> AdminDone:
-        """Make ``configuration`` the next one, and wait until it is settled.
-
-        Once this returns, whoever is not in it may be stopped and wiped. Asking again for the same
-        configuration is safe, and waits likewise.
-
-        Args:
-            configuration: Its version is one above that of the latest one.
-            timeout: Seconds until the outcome is called unknown.
-
-        Raises:
-            AdminRefused: It was refused; the text says why and what to do.
-            NoReplicaReachable: No node could be asked.
-            OutcomeUnknown: It may or may not be decided. Ask again.
-        """
-        return await self._ask_leader(Reconfigure(1, configuration), timeout)
-
-    async def transfer_leader(
-        self, to: NodeId = 0, *, timeout: float = ADMIN_TIMEOUT_S
-    ) -> AdminDone:
-        """Have the leader hand over to node ``to``, or to whom it finds best.
-
-        Raises:
-            AdminRefused, NoReplicaReachable, OutcomeUnknown: As ``reconfigure``.
-        """
-        return await self._ask_leader(TransferLeader(1, to), timeout)
-
-    async def _ask_leader(self, request: Reconfigure | TransferLeader, timeout: float) -> AdminDone:
-        return await admin.ask_leader(
-            self.urls, self._transport_for, request, cluster=self._cluster, timeout=timeout
-        )
-
-    @property
-    def urls(self) -> tuple[str, ...]:
-        """Where replicas are: as was said when this client was made, and by the cluster since."""
-        return distinct(url for url in (*self.endpoints, *self._learned) if url)
-
-    async def take_snapshot(
-        self, url: str | None = None, *, timeout: float = ADMIN_TIMEOUT_S
-    ) -> SnapshotName:
-        """Have a node take a snapshot now, and compact its log by it.
-
-        Args:
-            url: Which node; the first endpoint if None.
-            timeout: Seconds until it is given up.
-
-        Returns:
-            The snapshot's name, once it is durable.
-
-        Raises:
-            AdminRefused: The node cannot; the text says why.
-            NoReplicaReachable: It did not answer in time.
-        """
-        return await admin.take_snapshot(
-            url or self.endpoints[0], self._transport_for, cluster=self._cluster, timeout=timeout
-        )
-
-    async def backup(
-        self,
-        sink: Callable[[bytes], object],
-        url: str | None = None,
-        *,
-        timeout: float = ADMIN_TIMEOUT_S,
-    ) -> SnapshotName:
-        """Take a snapshot and give all its bytes to ``sink``, in order; they are checked.
-
-        It holds all that was acknowledged, to anybody, before this was called. Who names a node may
-        do so without a quorum too: then it holds all that any reachable member knew decided.
-
-        Args:
-            sink: Called in a thread, it may block. Until this returns, what it got is incomplete.
-            url: Which node; the first endpoint if None.
-            timeout: Seconds for a snapshot, and without any further slot or piece of it.
-
-        Raises:
-            AdminRefused: The node cannot; the text says why.
-            LookupError: The snapshot was gone before all of it was read. Begin anew.
-            NoReplicaReachable: Nothing came for too long.
-            RequestRefused: No leader could say what was acknowledged, and no node is named.
-        """
-        source = url or self.endpoints[0]
-        told = await ask_members(self._asking(None), self.urls)
-        wanted = await backup.acknowledged_through(
-            decided_through(told.values()), self.barrier, is_node_named=url is not None
-        )
-        take = partial(self.take_snapshot, source, timeout=timeout)
-        name = await backup.snapshot_reflecting(wanted, take, source, timeout)
-        await admin.fetch_snapshot(
-            source, name, sink, self._transport_for, cluster=self._cluster, timeout=timeout
-        )
-        return name
 
     # --- the adapter that state machines' own clients are written against ----
 
@@ -1051,9 +869,3 @@ class _Connection:
 
 def _answers_read(message: ClientAnswer) -> bool:
     return isinstance(message, ReadAnswer)
-
-
-def _status_fields(told: Told) -> dict[str, Any]:
-    if isinstance(told, str):
-        return {"reachable": False, "reason": told}
-    return {"reachable": True, **told}

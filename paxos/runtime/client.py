@@ -1,7 +1,7 @@
 """The client by its earlier import path; it lives in ``paxos.client``."""
 
+from paxos.client.administering import ADMIN_TIMEOUT_S
 from paxos.client.client import (
-    ADMIN_TIMEOUT_S,
     DEFAULT_OPTIONS,
     Answer,
     Client,
