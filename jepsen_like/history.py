@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import heapq
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 from paxos.core.errors import PaxosError
-from paxos.input.text import InputInvalid, read_lines
+from paxos.input import text as text_input
+from paxos.input.text import InputInvalid
 
 NEMESIS = "nemesis"
 """The ``process`` of entries that say what the nemesis did; checkers skip them."""
@@ -103,6 +104,9 @@ Lines = Iterable[tuple[int, str]]
 Entries = Iterable[tuple[int, Entry]]
 """Entries, each with its line."""
 
+Parse = Callable[[str], Entry | None]
+"""Makes an entry of a line, or None of a line that holds none; raises ValueError."""
+
 
 def read_history(path: Path) -> list[Entry]:
     """Read a file of JSON Lines.
@@ -111,8 +115,13 @@ def read_history(path: Path) -> list[Entry]:
         HistoryError: If it is none, or no run can have recorded it. The text names file and line.
         OSError: If it cannot be read.
     """
-    entries = json_entries(read_lines(path))
-    return collect(str(path), entries, process_reused=False).entries
+    return read_lines(path, parse_line, process_reused=False).entries
+
+
+def read_lines(path: Path, parse: Parse, *, process_reused: bool) -> HistoryFile:
+    """Read a file of any format that has an entry in a line; the rest is as in ``collect``."""
+    entries = _parsed(text_input.read_lines(path), parse)
+    return collect(str(path), entries, process_reused=process_reused)
 
 
 def json_entries(lines: Lines) -> Iterator[tuple[int, Entry]]:
@@ -121,13 +130,18 @@ def json_entries(lines: Lines) -> Iterator[tuple[int, Entry]]:
     Raises:
         InputInvalid: If a line is none.
     """
+    return _parsed(lines, parse_line)
+
+
+def _parsed(lines: Lines, parse: Parse) -> Iterator[tuple[int, Entry]]:
     for number, line in lines:
         text = line.strip()
-        if text:
-            try:
-                yield number, parse_line(text)
-            except ValueError as error:
-                raise InputInvalid(str(error), number) from None
+        try:
+            entry = parse(text) if text else None
+        except ValueError as error:
+            raise InputInvalid(str(error), number) from None
+        if entry is not None:
+            yield number, entry
 
 
 def collect(name: str, entries: Entries, *, process_reused: bool) -> HistoryFile:

@@ -22,13 +22,15 @@ import trio
 
 import transports
 from paxos import cluster as cluster_file
+from paxos.client import admin, survey
 from paxos.client import client as client_shell
-from paxos.client import survey
+from paxos.client.administering import ADMIN_TIMEOUT_S
 from paxos.client.near import running_near
 from paxos.cluster import ClusterFile, NodeEntry
-from paxos.core.config import Part
+from paxos.core.config import Configuration, Part
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
+from paxos.core.messages import SnapshotName
 from paxos.core.state_machine import StateMachine
 from paxos.monitoring.service_manager import tell_service_manager
 from paxos.transport import Transport, TransportError
@@ -459,6 +461,59 @@ def _resolve(
         window_max=min(bounds.window_max, max(1, limits.session_requests_max * 4 // 5)),
     )
     return tuple(target.urls.values()), target.cluster, options
+
+
+# --- one request of an administrator ------------------------------------------------------------
+
+
+async def reconfigure(
+    target: Target,
+    configuration: Configuration,
+    *,
+    cluster: str = "",
+    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - ends in an outcome
+    transport_for: TransportFor = transports.transport_for,
+) -> admin.AdminDone:
+    """Do what ``Client.reconfigure`` does, with a client as ``open_client`` makes it."""
+    async with open_client(target, cluster=cluster, transport_for=transport_for) as client:
+        return await client.reconfigure(configuration, timeout=timeout)
+
+
+async def transfer_leader(
+    target: Target,
+    to: NodeId = 0,
+    *,
+    cluster: str = "",
+    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - ends in an outcome
+    transport_for: TransportFor = transports.transport_for,
+) -> admin.AdminDone:
+    """Do what ``Client.transfer_leader`` does, with a client as ``open_client`` makes it."""
+    async with open_client(target, cluster=cluster, transport_for=transport_for) as client:
+        return await client.transfer_leader(to, timeout=timeout)
+
+
+async def take_snapshot(
+    url: str,
+    *,
+    cluster: str = "",
+    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - ends in an outcome
+    transport_for: TransportFor = transports.transport_for,
+) -> SnapshotName:
+    """Have the node at ``url`` take a snapshot; see ``Client.take_snapshot``."""
+    return await admin.take_snapshot(url, transport_for, cluster=cluster, timeout=timeout)
+
+
+async def fetch_snapshot(
+    url: str,
+    name: SnapshotName,
+    write: Callable[[bytes], object],
+    *,
+    cluster: str = "",
+    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - of silence, not of the whole
+    transport_for: TransportFor = transports.transport_for,
+) -> None:
+    """Give ``write`` the bytes of a node's snapshot; see ``paxos.client.admin.fetch_snapshot``."""
+    await admin.fetch_snapshot(url, name, write, transport_for, cluster=cluster, timeout=timeout)
 
 
 # --- clusters in memory -------------------------------------------------------------------------

@@ -1,5 +1,5 @@
-"""How an administrator's request ends, by its earlier import path; see ``paxos.client.admin``."""
+"""Administrators' requests by their earlier import path; they live in ``paxos.client.admin``."""
 
-from paxos.client.admin import AdminDone, AdminRefused
+from paxos.client.admin import AdminDone, AdminRefused, ask_leader, fetch_snapshot, take_snapshot
 
-__all__ = ["AdminDone", "AdminRefused"]
+__all__ = ["AdminDone", "AdminRefused", "ask_leader", "fetch_snapshot", "take_snapshot"]

@@ -21,6 +21,9 @@ GOLDEN = Path(__file__).parent
 WHEEL = GOLDEN / "multipaxos-0.2.0-py3-none-any.whl"
 """Built from commit e21afd8: records of formats 1 and 2, features 1 and 2."""
 
+EXAMPLES = GOLDEN / "examples-0.2.0.tar.gz"
+"""``git archive`` of that commit's ``examples``."""
+
 FEATURES = (1, 2)
 """Of its clusters. One whose file was written without the key ``feature`` has the first."""
 

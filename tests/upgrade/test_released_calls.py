@@ -1,0 +1,89 @@
+"""Every call and command line that the release took is still taken: its wheel says which."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from dataclasses import replace
+from pkgutil import resolve_name
+
+import pytest
+import trio
+
+import paxos
+from jepsen_like import history
+from paxos import service
+from statemachines.edge_config import EdgeConfig
+from tests.golden import release
+from tests.mutation.command import mutants_command
+from tests.upgrade import surface
+
+
+@pytest.fixture(scope="module")
+def released(release_before):
+    program = [sys.executable, surface.__file__]
+    return json.loads(subprocess.check_output(program, env=release.environment(release_before)))
+
+
+def takes(name, before):
+    try:
+        now = surface.arguments(resolve_name(name))
+    except AttributeError:
+        return False
+    return (
+        now["by place"][: len(before["by place"])] == before["by place"]
+        and set(now["all"]) >= set(before["all"])
+        and set(now["required"]) <= set(before["required"])
+    )
+
+
+@pytest.mark.processes
+def test_functions_of_the_release_take_what_they_took(released):
+    assert "paxos:Client.submit" in released["functions"]
+    assert [name for name, had in released["functions"].items() if not takes(name, had)] == []
+
+
+@pytest.mark.processes
+def test_commands_of_the_release_have_the_flags_that_they_had(released):
+    assert "paxos config put --if-value" in released["commands"]
+    handed_on = surface.words("jepsen_like mutants", mutants_command)
+    assert sorted(set(released["commands"]) - {*surface.commands(), *handed_on}) == []
+
+
+def test_history_in_a_format_of_ones_own_is_read_by_its_parser(tmp_path):
+    def parse(line):
+        if line.startswith("#"):
+            return None
+        kind, time = line.split()
+        return history.Entry(0, kind, "read", None, None, int(time))
+
+    path = tmp_path / "own.txt"
+    path.write_text("# kind, time\ninvoke 1\n\nok 2\n")
+    assert history.read_lines(path, parse, process_reused=False).lines == [2, 4]
+    path.write_text("invoke 1\nok soon\n")
+    with pytest.raises(history.HistoryError, match=r"own\.txt:2: "):
+        history.read_lines(path, parse, process_reused=False)
+
+
+def test_administrator_without_a_client_hands_over_changes_members_and_fetches_a_snapshot():
+    async def administer():
+        async with paxos.open_local({"config": EdgeConfig}) as client:
+            await client.config.put("site-7/model", "people-v5")
+            urls = client.endpoints
+            following = [s for s in (await client.status()).values() if s["role"] != "leader"]
+            heir = following[0]["node"]
+            await service.transfer_leader(urls, heir)
+            await client.barrier()
+            assert (await paxos.node_status(urls[heir - 1]))["role"] == "leader"
+
+            now = (await client.governing()).configuration
+            await service.reconfigure(urls, replace(now, version=now.version + 1))
+            assert (await client.governing()).configuration.version == now.version + 1
+
+            pieces = []
+            name = await service.take_snapshot(urls[heir - 1])
+            await service.fetch_snapshot(urls[heir - 1], name, pieces.append)
+            assert b"people-v5" in b"".join(pieces)
+
+    trio.run(administer)
