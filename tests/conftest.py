@@ -6,6 +6,7 @@ examples every time, so that a red run is red again) and everyone else ``dev``.
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import tempfile
@@ -65,6 +66,18 @@ def logs_go_where_they_went() -> Iterator[None]:
     yield
     if structlog.is_configured():
         structlog.reset_defaults()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep modules and tests, which live to the end, from being searched for garbage."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
