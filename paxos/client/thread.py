@@ -296,7 +296,8 @@ class ClientThread:
                     await self._stop.wait()
                     await client.end_leases()
                 finally:
-                    self._nursery = None
+                    # No pass follows: what is told from now on must not wait for the end of one.
+                    self._nursery, self._serves = None, False
                     client.close()  # tells whoever waits how the request ended
                     self.end_pass()  # the client makes no other
                     nursery.cancel_scope.cancel()

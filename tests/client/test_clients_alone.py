@@ -62,8 +62,13 @@ def test_asyncio_calls_that_are_cancelled_leave_the_others_answered(served: Path
     asyncio.run(main())
 
 
+@pytest.mark.parametrize(
+    "call",
+    [lambda client: client.config.put("broken", 2), lambda client: client.barrier()],
+    ids=["single", "with a task"],
+)
 def test_calls_of_a_client_that_breaks_down_end_all_the_same(
-    served: Path, monkeypatch: pytest.MonkeyPatch
+    call: Any, served: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
         async with paxos.open_client(served) as client:
@@ -73,11 +78,14 @@ def test_calls_of_a_client_that_breaks_down_end_all_the_same(
                 raise RuntimeError("broken")
 
             monkeypatch.setattr(client_module.Client, "_transmit", break_down)
-            with pytest.raises(paxos.PaxosError):
-                await asyncio.wait_for(client.config.put("broken", 2), 30)
+            ended.extend(
+                await asyncio.gather(asyncio.wait_for(call(client), 30), return_exceptions=True)
+            )
 
+    ended: list[object] = []  # judged outside: the client's error would hide any other
     with pytest.raises(RuntimeError, match="broken"):
         asyncio.run(main())
+    assert isinstance(ended[0], paxos.PaxosError)
 
 
 def test_client_that_waits_for_an_answer_hears_at_once_that_it_is_closed(served: Path) -> None:
