@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from statemachines.recipes import SECONDS
@@ -25,9 +26,7 @@ if TYPE_CHECKING:
 class OffersRecipes:
     """Part of a client whose methods are awaited. Loads what is asked for: most need little."""
 
-    __slots__ = ()
-
-    @property
+    @cached_property
     def config(self: RecipeClient) -> ConfigStore:
         """The configuration store, which a cluster hosts as state machine "config"."""
         from statemachines.config_store import ConfigStore
