@@ -98,12 +98,13 @@ async def arrive(
 
 async def main(operation: str, number: int, urls: list[str]) -> None:
     """Load the replicas until there are no more lines to read."""
-    async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
+    async with AsyncExitStack() as stack:
         clients = []
         for connection in range(min(number, CONNECTIONS_MAX)):
             first = connection % len(urls)  # each begins with another one
             opening = paxos.open_client([*urls[first:], *urls[:first]])
             clients.append(await stack.enter_async_context(opening))
+        nursery = await stack.enter_async_context(trio.open_nursery())  # ends before they close
         tally = Tally()
         if operation == "arrive":
             nursery.start_soon(arrive, clients, number, tally, nursery)
