@@ -34,6 +34,7 @@ from paxos.core.messages import SnapshotName
 from paxos.core.state_machine import StateMachine
 from paxos.monitoring.service_manager import tell_service_manager
 from paxos.transport import Transport, TransportError
+from statemachines.machine_requests import check_seconds
 
 if TYPE_CHECKING:
     from paxos.client.thread import Opening
@@ -205,13 +206,7 @@ async def open_node(
         check_machine(name, machine)
     if storage is None:
         storage = await trio.to_thread.run_sync(open_storage, cluster, node)
-    if transport_for is transports.transport_for:
-        transport_for = partial(
-            transports.transport_for,
-            origins=cluster.serving.origins,
-            forwarders=cluster.serving.forwarded_by,
-            proxy=cluster.serving.connect_proxy,
-        )
+    transport_for = transports_for(cluster, transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
     members[node] = members[node]._replace(url=url or cluster.listens(node))
@@ -334,6 +329,7 @@ async def open_client(
         ConfigurationInvalid: The cluster file cannot be used.
         TransportError: A URL makes no sense.
     """
+    check_seconds(timeout, "timeout")
     if not _in_trio():
         opening = partial(
             open_client,
@@ -349,8 +345,7 @@ async def open_client(
             yield client
         return
     target = read_target(target)
-    if isinstance(target, ClusterFile) and transport_for is transports.transport_for:
-        transport_for = partial(transport_for, proxy=target.serving.connect_proxy)
+    transport_for = transports_for(target, transport_for)
     endpoints, known, options = _resolve(target)
     if watch_silence is not None:
         options = replace(options, watch_silence_timeout_s=watch_silence)
@@ -368,6 +363,33 @@ async def open_client(
         options=options,
     ) as client:
         yield client
+
+
+def transports_for(
+    target: ClusterFile | Sequence[str], given: TransportFor, node: NodeId | None = None
+) -> TransportFor:
+    """Return what finds transports as a cluster file says: with its certificate and its proxy.
+
+    Args:
+        target: The file, or URLs, which say nothing.
+        given: What the caller said. Unless that is the default, it stands; and so does a
+            certificate that ``transports.show`` was told.
+        node: Which node shows its certificate; None for a client.
+    """
+    if given is not transports.transport_for or not isinstance(target, ClusterFile):
+        return given
+    credentials = None
+    if target.tls is not None and not transports.shows():
+        from paxos.security.credentials import credentials_of  # plain clients start sooner without
+
+        credentials = credentials_of(target, node)
+    return partial(
+        given,
+        origins=target.serving.origins,
+        credentials=credentials,
+        forwarders=target.serving.forwarded_by,
+        proxy=target.serving.connect_proxy,
+    )
 
 
 def _url_of(near: str | NodeId | None, target: Target) -> str | None:

@@ -32,6 +32,7 @@ from statemachines.edge_config_client import (
 )
 from statemachines.edge_config_format import BYTES, JSON, TEXT
 from statemachines.machine_client import Level, MachineClient
+from statemachines.machine_requests import names
 from statemachines.recipes.port import LeaseLost
 
 
@@ -145,7 +146,7 @@ class ConfigStore:
         if lease is None:
             return await self._store.put(key, data, content_type)
         with _lost_leases():
-            return await self._store.put(key, data, content_type, lease.lease)
+            return await self._store.put(key, data, content_type, _number(lease))
 
     async def get(
         self, key: str, *, level: Level = "linearizable", max_age: float | None = None
@@ -232,7 +233,7 @@ class ConfigStore:
         conditions = [Condition(key, "revision", "==", at) for key, at in unchanged.items()]
         number = _number(lease)
         writes = [Put(key, *stored(value), lease=number) for key, value in (put or {}).items()]
-        then: list[Operation] = [*writes, *map(Delete, delete)]
+        then: list[Operation] = [*writes, *map(Delete, names(delete))]
         otherwise = [Get(key) for key in unchanged]
         with _lost_leases():
             result = await self._store.transaction(conditions, then, otherwise)
@@ -298,7 +299,9 @@ def plain(data: bytes, content_type: str) -> Any:
         return data
 
 
-def _number(leased: Leased | None) -> int:
+def _number(leased: Leased | float | None) -> int:
+    if isinstance(leased, int | float):
+        raise TypeError(f"lease is what `client.lease(SECONDS)` or a lock gives, not {leased!r}")
     return 0 if leased is None else leased.lease
 
 

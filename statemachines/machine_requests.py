@@ -6,7 +6,8 @@ is sent, and that an answer is read whole or refused. Which fields there are is 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from numbers import Real
 from typing import Any, cast
 
 from msgpack import UnpackException, packb, unpackb
@@ -29,6 +30,21 @@ def check(what: Callable[..., object], *arguments: object) -> None:
         what(*arguments)
     except CommandFailed as failure:
         raise RequestInvalid(str(failure)) from None
+
+
+def names(given: Iterable[str]) -> tuple[str, ...]:
+    """Return the keys, ids or prefixes that a caller gave. A text is one, not one per letter."""
+    return (given,) if isinstance(given, str) else tuple(given)
+
+
+def check_seconds(value: object, name: str) -> None:
+    """Refuse a duration that is no number, at the call that names it.
+
+    Raises:
+        TypeError: It is a text or a timedelta, for instance.
+    """
+    if not isinstance(value, int | float | Real):  # the first two are told faster
+        raise TypeError(f"{name} is a number of seconds, such as 2.5, not {value!r}")
 
 
 def request(number: int, kind: int, *fields: object) -> bytes:

@@ -17,7 +17,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines import task_log_checks as checks
 from statemachines import task_log_format as form
 from statemachines.machine_requests import RequestInvalid as RequestInvalid
-from statemachines.machine_requests import check, request
+from statemachines.machine_requests import check, names, request
 from statemachines.task_log_format import (
     DEFAULT_LIMITS,
     FORMAT,
@@ -97,7 +97,7 @@ def task_spec(
         _moment(deadline, deadline_in, "the deadline"),
         attempts,
         backoff,
-        tuple(depends_on),
+        names(depends_on),
         _number_of(form.NODE_KINDS, node_kind, "kind of node"),
         tuple(sorted((labels or {}).items())),
         demand,

@@ -16,6 +16,7 @@ from msgpack import UnpackException, packb, unpackb
 
 from paxos.core.errors import PaxosError
 from statemachines import task_log_format as form
+from statemachines.machine_requests import names
 from statemachines.task_log_answers import ChangesCompacted, TaskUnknown
 from statemachines.task_log_client import TaskLogClient
 from statemachines.task_log_format import Task, TaskChange, TaskSpec
@@ -179,7 +180,7 @@ def pipeline(log: TaskLogClient, name: str, steps: Sequence[Step]) -> list[TaskS
     ids: dict[str, str] = {}
     before: Sequence[str] = ()
     for step in steps:
-        after = before if step.after is None else step.after
+        after = before if step.after is None else names(step.after)
         for other in after:
             if other not in ids:
                 raise RequestInvalid(

@@ -28,6 +28,7 @@ __all__ = [
     "schemes",
     "show",
     "shown",
+    "shows",
     "transport_for",
 ]
 
@@ -54,6 +55,11 @@ def show(credentials: Callable[[], Credentials] | None) -> None:
     """
     global _shown
     _shown = credentials
+
+
+def shows() -> bool:
+    """Return whether this process was told by ``show`` what to show."""
+    return _shown is not None
 
 
 def shown() -> Credentials | None:

@@ -9,6 +9,7 @@ from paxos.client.calls import check_choice
 from paxos.core.client import Done
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
+from statemachines.machine_requests import check_seconds
 
 LevelName = Literal["local", "session", "linearizable"]
 """How fresh a read must be; see ``paxos.core.messages.Level``."""
@@ -33,6 +34,7 @@ def freshness(level: LevelName, max_age: float | None) -> Freshness:
         return level
     if level != "linearizable":
         raise ValueError(f"give level={level!r} or max_age, not both")
+    check_seconds(max_age, "max_age")
     if not 0 <= max_age <= MAX_AGE_S:
         raise ValueError(f"max_age is a number of seconds from 0 on, not {max_age!r}")
     return float(max_age)

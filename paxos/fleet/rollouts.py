@@ -47,6 +47,7 @@ from statemachines.edge_config_client import (
     watch_query,
 )
 from statemachines.edge_config_format import JSON
+from statemachines.machine_requests import names
 
 SHARES: Final = (1.0, 10.0, 100.0)
 """Stages after the canary sites, in percent of all sites."""
@@ -144,11 +145,12 @@ class Rollouts:
             CommandFailed: There is a rollout of this name.
         """
         check_name(name)
+        delete, canary = names(delete), names(canary)
         values = [Put(setting, *stored(value)) for setting, value in put.items()]
         if not 0 <= tolerate <= 1 or not 0 <= soak < float("inf"):
             raise RequestInvalid(f"tolerate={tolerate} is no share, or soak={soak} no time")
         check_settings([*put, *delete], sum(len(each.value) for each in values))
-        known = await self._known() if sites is None else sites
+        known = await self._known() if sites is None else names(sites)
         where = ordered(name, [each.removesuffix("/") for each in known], canary)
         check_sites(name, where, [*put, *delete])
         plan = Plan(

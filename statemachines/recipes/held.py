@@ -16,8 +16,12 @@ from typing import Self
 from paxos.core.errors import PaxosError
 from statemachines.edge_config_client import EdgeConfigClient, LeaseEnded
 from statemachines.machine_client import Level
+from statemachines.machine_requests import check_seconds
 from statemachines.recipes import SECONDS
 from statemachines.recipes.port import KeptLease, LeaseLost, RecipeClient, Renewed
+
+HASTY_MAX = 10
+"""After so many leases in a row that were over within a second, no further one is tried."""
 
 
 class Held(ABC):
@@ -40,6 +44,9 @@ class Held(ABC):
         wait: float | None = None,
         machine: str = "config",
     ) -> None:
+        check_seconds(seconds, "the length of a lease")
+        if wait is not None:
+            check_seconds(wait, "wait")
         self._client = client
         self._what = what
         self._seconds = seconds
@@ -69,6 +76,7 @@ class Held(ABC):
 
         Raises:
             TimeoutError: Others had it all the time that was given.
+            LeaseLost: Its lease is shorter than the cluster takes to answer.
         """
         if self._busy:
             raise RuntimeError(f"this object holds {self._what} or waits for it: make another one")
@@ -76,11 +84,24 @@ class Held(ABC):
         until = math.inf if self._wait is None else self._client.leases.now() + self._wait
         waiting = EdgeConfigClient(_Patience(self._client, until, self._what), self._machine)
         try:
-            while not await self._attempt(waiting):
-                pass  # the lease ended on the way: again, under another one
+            await self._attempts(waiting, until)
         except BaseException:
             self._busy = False
             raise
+
+    async def _attempts(self, store: EdgeConfigClient, until: float) -> None:
+        """Take it; where the lease ends on the way, again under another one."""
+        now = self._client.leases.now
+        hasty, began = 0, now()
+        while not await self._attempt(store):
+            hasty, began = (hasty + 1 if now() < began + 1 else 0), now()
+            if hasty == HASTY_MAX:
+                raise LeaseLost(
+                    f"a lease of {self._seconds:g} seconds is over before {self._what} can be"
+                    " taken: give it more `seconds`"
+                )
+            if began >= until:
+                raise TimeoutError(f"{self._what} could not be taken in time")
 
     async def _attempt(self, store: EdgeConfigClient) -> bool:
         leases = self._client.leases

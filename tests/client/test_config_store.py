@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -128,3 +129,28 @@ def test_device_inherits_from_the_nearest_level_that_has_a_setting(run: Any) -> 
             await client.config.effective("eu/")
 
     run(scenario)
+
+
+def test_one_key_in_place_of_a_list_is_deleted_and_not_its_letters(run: Any) -> None:
+    async def scenario(client: Any) -> None:
+        await client.config.transaction({}, put={"a": 1, "b": 2, "ab": 3})
+        await client.config.transaction({}, delete="ab")
+        assert [entry.key for entry in await client.config.list()] == ["a", "b"]
+
+    run(scenario)
+
+
+def test_durations_and_leases_of_a_wrong_type_are_refused_by_name(run: Any) -> None:
+    async def scenario(client: Any) -> None:
+        with pytest.raises(TypeError, match="max_age is a number of seconds"):
+            await client.config.get("a", max_age="1s")
+        with pytest.raises(TypeError, match="wait is a number of seconds"):
+            client.lock("a", wait=timedelta(seconds=5))
+        with pytest.raises(TypeError, match="the length of a lease is a number of seconds"):
+            client.lease("30s")
+        with pytest.raises(TypeError, match=r"lease is what `client.lease\(SECONDS\)`"):
+            await client.config.put("a", 1, lease=30)
+
+    run(scenario)
+    with pytest.raises(TypeError, match="timeout is a number of seconds"):
+        run(scenario, lambda module: module.open_client("tcp://127.0.0.1:1", timeout="5s"))

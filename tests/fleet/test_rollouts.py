@@ -630,3 +630,14 @@ def play(seed: int) -> None:
 def test_drivers_beside_each_other_and_people_who_edit_never_lose_a_value() -> None:
     for seed in range(60):
         play(seed)
+
+
+@trio_test
+async def test_one_name_in_place_of_a_list_is_one_site_or_setting() -> None:
+    store = OneStore()
+    await with_sites(store, ["site-7"])
+    rollouts = Rollouts(Link(store))
+    begun = await rollouts.start("one", {}, delete="fps", sites="site-7", canary="site-7", soak=0)
+    assert begun.sites == ("site-7",)
+    await rollouts.drive("one")
+    assert of_users(await settings(store)) == {}

@@ -243,6 +243,12 @@ def test_pipeline_steps_without_after_follow_the_one_before() -> None:
         pipeline(log, "p", [Step("x", "k", after=["y"]), Step("y", "k")])
 
 
+def test_one_name_in_place_of_a_list_is_one_task_and_not_its_letters() -> None:
+    assert task_spec("t", "k", depends_on="fetch").depends_on == ("fetch",)
+    steps = [Step("fetch", "k"), Step("keep", "k", after="fetch")]
+    assert pipeline(TaskLogClient(Link(OneReplica())), "p", steps)[1].depends_on == ("p/fetch",)
+
+
 # --- references -----------------------------------------------------------------------------------
 
 
