@@ -62,10 +62,8 @@ async def main(directory: Path) -> None:
 
     async with AsyncExitStack() as cloud:
         for node in file.urls:
-            replica = paxos.open_node(file, node, transport_for=transports_of(file, node))
-            await cloud.enter_async_context(replica)
-        client = paxos.open_client(file, transport_for=transports_of(file))
-        config = (await cloud.enter_async_context(client)).config
+            await cloud.enter_async_context(paxos.open_node(file, node))
+        config = (await cloud.enter_async_context(paxos.open_client(file))).config
         await config.put("site-7/fps", 25)
         await config.put("site-7/codec", "h264")
 

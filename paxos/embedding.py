@@ -127,6 +127,7 @@ async def _open_with_client(
     rng: Random | None,
     **more: Any,
 ) -> AsyncIterator[Node]:
+    transport_for = service.transports_for(cluster, transport_for, node)  # its client's, too
     async with service.open_node(
         cluster, node, transport_for=transport_for, rng=rng, **more
     ) as running:

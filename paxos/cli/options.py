@@ -7,7 +7,7 @@ talks to replicas gets one and knows nothing of where it came from.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
@@ -123,7 +123,7 @@ def config_option(required: bool = True) -> Callable[[F], F]:
     return click.option(
         "--config",
         "config_file",
-        type=click.Path(dir_okay=False, path_type=Path),
+        type=click.Path(path_type=Path),
         envvar=ENVIRONMENT if required else None,
         required=required,
         metavar="FILE",
@@ -254,10 +254,10 @@ def resolve_target(
     """
     if config_file is not None and endpoints is not None:
         raise click.UsageError("give --config or --endpoints, not both")
-    named = os.environ.get(ENVIRONMENT)
     if endpoints is not None:
-        _show_certificate_for(endpoints, named)
+        show_certificate_for(endpoints)
         return Target(endpoints, timeout_s, as_json, None, {}, None)
+    named = os.environ.get(ENVIRONMENT)
     if config_file is None:
         if not named:
             raise click.UsageError(
@@ -268,10 +268,11 @@ def resolve_target(
     return target_of(read_cluster(config_file), timeout_s, as_json)
 
 
-def _show_certificate_for(endpoints: tuple[str, ...], named: str | None) -> None:
+def show_certificate_for(endpoints: Iterable[str]) -> None:
     """Show the certificate that the file of the environment names, where one is needed."""
     import transports
 
+    named = os.environ.get(ENVIRONMENT)
     transports.show(None)
     transports.dial_through("")
     if named and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):

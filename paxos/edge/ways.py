@@ -57,6 +57,7 @@ def find_ways(upstream: service.Target, via: str, transport_for: service.Transpo
         TransportError: ``via`` makes no sense.
     """
     target = service.read_target(upstream)
+    transport_for = service.transports_for(target, transport_for)
     urls = target.urls.values() if isinstance(target, ClusterFile) else target
     if not via:
         return Ways(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -46,6 +47,20 @@ def test_every_kind_of_command_works_with_the_file_that_init_wrote(secure: Repli
     (document,) = objects(told)
     assert [node["reachable"] for node in document["nodes"]] == [True] * 3
     assert document["nodes"][0]["certificate"]["name"] == "node 1"
+
+
+def test_edge_that_is_given_urls_shows_the_certificate_of_the_environment(
+    secure: Replicas, tmp_path: Path
+) -> None:
+    site = issued(secure, "client", "site-7", tmp_path / "site-7")
+    command = [sys.executable, "-m", "paxos.cli", "edge", "--upstream", secure.url(1)]
+    command += ["--scope", "site-7/", "--data", tmp_path / "edge", "--listen", "tcp://127.0.0.1:0"]
+    with subprocess.Popen(command, env=os.environ | site, stdout=subprocess.PIPE) as edge:
+        try:
+            assert select.select([edge.stdout], [], [], 60)[0], "it never got its first copy"
+            assert b'"event":"ready"' in edge.stdout.readline()
+        finally:
+            edge.terminate()
 
 
 def test_backup_and_restore_keep_a_cluster_secure(secure: Replicas, tmp_path: Path) -> None:

@@ -15,12 +15,19 @@ import transports
 from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid
-from paxos.security.credentials import credentials_of, transports_of
+from paxos.edge.site import open_edge
+from paxos.security.credentials import credentials_of
 from paxos.testing.processes import free_base_port
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
+
+
+@pytest.fixture(autouse=True)
+def nothing_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Commands that other tests ran in this process have said what it shows."""
+    monkeypatch.setattr(transports, "_shown", None)
 
 
 def found(directory: Path) -> ClusterFile:
@@ -29,11 +36,11 @@ def found(directory: Path) -> ClusterFile:
 
 
 def node_of(file: ClusterFile) -> Any:
-    return paxos.open_node(file, 1, transport_for=transports_of(file, 1))
+    return paxos.open_node(file, 1)
 
 
 def client_of(file: ClusterFile, **options: Any) -> Any:
-    return paxos.open_client(file, transport_for=transports_of(file), **options)
+    return paxos.open_client(file, **options)
 
 
 async def test_clients_of_two_secure_clusters_each_show_their_own_certificate(
@@ -57,23 +64,35 @@ async def test_clients_of_two_secure_clusters_each_show_their_own_certificate(
                 await stranger.config.put("which", "stolen")
 
 
-async def test_asyncio_and_threads_show_what_the_program_said_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("by_url", [False, True], ids=["their file", "said once"])
+async def test_asyncio_and_threads_show_the_certificate_of_their_file_or_what_was_said_once(
+    by_url: bool, tmp_path: Path
 ) -> None:
     secure = found(tmp_path / "c")
-    monkeypatch.setattr(transports, "_shown", credentials_of(secure))
+    target = secure.urls[1] if by_url else secure.path
 
     async def in_asyncio() -> None:
-        async with paxos.open_client(secure) as client:
+        async with paxos.open_client(target) as client:
             await client.config.put("from", "asyncio")
 
     def in_thread() -> object:
         asyncio.run(in_asyncio())
-        with paxos.blocking.open_client(secure) as client:
+        with paxos.blocking.open_client(target) as client:
             return client.config.get("from").value
 
     async with node_of(secure):
+        if by_url:
+            transports.show(credentials_of(secure))
         assert await trio.to_thread.run_sync(in_thread) == "asyncio"
+
+
+async def test_embedded_node_and_edge_show_the_certificates_of_their_file(tmp_path: Path) -> None:
+    secure = found(tmp_path / "c")
+    async with node_of(secure) as node:
+        await node.client.config.put("site-7/fps", 25)
+        site = open_edge(secure, tmp_path / "edge", scope=["site-7/"], listen="tcp://127.0.0.1:0")
+        async with site as edge:
+            assert (await edge.client.config.get("site-7/fps")).value == 25
 
 
 async def test_client_whose_certificate_is_gone_is_told_where_it_should_be(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ import trio
 
 from paxos.cli.cluster.serve import exit_statuses, log_options, stop_when_told, warn_if_open
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.options import read_cluster, show_certificate
+from paxos.cli.options import read_cluster, show_certificate, show_certificate_for
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
 from paxos.cli.task.options import SIZE
@@ -56,7 +56,8 @@ EXAMPLES = [
     "--upstream",
     required=True,
     metavar="FILE|URL,...",
-    help="What to follow: a cluster.toml, or URLs of replicas.",
+    help="What to follow: a cluster.toml, or URLs of replicas. With URLs, the certificate is the"
+    " one that $PAXOS_CONFIG names.",
 )
 @click.option(
     "--scope",
@@ -143,7 +144,9 @@ def edge(
         " waited for the cluster are not in that."
     )
     with exit_statuses(anew, anew):
-        if "://" not in upstream:
+        if "://" in upstream:
+            show_certificate_for(url.strip() for url in upstream.split(","))
+        else:
             show_certificate(read_cluster(Path(upstream)))
         opening = partial(
             site.open_edge,
