@@ -38,6 +38,7 @@ from paxos.edge.requests import (
 )
 from paxos.edge.sender import Sender
 from paxos.edge.ways import Opening
+from paxos.fleet.places import own_prefix, site_of
 from paxos.runtime.observe import NodeLog
 from statemachines.config_copy import ANEW, CORRECTS, GOES_ON
 from statemachines.edge_config_client import (
@@ -136,7 +137,7 @@ class Follower:
         self._cluster = cluster
         self._relay = relay
         self._scope = tuple(scope)
-        self._area = f"{scope[0]}.edge/{name}/"
+        self._area = f"{own_prefix(site_of(scope))}{name}/"
         self._local = local
         self._budget = Budget(rate)
         self._loader = Loader(MACHINE, self._scope, local, self._budget, log)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -37,8 +37,9 @@ from paxos.runtime import observe
 from paxos.runtime.errors import plain_errors
 from paxos.runtime.node import Node
 from paxos.transport import Transport
-from statemachines.edge_config_format import check_prefixes
-from statemachines.machine_requests import RequestInvalid, check
+from statemachines.edge_config_format import DEFAULT_LIMITS, check_prefixes
+from statemachines.edge_config_keys import prefix_fault
+from statemachines.machine_requests import RequestInvalid, check, names
 from transports import address
 from transports.memory import MemoryNetwork
 
@@ -59,6 +60,9 @@ _SILENCE_S = 3600.0
 
 _SCOPE_NAME = "scope.json"
 """Says of which scope the copy is; written once there is one."""
+
+_OWN_KEY_BYTES = 100
+"""An edge's own keys are less than this longer than the first prefix of its scope."""
 
 _COPY = "statemachines.config_copy:ConfigCopy"
 
@@ -107,11 +111,8 @@ async def open_edge(
         StorageError: The data is in use, or damaged, or cannot be written.
         TransportError: ``listen`` cannot be listened on.
     """
-    scope = tuple(scope)
-    try:
-        check(check_prefixes, scope)
-    except RequestInvalid as error:
-        raise ConfigurationInvalid(f"the scope cannot be used: {error}") from None
+    scope = names(scope)
+    _check_prefixes(scope, rules)
     ways = find_ways(upstream, via, transport_for)
     transports.transport_for(listen)
     if pass_on and not listen.startswith("tcp://"):
@@ -140,6 +141,28 @@ async def open_edge(
 
         async with node_thread.beside_asyncio(opening) as beside:
             yield cast(Node, beside)
+
+
+def _check_prefixes(scope: tuple[str, ...], ruled: Iterable[str]) -> None:
+    """Refuse a scope, or the prefix of a rule, in which no key could ever be."""
+    try:
+        check(check_prefixes, scope)
+    except RequestInvalid as error:
+        raise ConfigurationInvalid(f"the scope cannot be used: {error}") from None
+    for prefix in scope:
+        if fault := prefix_fault(prefix, DEFAULT_LIMITS):
+            raise ConfigurationInvalid(f"the scope cannot be used: {fault}")
+    if len(scope[0].encode()) > (longest := DEFAULT_LIMITS.key_bytes_max - _OWN_KEY_BYTES):
+        raise ConfigurationInvalid(
+            f"the scope cannot be used: its first prefix may have {longest} bytes, as the edge"
+            " keeps keys of its own below it"
+        )
+    for prefix in ruled:
+        if not any(prefix.startswith(each) or each.startswith(prefix) for each in scope):
+            raise ConfigurationInvalid(
+                f"the rule for {prefix!r} would never count: write a prefix within the scope"
+                f" ({', '.join(scope)})"
+            )
 
 
 @asynccontextmanager

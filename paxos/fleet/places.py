@@ -44,9 +44,14 @@ def site_of(scope: Sequence[str]) -> str:
     return scope[0].removesuffix("/")
 
 
+def own_prefix(site: str) -> str:
+    """Return what the keys begin with that a site keeps for itself."""
+    return f"{site}/{EDGE}/" if site else f"{EDGE}/"
+
+
 def reports_prefix(site: str) -> str:
     """Return what the keys of all reports of a site begin with."""
-    return f"{site}/{EDGE}/reports/" if site else f"{EDGE}/reports/"
+    return f"{own_prefix(site)}reports/"
 
 
 def report_key(site: str, name: str, *, is_edge: bool) -> str:

@@ -205,11 +205,42 @@ async def test_directory_of_a_replica_is_not_taken_for_an_edge(tmp_path: Path) -
             pass
 
 
+@pytest.mark.parametrize(
+    ("scope", "rules", "why"),
+    [
+        (["a\n"], {}, "the scope cannot be used: bad prefix"),
+        (["/site-7/"], {}, "the scope cannot be used: no key begins with .*write 'site-7/'"),
+        (["site-7/", "global//"], {}, "the scope cannot be used: .*write 'global/'"),
+        (["a" * 1000], {}, "its first prefix may have 924 bytes"),
+        (SCOPE, {"/site-7/": "site-wins"}, r"would never count: .*\(site-7/\)"),
+        (SCOPE, {"": "refuse", "cams/": "site-wins"}, "the rule for 'cams/' would never count"),
+    ],
+    ids=["line end", "slash", "two slashes", "long", "slash in a rule", "rule elsewhere"],
+)
 @trio_test
-async def test_scope_that_no_key_can_have_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationInvalid, match="the scope cannot be used: bad prefix"):
-        async with open_edge([ANY_PORT], tmp_path / "edge", scope=["a\n"]):
+async def test_scope_or_rule_that_no_key_can_have_is_refused(
+    scope: list[str], rules: dict[str, str], why: str, tmp_path: Path
+) -> None:
+    with pytest.raises(ConfigurationInvalid, match=why):
+        async with open_edge([ANY_PORT], tmp_path / "edge", scope=scope, rules=rules):
             pass
+    assert not (tmp_path / "edge").exists()
+
+
+@pytest.mark.parametrize("scope", [["site-7"], "site-7/"], ids=["no slash", "no list"])
+@trio_test
+async def test_scope_as_people_write_it_keeps_the_edges_own_keys_below_the_site(
+    scope: Any, tmp_path: Path
+) -> None:
+    main = Cluster(tmp_path / "cluster")
+    async with main.up() as client, edge_of(main.url, tmp_path / "edge", scope) as edge:
+        await edge.config.put("site-7/fps", 30)
+        await settled(client, "site-7/fps", 30)
+        own = {each.key for each in await client.config.list()} - {"site-7/fps"}
+        assert own
+        assert all(key.startswith("site-7/.edge/") for key in own)
+        with pytest.raises(paxos.CommandFailed):
+            await edge.config.get("spare/fps")
 
 
 @pytest.mark.slow
