@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import difflib
 import os
+import re
 import secrets
 import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -282,10 +283,12 @@ def load(path: str | os.PathLike[str]) -> ClusterFile:
     try:
         text = read_text(path)
     except OSError as error:
-        raise ClusterFileInvalid(
-            f"{path}: cannot be read ({error.strerror}); make one with 'paxos init DIR --replicas"
-            " 3'"
-        ) from error
+        advice = "make one with 'paxos init DIR --replicas 3'"
+        if os.path.isfile(path / FILE_NAME):
+            advice = f"name {path / FILE_NAME}"
+        elif re.fullmatch(r"[^/]+:\d+", str(path)):
+            advice = f"a replica is named by a URL, like tcp://{path}"
+        raise ClusterFileInvalid(f"{path}: cannot be read ({error.strerror}); {advice}") from error
     except InputInvalid as error:
         raise ClusterFileInvalid(f"{path}: {error}") from error
     return parse(text, path)

@@ -13,6 +13,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.edge_config_format import EdgeConfigLimits, check_key, check_pattern
 
 _UNSEEN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
+_UNDECODED = re.compile(r"[\udc80-\udcff]")  # as Python hands on bytes that are not UTF-8
 _SHOWN_MAX = 60
 
 
@@ -43,6 +44,10 @@ def _explained(key: object, failure: str, limits: EdgeConfigLimits) -> str:
         return failure
     if not key.strip("/"):
         return "the key is empty: write a path like site-7/fps"
+    if _UNDECODED.search(key):
+        return (
+            f"bad key {_shown(key)}: it is not UTF-8; is the terminal or file in another encoding?"
+        )
     meant = "/".join(segment for segment in _UNSEEN.sub("", key).split("/") if segment)
     if _UNSEEN.search(key):
         wrong = "it holds a line end or another control character"

@@ -102,7 +102,7 @@ def import_(
         "done",
         result.revision,
         result.slot,
-        f"imported {result.entries} keys",
+        f"imported {result.entries} key{'s' * (result.entries != 1)}",
         entries=result.entries,
     )
 
