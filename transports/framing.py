@@ -37,6 +37,7 @@ SHORT_BYTES_MAX = 0xFFFF
 
 SPEAKS_TLS = "it speaks TLS, and this port speaks none: its url is not tls:// or wss://"
 _TLS_BEGINS = [0x16, 0x03]
+_HTTP_BEGINS = (list(b"HTTP"), list(b"GET "))
 
 _BYTES_ONLY = frozenset({bytes})
 _HEADERS_SHORT = tuple(bytes((0xC4, length)) for length in range(256))
@@ -190,6 +191,8 @@ class FrameCutter:
                 self.fault = f"a {type(each).__name__} where a frame must be"
                 if objects[:2] == _TLS_BEGINS:
                     self.fault = SPEAKS_TLS
+                elif objects[:4] in _HTTP_BEGINS:
+                    self.fault = "it speaks HTTP, as ws:// and wss:// do, and this side does not"
                 break
             frames.append(each)
         return frames

@@ -171,10 +171,16 @@ class Follower:
             except* (RequestRefused, OutcomeUnknown, CommandFailed, AnswerInvalid) as errors:
                 if self._reached:
                     why = str(_first(errors))  # all say the same: there is no link
+                    if errors.subgroup(RequestForbidden) and not self._has_whole_segments:
+                        why += "; or end the scope with a slash: without, it takes in neighbours"
                     self._log.warning("cluster not reached: this edge goes on by itself", why=why)
                 self._reached = False
             await trio.sleep(self._pause_s * (0.5 + self._rng.random()))
             self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
+
+    @property
+    def _has_whole_segments(self) -> bool:
+        return all(prefix[-1:] in "/" for prefix in self._scope)
 
     async def _connect(self) -> None:
         """Find out which cluster it is, and follow that until something goes wrong."""
