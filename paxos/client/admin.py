@@ -31,7 +31,7 @@ from paxos.core.messages import (
     TakeSnapshot,
     TransferLeader,
 )
-from paxos.runtime.urls import distinct
+from paxos.runtime.urls import distinct, troubles_text
 from paxos.transport import Transport
 
 TransportFor = Callable[[str], Transport]
@@ -159,7 +159,7 @@ class _Search:
         self._troubles[url] = why
 
     def troubles(self) -> str:
-        return "; ".join(f"{url}: {why}" for url, why in self._troubles.items()) or "none was tried"
+        return troubles_text(self._troubles) or "none was tried"
 
 
 async def take_snapshot(
@@ -186,7 +186,7 @@ async def take_snapshot(
                     if isinstance(answer, AdminAnswer):
                         raise AdminRefused(answer.text)
     except ConversationFailed as error:
-        raise NoReplicaReachable(f"{url}: {error.reason}") from error
+        raise NoReplicaReachable(troubles_text({url: error.reason})) from error
     raise NoReplicaReachable(f"{url}: no snapshot within {timeout:g} s")
 
 

@@ -36,7 +36,7 @@ from paxos.core.messages import (
     SnapshotName,
     TransferLeader,
 )
-from paxos.runtime.urls import plain
+from paxos.runtime.urls import plain, troubles_text
 from paxos.transport import Transport
 
 ADMIN_TIMEOUT_S = 60.0
@@ -127,9 +127,8 @@ class Administers(ABC):
         told = await ask_members(self._asking(timeout), self.urls)
         latest = latest_configuration(told.values())
         if latest is None:
-            reasons = "; ".join(
-                f"{url}: {each if isinstance(each, str) else 'told none'}"
-                for url, each in told.items()
+            reasons = troubles_text(
+                {url: each if isinstance(each, str) else "told none" for url, each in told.items()}
             )
             raise NoReplicaReachable(f"no node told its configuration ({reasons})")
         return latest

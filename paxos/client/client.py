@@ -74,7 +74,7 @@ from paxos.runtime.clocks import read_slept_us
 from paxos.runtime.errors import plain_errors
 from paxos.runtime.handshake import Hello, Kind
 from paxos.runtime.status import NEWS, members_from
-from paxos.runtime.urls import distinct, plain
+from paxos.runtime.urls import distinct, plain, troubles_text
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 if TYPE_CHECKING:
@@ -626,7 +626,7 @@ class Client(OffersRecipes, Administers):
             return RequestRefused(outcome.reason)
         if self._reader is not None:
             return self._reader.error(outcome)
-        troubles = "; ".join(f"{url}: {why}" for url, why in self._troubles.items())
+        troubles = troubles_text(self._troubles)
         return NoReplicaReachable(f"{outcome.reason} ({troubles})" if troubles else outcome.reason)
 
     # --- the one task --------------------------------------------------------

@@ -8,7 +8,7 @@ all of them together. A node that does not answer is part of the picture, not an
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -21,7 +21,7 @@ from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import FindRequest, StatusAnswer, StatusRequest
 from paxos.runtime.configuration_fields import governing_from
-from paxos.runtime.urls import distinct, plain
+from paxos.runtime.urls import distinct, plain, troubles_text
 from paxos.transport import Transport
 
 Ask = Callable[[str], Awaitable[Mapping[str, Any]]]
@@ -51,10 +51,16 @@ class Survey:
 
     def of(self, member: Member) -> Mapping[str, Any] | None:
         """Return what this member said, in this life; None if it did not answer."""
-        for document in self.documents.values():
+        return next((self.documents[url] for url in self._urls_of(member)), None)
+
+    def url_of(self, member: Member) -> str:
+        """Return where this member answered, which a tunnel may hide; else where it should."""
+        return next(self._urls_of(member), member.url)
+
+    def _urls_of(self, member: Member) -> Iterator[str]:
+        for url, document in self.documents.items():
             if (document["node"], document["incarnation"]) == member.voter:
-                return document
-        return None
+                yield url
 
     @property
     def decided_through(self) -> Slot:
@@ -150,16 +156,27 @@ async def ask_nodes(ask: Ask, urls: Iterable[str]) -> dict[str, Told]:
 
 
 async def ask_members(ask: Ask, endpoints: Iterable[str]) -> dict[str, Told]:
-    """Ask the nodes at ``endpoints``, and every member of whom one of them knows."""
-    told: dict[str, Told] = {}
-    urls = distinct(endpoints)
-    while urls:
-        told |= await ask_nodes(ask, urls)
+    """Ask the nodes at ``endpoints``, and every member of whom one of them knows.
+
+    From here, a member's URL may lead to another cluster, as behind a tunnel. That is no answer.
+    """
+    told = await ask_nodes(ask, distinct(endpoints))
+    clusters = {each.get("cluster_id") for each in told.values() if not isinstance(each, str)}
+
+    async def ask_member(url: str) -> Mapping[str, Any]:
+        document = await ask(url)
+        if (cluster := document.get("cluster_id")) not in clusters:
+            raise NoReplicaReachable(f"a node of another cluster answers there ({cluster})")
+        return document
+
+    while True:
         latest = latest_configuration(told.values())
         members = () if latest is None else latest.configuration.members
         asked = {plain(url) for url in told}
         urls = distinct(each.url for each in members if each.url and plain(each.url) not in asked)
-    return told
+        if not urls:
+            return told
+        told |= await ask_nodes(ask_member, urls)
 
 
 async def survey(ask: Ask, endpoints: Iterable[str]) -> Survey:
@@ -177,8 +194,7 @@ async def survey(ask: Ask, endpoints: Iterable[str]) -> Survey:
     documents = {url: each for url, each in told.items() if not isinstance(each, str)}
     reasons = {url: each for url, each in told.items() if isinstance(each, str)}
     if not documents:
-        why = "; ".join(f"{url}: {reason}" for url, reason in reasons.items())
-        raise NoReplicaReachable(why or "there are no URLs to ask")
+        raise NoReplicaReachable(troubles_text(reasons) or "there are no URLs to ask")
     latest = latest_configuration(told.values())
     if latest is None:
         releases = sorted({str(document.get("version")) for document in documents.values()})

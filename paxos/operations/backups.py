@@ -275,7 +275,8 @@ async def take_backup(
     for member in _sources(found, node):
         empty = BackupHead(cluster_id, member.node, version, 0, 0, "", cluster_file)
         try:
-            return await _take_from(cluster, member, wanted, path, empty, progress)
+            reached = member._replace(url=found.url_of(member))
+            return await _take_from(cluster, reached, wanted, path, empty, progress)
         except (AdminRefused, NoReplicaReachable) as error:
             trouble = error
     if trouble is not None:

@@ -5,7 +5,7 @@ Knows no names: ``localhost`` and ``127.0.0.1`` are two, for they need not be on
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from urllib.parse import urlsplit
 
 
@@ -24,3 +24,8 @@ def distinct(urls: Iterable[str]) -> tuple[str, ...]:
     for url in urls:
         found.setdefault(plain(url), url)
     return tuple(found.values())
+
+
+def troubles_text(reasons: Mapping[str, str]) -> str:
+    """Return why there was no answer at each URL. A reason may name its URL already."""
+    return "; ".join(f"{url}: {why.removeprefix(f'{url}: ')}" for url, why in reasons.items())

@@ -57,3 +57,24 @@ async def test_survey_leaves_out_a_configuration_that_only_a_later_release_can_r
 async def test_survey_that_nobody_answers_says_why_for_each_node() -> None:
     with pytest.raises(NoReplicaReachable, match=r"7001: nobody.*7002: nobody"):
         await survey(Nodes(), [member(1).url, member(2).url])
+
+
+async def test_survey_takes_no_other_cluster_for_a_member_that_is_reached_through_a_tunnel() -> (
+    None
+):
+    far = status(1, THREE) | {"cluster_id": "far", "incarnation": member(1).incarnation}
+    nodes = Nodes(*(status(node, FOUR) | {"cluster_id": "near"} for node in (1, 2, 3, 4)))
+    nodes.documents["tcp://tunnel:1"] = far
+    found = await survey(nodes, ["tcp://tunnel:1"])
+    assert (found.governing.configuration, found.documents) == (THREE, {"tcp://tunnel:1": far})
+    assert set(found.reasons.values()) == {"a node of another cluster answers there (near)"}
+    assert [found.url_of(member(node)) for node in (1, 2)] == ["tcp://tunnel:1", member(2).url]
+
+
+async def test_survey_names_a_url_once_whose_reason_names_it() -> None:
+    async def refuse(url: str) -> Mapping[str, Any]:
+        raise NoReplicaReachable(f"{url}: cannot connect")
+
+    with pytest.raises(NoReplicaReachable) as refused:
+        await survey(refuse, ["tcp://a:1"])
+    assert refused.value.reason == "tcp://a:1: cannot connect"

@@ -43,7 +43,7 @@ def snapshot(target: Target, node: int | None) -> None:
         # One after the other, so that the rest have their disks to themselves.
         for member in asked:
             try:
-                taken.append((member, await cluster.take_snapshot(member.url)))
+                taken.append((member, await cluster.take_snapshot(found.url_of(member))))
             except AdminRefused as error:
                 taken.append((member, error.reason))
             except NoReplicaReachable as error:

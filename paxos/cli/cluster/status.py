@@ -29,6 +29,7 @@ from paxos.cli.output import (
 from paxos.cli.teaching import TaughtCommand
 from paxos.operations.findings import Finding, different_states, findings
 from paxos.operations.overview import cluster_document
+from paxos.runtime.urls import troubles_text
 from paxos.security.credentials import warning
 
 COLUMNS = (
@@ -69,7 +70,7 @@ def status(target: Target, check: bool) -> None:
     if not any(node["reachable"] for node in document["nodes"]):
         if target.json:
             print_json(document)
-        reasons = "; ".join(f"{answer.url}: {answer.reason}" for answer in answers)
+        reasons = troubles_text({answer.url: answer.reason for answer in answers})
         raise CommandError(
             Exit.UNREACHABLE,
             f"no replica answered ({reasons})",
