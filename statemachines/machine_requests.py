@@ -12,11 +12,12 @@ from typing import Any, cast
 
 from msgpack import UnpackException, packb, unpackb
 
+from paxos.core.errors import CopyableError
 from paxos.core.state_machine import CommandFailed
 from statemachines.machine_client import AgedClient, Level, MachineClient
 
 
-class RequestInvalid(ValueError):
+class RequestInvalid(CopyableError, ValueError):
     """The caller asked for something no state could satisfy. Nothing was sent."""
 
 

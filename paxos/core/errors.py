@@ -3,7 +3,21 @@
 from __future__ import annotations
 
 
-class PaxosError(Exception):
+class CopyableError(Exception):
+    """An error that process pools and task queues can hand to another process.
+
+    Python would call the class with the error's text, which is not what most of ours are made of.
+    """
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _copy_of, (type(self), self.args), self.__dict__
+
+
+def _copy_of(kind: type[Exception], args: tuple[object, ...]) -> Exception:
+    return kind.__new__(kind, *args)
+
+
+class PaxosError(CopyableError):
     """Base of every error this library raises on purpose."""
 
 

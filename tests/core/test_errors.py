@@ -1,0 +1,39 @@
+"""Errors arrive whole in another process, as a pool of workers hands them on."""
+
+from __future__ import annotations
+
+import copy
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+
+import pytest
+
+import paxos
+from paxos.fleet.checked_store import Misfit, ValueRefused
+from statemachines.edge_config_client import LeaseEnded, LeasesUnavailable, RevisionCompacted
+
+ERRORS = [
+    paxos.RequestFailed("no such account", 7),
+    paxos.RequestRefused("no replica led"),
+    paxos.OutcomeUnknown("no answer", "17.42"),
+    RevisionCompacted(3, 9),
+    LeaseEnded(5),
+    LeasesUnavailable(),
+    ValueRefused([Misfit("site-7/fps", "*/fps", ())]),
+]
+
+
+def told(error: Exception) -> tuple[type, str, dict[str, object]]:
+    return type(error), str(error), vars(error)
+
+
+@pytest.mark.parametrize("error", ERRORS, ids=lambda error: type(error).__name__)
+def test_copy_of_an_error_has_its_type_text_and_fields(error: Exception) -> None:
+    assert told(copy.deepcopy(error)) == told(error)
+
+
+@pytest.mark.processes
+def test_errors_that_go_through_a_pool_of_processes_come_back_whole() -> None:
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        back = pool.submit(list, ERRORS).result(60)
+    assert list(map(told, back)) == list(map(told, ERRORS))
