@@ -97,6 +97,34 @@ def _thread(config: Path, seconds: float) -> int:
     return writes
 
 
+def _wake_s(seconds: float) -> float:
+    """Return how long it takes to wake one of as many threads, which only fall asleep again."""
+    asleep, all_asleep = [], threading.Lock()
+    all_asleep.acquire()
+    is_over = False
+
+    def sleep() -> None:
+        while not is_over:
+            lock = threading.Lock()
+            lock.acquire()
+            asleep.append(lock)
+            if len(asleep) == UNDER_WAY and asleep[-1] is lock:
+                all_asleep.release()
+            lock.acquire()
+
+    for _ in range(UNDER_WAY):
+        threading.Thread(target=sleep).start()
+    woken, began = 0, time.monotonic()
+    while not is_over:
+        all_asleep.acquire()
+        is_over = time.monotonic() > began + seconds
+        locks, asleep[:] = asleep[:], []
+        for lock in locks:
+            lock.release()
+        woken += UNDER_WAY
+    return (time.monotonic() - began) / woken
+
+
 WAYS: dict[str, Way] = {
     "64 trio tasks": lambda config, seconds: trio.run(_in_loop, config, seconds, _trio_tasks),
     "64 asyncio tasks": lambda *given: asyncio.run(_in_loop(*given, _asyncio_tasks)),
@@ -137,7 +165,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for name, found in rates.items():
         ratio = statistics.median(rate / base for rate, base in zip(found, first, strict=True))
         print(f"| {name} | {statistics.median(found):,.0f} | {ratio:.2f} |")
-    print(f"\nmedians of {options.turns} turns; load average at the end {load_average()}")
+    wake_s, write_s = _wake_s(options.seconds), 1 / statistics.median(first)
+    print(
+        f"\nto wake a thread takes {wake_s * 1e6:.0f} µs without any client: added to a write of"
+        f" 0.2.0's, that alone leaves {write_s / (write_s + wake_s):.2f}"
+    )
+    print(f"medians of {options.turns} turns; load average at the end {load_average()}")
 
 
 if __name__ == "__main__":
