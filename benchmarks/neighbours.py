@@ -1,6 +1,6 @@
 """What clients notice of 2,000 connections that mean no good: the same load without and with them.
 
-``python -m benchmarks.neighbours [--rounds 5] [--plain] [--json FILE]``: writes one after the other
+``python -m benchmarks.neighbours [--rounds 15] [--plain] [--json FILE]``: writes one after the other
 from four connections, to a secure cluster, in turns; the crowd (see ``benchmarks.crowd``) is at the
 leader's port. Asked for is that the 99th percentile of latency grows by less than a quarter.
 """
@@ -88,7 +88,7 @@ def measure(rounds: int, duration_s: float, secure: bool, parent: Path | None) -
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure and print; returns 1 if clients notice more than they may."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=15, help="five say little of a p99")
     parser.add_argument("--duration", type=float, default=5.0, help="of each load, in seconds")
     parser.add_argument("--plain", action="store_true", help="a cluster without encryption")
     parser.add_argument("--directory", type=Path, help="where data is written")

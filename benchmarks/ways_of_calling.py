@@ -1,9 +1,9 @@
-"""Writes per second from trio, asyncio and plain threads, with 64 under way, on the same replicas.
+"""Writes per second from trio, asyncio and plain threads, with as many under way, on the same replicas.
 
 They take turns, so that what else the machine does disturbs all of them alike: compare the ratios.
 Those are to the trio client of release 0.2.0, which runs from its wheel in ``tests/golden``.
 
-    python -m benchmarks.ways_of_calling
+    python -m benchmarks.ways_of_calling [--under-way 1 16 64]
 """
 
 from __future__ import annotations
@@ -29,11 +29,10 @@ from paxos.cluster import load
 from statemachines.edge_config_client import put_command
 from tests.golden import release
 
-UNDER_WAY = 64
 COMMAND = put_command("site-7/fps", b"25")
 
-Way = Callable[[Path, float], int]
-"""Writes for so many seconds; returns how often."""
+Way = Callable[[Path, float, int], int]
+"""Writes for so many seconds, with so many under way; returns how often."""
 
 
 async def _write_in_loop(client: Any, seconds: float, together: Callable[..., Any]) -> int:
@@ -51,24 +50,24 @@ async def _write_in_loop(client: Any, seconds: float, together: Callable[..., An
     return writes
 
 
-async def _trio_tasks(write: Callable[[], Awaitable[None]]) -> None:
+async def _trio_tasks(count: int, write: Callable[[], Awaitable[None]]) -> None:
     async with trio.open_nursery() as nursery:
-        for _ in range(UNDER_WAY):
+        for _ in range(count):
             nursery.start_soon(write)
 
 
-async def _asyncio_tasks(write: Callable[[], Awaitable[None]]) -> None:
-    await asyncio.gather(*(write() for _ in range(UNDER_WAY)))
+async def _asyncio_tasks(count: int, write: Callable[[], Awaitable[None]]) -> None:
+    await asyncio.gather(*(write() for _ in range(count)))
 
 
-async def _in_loop(config: Path, seconds: float, together: Callable[..., Any]) -> int:
+async def _in_loop(config: Path, seconds: float, count: int, together: Callable[..., Any]) -> int:
     async with paxos.open_client(config) as client:
-        return await _write_in_loop(client, seconds, together)
+        return await _write_in_loop(client, seconds, partial(together, count))
 
 
-def _threads(config: Path, seconds: float) -> int:
+def _threads(config: Path, seconds: float, count: int) -> int:
     """Write from as many threads, one call at a time in each."""
-    writes = [0] * UNDER_WAY
+    writes = [0] * count
     with paxos.blocking.open_client(config) as client:
         client.submit("config", COMMAND)
         end = time.monotonic() + seconds
@@ -78,7 +77,7 @@ def _threads(config: Path, seconds: float) -> int:
                 client.submit("config", COMMAND)
                 writes[number] += 1
 
-        threads = [threading.Thread(target=write, args=(each,)) for each in range(UNDER_WAY)]
+        threads = [threading.Thread(target=write, args=(each,)) for each in range(count)]
         for thread in threads:
             thread.start()
         for thread in threads:
@@ -86,19 +85,19 @@ def _threads(config: Path, seconds: float) -> int:
     return sum(writes)
 
 
-def _thread(config: Path, seconds: float) -> int:
+def _thread(config: Path, seconds: float, count: int) -> int:
     """Write from one thread, which submits as many at a time."""
     writes = 0
     with paxos.blocking.open_client(config) as client:
         client.submit("config", COMMAND)
         end = time.monotonic() + seconds
         while time.monotonic() < end:
-            writes += len(client.submit_many("config", [COMMAND] * UNDER_WAY))
+            writes += len(client.submit_many("config", [COMMAND] * count))
     return writes
 
 
-def _wake_s(seconds: float) -> float:
-    """Return how long it takes to wake one of as many threads, which only fall asleep again."""
+def _wake_s(seconds: float, count: int) -> float:
+    """Return how long it takes to wake one of so many threads, which only fall asleep again."""
     asleep, all_asleep = [], threading.Lock()
     all_asleep.acquire()
     is_over = False
@@ -108,11 +107,11 @@ def _wake_s(seconds: float) -> float:
             lock = threading.Lock()
             lock.acquire()
             asleep.append(lock)
-            if len(asleep) == UNDER_WAY and asleep[-1] is lock:
+            if len(asleep) == count and asleep[-1] is lock:
                 all_asleep.release()
             lock.acquire()
 
-    for _ in range(UNDER_WAY):
+    for _ in range(count):
         threading.Thread(target=sleep).start()
     woken, began = 0, time.monotonic()
     while not is_over:
@@ -121,28 +120,41 @@ def _wake_s(seconds: float) -> float:
         locks, asleep[:] = asleep[:], []
         for lock in locks:
             lock.release()
-        woken += UNDER_WAY
+        woken += count
     return (time.monotonic() - began) / woken
 
 
 WAYS: dict[str, Way] = {
-    "64 trio tasks": lambda config, seconds: trio.run(_in_loop, config, seconds, _trio_tasks),
-    "64 asyncio tasks": lambda *given: asyncio.run(_in_loop(*given, _asyncio_tasks)),
-    "64 threads": _threads,
-    "1 thread, submit_many of 64": _thread,
+    "trio tasks": lambda *given: trio.run(_in_loop, *given, _trio_tasks),
+    "asyncio tasks": lambda *given: asyncio.run(_in_loop(*given, _asyncio_tasks)),
+    "threads": _threads,
+    "1 thread, submit_many": _thread,
 }
 
 
-def _released(unpacked: Path, config: Path, seconds: float) -> int:
+def _released(unpacked: Path, config: Path, seconds: float, count: int) -> int:
     """Write from trio tasks, in a process in which ``paxos`` is the release."""
     urls = list(load(config).urls.values())  # it cannot read the file of a later release
     program = (
         "from benchmarks.ways_of_calling import WAYS;"
-        f" print(WAYS['64 trio tasks']({urls!r}, {seconds}))"
+        f" print(WAYS['trio tasks']({urls!r}, {seconds}, {count}))"
     )
     environment = release.environment(unpacked)
     environment["PYTHONPATH"] += f"{os.pathsep}{Path(__file__).parent.parent}"
     return int(subprocess.check_output([sys.executable, "-c", program], env=environment))
+
+
+def _tell(count: int, rates: dict[str, list[float]], wake_s: float) -> None:
+    first = next(iter(rates.values()))
+    print(f"\n| {count} under way, from | writes per second | of 0.2.0's |\n|---|---|---|")
+    for name, found in rates.items():
+        ratio = statistics.median(rate / base for rate, base in zip(found, first, strict=True))
+        print(f"| {name} | {statistics.median(found):,.0f} | {ratio:.2f} |")
+    write_s = 1 / statistics.median(first)
+    print(
+        f"\nto wake a thread takes {wake_s * 1e6:.0f} µs without any client: added to a write of"
+        f" 0.2.0's, that alone leaves {write_s / (write_s + wake_s):.2f}"
+    )
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -150,27 +162,21 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--turns", type=int, default=7)
     parser.add_argument("--seconds", type=float, default=1.0, help="of each turn")
+    parser.add_argument("--under-way", type=int, nargs="+", default=[1, 16, 64])
     parser.add_argument("--directory", type=Path, help="where data is kept")
     options = parser.parse_args(arguments)
+    seconds = options.seconds
     with founded("ways", 3, options.directory) as cluster:
         released = partial(_released, release.unpack_release(cluster.owned.directory))
-        ways = {"64 trio tasks of 0.2.0": released, **WAYS}
-        rates: dict[str, list[float]] = {name: [] for name in ways}
+        ways = {"trio tasks of 0.2.0": released, **WAYS}
         cluster.serve_all()
-        for _ in range(options.turns):
-            for name, way in ways.items():
-                rates[name].append(way(cluster.config, options.seconds) / options.seconds)
-    first = next(iter(rates.values()))
-    print("| from | writes per second | of 0.2.0's |\n|---|---|---|")
-    for name, found in rates.items():
-        ratio = statistics.median(rate / base for rate, base in zip(found, first, strict=True))
-        print(f"| {name} | {statistics.median(found):,.0f} | {ratio:.2f} |")
-    wake_s, write_s = _wake_s(options.seconds), 1 / statistics.median(first)
-    print(
-        f"\nto wake a thread takes {wake_s * 1e6:.0f} µs without any client: added to a write of"
-        f" 0.2.0's, that alone leaves {write_s / (write_s + wake_s):.2f}"
-    )
-    print(f"medians of {options.turns} turns; load average at the end {load_average()}")
+        for count in options.under_way:
+            rates: dict[str, list[float]] = {name: [] for name in ways}
+            for _ in range(options.turns):
+                for name, way in ways.items():
+                    rates[name].append(way(cluster.config, seconds, count) / seconds)
+            _tell(count, rates, _wake_s(seconds, count))
+    print(f"\nmedians of {options.turns} turns; load average at the end {load_average()}")
 
 
 if __name__ == "__main__":
