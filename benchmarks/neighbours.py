@@ -1,8 +1,8 @@
 """What clients notice of 2,000 connections that mean no good: the same load without and with them.
 
-``python -m benchmarks.neighbours [--rounds 15] [--plain] [--json FILE]``: writes one after the other
-from four connections, to a secure cluster, in turns; the crowd (see ``benchmarks.crowd``) is at the
-leader's port. Asked for is that the 99th percentile of latency grows by less than a quarter.
+``python -m benchmarks.neighbours [--rounds 15] [--plain] [--json FILE]``: writes one after the
+other from four connections, to a secure cluster, in turns; the crowd (see ``benchmarks.crowd``) is
+at the leader's port. Asked for is that the p99 of latency grows by less than a quarter.
 """
 
 from __future__ import annotations

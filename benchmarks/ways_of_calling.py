@@ -1,4 +1,4 @@
-"""Writes per second from trio, asyncio and plain threads, with as many under way, on the same replicas.
+"""Writes per second from trio, asyncio and plain threads, on the same replicas.
 
 They take turns, so that what else the machine does disturbs all of them alike: compare the ratios.
 Those are to the trio client of release 0.2.0, which runs from its wheel in ``tests/golden``.
