@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 
@@ -24,6 +25,16 @@ def test_known_bug_applies_to_todays_source(bug: Patch, tmp_path: Path) -> None:
     assert bug.edits
     for file, _, _ in bug.edits:
         assert (tmp_path / file).read_text() != (ROOT / file).read_text()
+
+
+@EACH
+def test_known_bug_uses_no_attribute_that_is_gone(bug: Patch) -> None:
+    """It would be found for that, whether or not anything sees the bug."""
+    added = "".join(new for _, _, new in bug.edits)
+    made = set(re.findall(r"(?:def |self\.)(\w+)(?:\(self|(?:: [^=\n]+)? = )", added))
+    for file, _, new in bug.edits:
+        there = set(re.findall(r"\w+", (ROOT / file).read_text(encoding="utf-8")))
+        assert set(re.findall(r"self\.(\w+)", new)) <= there | made
 
 
 @EACH
