@@ -16,8 +16,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from paxos.core.errors import PaxosError
+from paxos.input.text import read_text
 from paxos.security import making
 from paxos.security.identity import Role, check_name
+from paxos.security.revoked import read_revoked
 from paxos.security.settings import NODE, TlsSettings
 from paxos.storage.disk import rename_durably, sync_written
 
@@ -181,6 +183,7 @@ class Authority:
 
         Raises:
             AuthorityRefused: There is no register here.
+            CredentialsInvalid: The file of revoked ones cannot be used.
             OSError: It could not be read.
         """
         try:
@@ -190,7 +193,7 @@ class Authority:
                 f"{self.directory / _ISSUED}: nobody issued certificates here",
                 "Run this where `paxos init --secure` ran.",
             ) from error
-        revoked = {line.partition(" ")[0] for line in self._revoked_lines()}
+        revoked = read_revoked(self.revoked)
         found = []
         for line in lines:
             serial, ends, role, name = line.split(" ")
@@ -212,11 +215,17 @@ class Authority:
         ]
         text = "".join(f"{each.serial} {each}\n" for each in found)
         if text:
+            self._make_plain()
             _append(self.revoked, text)
         return found
 
-    def _revoked_lines(self) -> list[str]:
-        return self.revoked.read_text(encoding="utf-8").splitlines()
+    def _make_plain(self) -> None:
+        """Make of what an editor saved a file that lines in UTF-8 can be added to."""
+        plain = (read_text(self.revoked).removesuffix("\n") + "\n").encode()
+        if plain != self.revoked.read_bytes():
+            mode = self.revoked.stat().st_mode
+            _write(self.revoked, plain)
+            self.revoked.chmod(mode)
 
     def equip(self, settings: TlsSettings, directory: Path) -> None:
         """Put beside another cluster file what its ``[tls]`` names and all share.

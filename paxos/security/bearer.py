@@ -13,8 +13,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from paxos.core.errors import ensure
-from paxos.security.credentials import Credentials, Expelled, read_revoked, trusting
+from paxos.security.credentials import Credentials, Expelled, trusting
 from paxos.security.identity import Identity, Role, identify
+from paxos.security.revoked import read_revoked
 from paxos.security.settings import CredentialFiles
 from paxos.security.tokens import frame_of
 

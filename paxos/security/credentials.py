@@ -22,6 +22,7 @@ from weakref import WeakSet
 import transports
 from paxos.runtime import handshake
 from paxos.security.identity import Identity, Role, identify
+from paxos.security.revoked import read_revoked
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
 from paxos.security.tokens import ENVIRONMENT, shown_in
 
@@ -211,7 +212,7 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
                 f"{cluster.path}: it names no certificates, and an encrypted connection needs them:"
                 " `paxos init --secure` writes a file whose [tls] does"
             )
-        token = os.environ.get(ENVIRONMENT, "") if node is None else ""
+        token = os.environ.get(ENVIRONMENT, "").strip() if node is None else ""
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
         if token:
             from paxos.security.bearer import Bearer  # it stands on this module
@@ -343,20 +344,3 @@ def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]
             f" the authorities are those of {files.authority}"
         ) from error
     return judging.getpeercert() or {}
-
-
-def read_revoked(path: Path | None) -> Mapping[str, str]:
-    """Return what is told of each certificate that counts no more, by its serial number.
-
-    Raises:
-        CredentialsInvalid: The file cannot be read.
-    """
-    if path is None:
-        return {}
-    try:
-        lines = path.read_text(encoding="utf-8").splitlines()
-    except (OSError, UnicodeDecodeError) as error:
-        # To go on without it would let in whom it names.
-        raise CredentialsInvalid(f"{path}: revoked certificates cannot be read: {error}") from error
-    rows = [line.partition(" ") for line in map(str.strip, lines) if line and line[0] != "#"]
-    return {number.lower().lstrip("0"): told for number, _, told in rows}

@@ -13,6 +13,7 @@ from paxos.cli.options import ENVIRONMENT
 from paxos.security.authority import Authority
 from paxos.security.credentials import credentials_of
 from paxos.security.identity import Role
+from paxos.security.revoked import read_revoked
 from tests.cli.replicas import objects, paxos
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
@@ -108,6 +109,27 @@ def test_revoked_certificates_are_those_of_that_name_only(founded: Path, tmp_pat
     # What is issued afterwards counts.
     (new,) = cert(founded, "issue", "client", "alice", str(tmp_path / "alice"))
     assert cert(founded, "list")[-1]["state"] == new["state"] == "counts"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_revocation_counts_behind_a_last_line_that_an_editor_left_open(
+    founded: Path, tmp_path: Path, encoding: str
+) -> None:
+    cert(founded, "issue", "client", "alice", str(tmp_path / "alice"))
+    revoked = founded.parent / "tls" / "revoked.txt"
+    revoked.write_text("# who left", encoding=encoding)
+    revoked.chmod(0o644)
+    (gone,) = cert(founded, "revoke", "client", "alice")
+    assert list(read_revoked(revoked)) == [gone["serial"]]
+    assert revoked.stat().st_mode & 0o777 == 0o644
+
+
+def test_cluster_whose_file_is_in_utf_16_gets_certificates(tmp_path: Path) -> None:
+    assert paxos("init", str(tmp_path), "--replicas", "1").exit_code == 0
+    config = tmp_path / "cluster.toml"
+    config.write_text(config.read_text(), encoding="utf-16")
+    assert paxos("cert", "found", "--config", str(config)).exit_code == 0
+    assert credentials_of(cluster.load(config))().own.name == "admin"
 
 
 def test_cert_of_a_cluster_without_an_authority_says_so(tmp_path: Path) -> None:

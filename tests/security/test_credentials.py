@@ -9,6 +9,7 @@ import pytest
 from paxos.security import credentials as module
 from paxos.security.credentials import ENDS_SOON_S, Credentials, warning
 from paxos.security.identity import Identity, Role
+from paxos.security.revoked import read_revoked
 from paxos.security.settings import CredentialsInvalid
 from tests.security.certificates import Certificates
 
@@ -49,6 +50,30 @@ def test_certificate_is_revoked_while_the_process_runs(certificates: Certificate
     # That the list is gone must not let anybody in again.
     certificates.revoked.unlink()
     assert credentials.own.fault == "its certificate was revoked"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"\xef\xbb\xbf0A1B2C3D\r\n",
+        "0a1b2c3d\r\n".encode("utf-16"),
+        b"serial=0A1B2C3D",
+        b"0x0a1b2c3d\tleft in May",
+        b"  0a:1b:2c:3d\n",
+        b"0a 1b 2c 3d  as Windows shows it",
+    ],
+    ids=["mark", "utf-16", "openssl", "tab", "colons", "spaces"],
+)
+def test_serial_number_as_people_write_it_is_revoked(line: bytes, tmp_path: Path) -> None:
+    (tmp_path / "revoked").write_bytes(line)
+    assert list(read_revoked(tmp_path / "revoked")) == ["a1b2c3d"]
+
+
+@pytest.mark.parametrize("line", ["client alice", "-----BEGIN X509 CRL-----", "0a1b,2c3d"])
+def test_line_that_revokes_nothing_is_refused_by_its_number(line: str, tmp_path: Path) -> None:
+    (tmp_path / "revoked").write_text(f"# who left\n{line}\n")
+    with pytest.raises(CredentialsInvalid, match="line 2 does not begin with a serial number"):
+        read_revoked(tmp_path / "revoked")
 
 
 def test_credentials_that_nobody_would_take_are_refused_at_the_start(

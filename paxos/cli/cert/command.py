@@ -21,6 +21,7 @@ from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_tabl
 from paxos.cli.teaching import TaughtCommand, TaughtGroup
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
 from paxos.core.errors import ConfigurationInvalid
+from paxos.input.text import read_text
 from paxos.security.authority import (
     UPGRADE_SETTINGS,
     Authority,
@@ -71,7 +72,7 @@ def found(*, config_file: Path) -> None:
         )
     with _exit_statuses():
         Authority(config_file.parent, cluster.cluster).found(cluster.urls)
-        text = with_tls(config_file.read_text(encoding="utf-8"), UPGRADE_SETTINGS)
+        text = with_tls(read_text(config_file), UPGRADE_SETTINGS)
         write_durably(config_file, text)
     print_line(f"{config_file} names certificates of its nodes and an administrator, in tls")
     print_line("start each node again with it; then take out `plain = true`, and do so once more")
