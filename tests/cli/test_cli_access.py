@@ -59,6 +59,16 @@ def test_client_does_what_was_granted_and_no_more(secure: Replicas, tmp_path: Pa
     assert not (tmp_path / "b").exists()
 
 
+def test_grant_that_would_allow_nothing_of_what_was_meant_is_refused(secure: Replicas) -> None:
+    for words, why in [
+        (("bob", "read", "site-7/*"), "no wildcards"),
+        (("bob,eve", "read"), "WHO is one name"),
+        (("bob", "read", "--machine", "confg"), "no state machine 'confg': there are config"),
+    ]:
+        refused = secure("access", "grant", *words)
+        assert (refused.exit_code, why in refused.output) == (2, True), refused.output
+
+
 def test_revoked_right_is_gone_at_once(secure: Replicas, tmp_path: Path) -> None:
     eve = somebody(secure, "eve", tmp_path / "eve")
     assert secure("access", "grant", "group:readers", "read").exit_code == 0
@@ -94,7 +104,7 @@ def test_program_without_a_certificate_shows_a_token_until_it_is_revoked(
 ) -> None:
     made = secure("access", "token", "ci")
     assert made.exit_code == 0, made.output
-    shown = {ENVIRONMENT: str(secure.config), "PAXOS_TOKEN": made.stdout.strip()}
+    shown = {ENVIRONMENT: str(secure.config), "PAXOS_TOKEN": made.stdout}  # with its line end
     assert secure("access", "grant", "ci", "write", "builds").exit_code == 0
 
     def writes(key: str) -> Result:

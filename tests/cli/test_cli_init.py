@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import tomllib
 from pathlib import Path
 
@@ -117,6 +118,23 @@ def test_init_for_several_machines_parts_what_each_needs(tmp_path: Path) -> None
         files -= {f"machine-{node}/tls/{name}.pem" for name in ("authority", f"node-{node}")}
     assert files == {"tls/authority.pem", "tls/administrator-admin.pem"}
     assert credentials_of(here)().own.name == "admin"
+
+
+def test_init_takes_machines_as_people_name_them_and_no_urls(tmp_path: Path) -> None:
+    made = paxos("init", str(tmp_path / "c"), "--host", "a.example, 10.0.0.7", "--host", "fd00::3")
+    assert made.exit_code == 0, made.output
+    assert list(cluster.load(tmp_path / "c" / "cluster.toml").urls.values()) == [
+        f"tcp://{host}:7001" for host in ("a.example", "10.0.0.7", "[fd00::3]")
+    ]
+    for host in ("a.example:7001", "tcp://a.example:7001", "a b"):
+        refused = paxos("init", str(tmp_path / "d"), "--host", host)
+        assert (refused.exit_code, "is no name or address" in refused.stderr) == (2, True)
+
+
+def test_init_prints_commands_that_a_shell_takes_whatever_the_directory(tmp_path: Path) -> None:
+    made = paxos("init", str(tmp_path / "my cluster"), "--replicas", "1")
+    words = shlex.split(made.stdout.splitlines()[1], comments=True)
+    assert words[3] == str(tmp_path / "my cluster" / "cluster.toml")
 
 
 @pytest.mark.parametrize("options", [[], ["--replicas", "1", "--host", "a.example"]])

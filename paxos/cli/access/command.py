@@ -73,6 +73,19 @@ def _meant(who: str, rights: str, path: str, machine: str) -> list[Grant]:
     return grants
 
 
+def _refuse_slips(target: Target, who: str, path: str, machine: str) -> None:
+    """Refuse a grant that would be taken, and allow nothing of what was meant."""
+    if "*" in path.split("/"):
+        raise click.UsageError(
+            "a path has no wildcards, and counts for all below it: leave out * and what follows"
+        )
+    if "," in who.replace(", ", ""):  # "Doe, Jane" is one, in a company's certificate
+        raise click.UsageError("WHO is one name: grant each its rights, or grant them to a group")
+    if machine and target.file is not None and machine not in target.file.machines:
+        known = ", ".join(target.file.machines)
+        raise click.UsageError(f"there is no state machine {machine!r}: there are {known}")
+
+
 @access.command(
     cls=TaughtCommand,
     examples=[
@@ -103,6 +116,7 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
     others: revoke those once you have granted what is needed.
     """
     grants = _meant(who, rights, path, machine)
+    _refuse_slips(target, who, path, machine)
 
     async def change(rights: Access) -> list[Grant]:
         told = await rights.everything()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from pathlib import Path
 
 import click
@@ -101,6 +103,7 @@ def init(
 
     if (replicas is None) is not bool(hosts):
         raise click.UsageError("give --replicas for this machine, or --host for each of several")
+    hosts = tuple(_host(each.strip()) for given in hosts for each in given.split(","))
     try:
         made = cluster.found(
             directory,
@@ -130,11 +133,24 @@ def init(
     for node, path in parts.items():
         start = f"paxos serve --config cluster.toml --node {node}"
         print_line(f"  {path}: move it to {hosts[node - 1]}; in it: {start}")
+    config = shlex.quote(str(made.path))
     for entry in made.nodes if not parts else ():
-        print_line(f"  paxos serve --config {made.path} --node {entry.id}    # {entry.url}")
+        print_line(f"  paxos serve --config {config} --node {entry.id}    # {entry.url}")
     if secure:
         key = made.path.parent / "tls" / "authority.key"
         print_line(f"connections are encrypted; whoever has {key} can join: keep it off the nodes")
+
+
+def _host(text: str) -> str:
+    """Return a machine's name or address as it stands in a URL."""
+    if re.fullmatch(r"[\w.-]+|\[[^]]+\]", text):
+        return text
+    if text.count(":") > 1 and "/" not in text and "[" not in text:
+        return f"[{text}]"
+    raise click.UsageError(
+        f"--host {text!r} is no name or address, like a.example or 10.0.0.7: the port is"
+        " --base-port, the scheme --transport"
+    )
 
 
 def _named_machine(text: str) -> tuple[str, str]:

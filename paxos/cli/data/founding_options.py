@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import wraps
@@ -95,7 +96,8 @@ def tell_founded(made: ClusterFile, through: int, as_json: bool, rights: Rights)
         return
     print_line(f"founded cluster {made.cluster} in {made.path}; it goes on after slot {through}")
     for entry in made.nodes:
-        print_line(f"  paxos serve --config {made.path} --node {entry.id}    # {entry.url}")
+        config = shlex.quote(str(made.path))
+        print_line(f"  paxos serve --config {config} --node {entry.id}    # {entry.url}")
     if rights.grants and made.tls is None:
         print_line(
             "  its rights are left out: nobody can prove a name here, and all may do everything"
