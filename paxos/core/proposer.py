@@ -63,7 +63,8 @@ class Attempt:
 
     Attributes:
         pending: Submissions that wait for a slot.
-        prepared: The clocks when the Prepare last left.
+        began: The clocks when the Prepare was first made.
+        prepared: Those when it last left.
         parts: Incomplete answers to it, by ``above``.
         promised: Who has completely answered it.
         unknown: Slots of which a promise says nothing, as damage hides what was accepted there:
@@ -85,6 +86,7 @@ class Attempt:
     """
 
     pending: Submissions
+    began: Instant = _NEVER
     prepared: Instant = _NEVER
     parts: dict[Voter, dict[Slot, Promise]] = field(default_factory=dict)
     promised: set[Voter] = field(default_factory=set)
@@ -231,6 +233,7 @@ class Proposer:
         self._issued = max(self._issued, above).next_for(self._me.node)
         self.ballot = self._issued
         self.phase = Phase.PREPARING
+        self._attempt.began = now
         self._issuing = self._attempt.lacking = True
         for slot, value in ahead.items():
             self._merge(Report(slot, None, value))
@@ -262,7 +265,7 @@ class Proposer:
         if parts is None:
             return []
         attempt.promised.add(sender)
-        waited_us = now.elapsed - attempt.prepared.elapsed
+        waited_us = now.elapsed - attempt.began.elapsed  # it may answer any copy of the Prepare
         if waited_us <= self._timing.election_timeout_s * 1e6:
             # Else it may have lain here while this process was paused, or its machine slept.
             self._clock.read(sender, promise.clock, now)

@@ -251,6 +251,21 @@ def test_clocks_in_promises_that_lay_there_while_the_machine_slept_do_not_count(
     assert accept.value.calendar == 61_100_000
 
 
+def test_clocks_in_old_promises_do_not_count_although_the_prepare_was_just_repeated() -> None:
+    later = Instant(60.0, 61_000_000)
+    proposer = new(feature=FEATURE_CALENDAR)
+    proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
+    proposer.handle_own_prepare(Prepare(proposer.ballot, 0))
+    assert proposer.resend({}, 0, later)
+    for voter in (SECOND, THIRD):
+        proposer.handle_promise(voter, promise(proposer), 0, later)
+    assert proposer.start_leading(0)
+    proposer.start_clock(0, later)
+    proposer.submit(1, b"v")
+    (accept,) = proposer.propose(0, 0, later)
+    assert accept.value.calendar == 61_000_000
+
+
 def test_stamp_has_the_voters_clock_and_is_fixed_with_the_value() -> None:
     proposer = leading(new(feature=FEATURE_CALENDAR))
     proposer.start_clock(0, at(0.0))
