@@ -62,6 +62,23 @@ def test_time_that_a_new_leader_loses_is_found_once_the_clocks_are_right() -> No
         stage.stamp(20, 12 * S, node=2)
 
 
+def test_time_that_a_new_leader_gains_is_found_once_the_clocks_are_right() -> None:
+    stage = Stage()
+    stage.stamp(1, 1 * S, node=3)
+    stage.stamp(10, 10 * S)
+    with pytest.raises(Violation, match=r"I17.*off by 8000000 us"):
+        stage.stamp(20, 28 * S, node=2)
+
+
+def test_time_may_leap_to_where_wrong_clocks_had_put_it_and_no_further() -> None:
+    stage = Stage()
+    stage.stamp(1, 1 * S + YEAR, EPOCH_US + YEAR, node=3)  # nobody hears of it for a while
+    stage.stamp(10, 10 * S)
+    stage.stamp(11, 1 * S + YEAR)
+    with pytest.raises(Violation, match=r"I17.*off by"):
+        stage.stamp(20, 28 * S + YEAR, node=2)
+
+
 def test_calendar_is_asked_for_the_truth_only_some_time_after_the_clocks_are_right() -> None:
     stage = Stage()
     for clock in stage.clocks.values():

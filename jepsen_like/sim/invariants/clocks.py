@@ -37,6 +37,9 @@ class Clocks:
         self._right_from = 0.0
         self._lead: int | None = None
         self._led: set[Ballot] = set()
+        # The most by which any stamp led real time: so far, and before all clocks were right.
+        self._lead_max: int | None = None
+        self._misled = 0
 
     def add(self, node: NodeId, clock: Clock, timeout_s: float) -> None:
         """Watch a node's clock from now on."""
@@ -53,6 +56,8 @@ class Clocks:
             return
         clock = self._clocks.get(ballot.node)
         if is_new and clock is not None:
+            lead = value.stamp - int(clock.shown_at * 1e6)
+            self._lead_max = lead if self._lead_max is None else max(self._lead_max, lead)
             self._rises_by_one_clock(ballot, value.stamp, clock.shown.elapsed)
             self._shows_the_truth(ballot, value.stamp, value.calendar, clock.shown_at, voting)
         self._highest = max(self._highest, value.stamp)
@@ -95,9 +100,13 @@ class Clocks:
         require(abs(wrong) <= CORRECTION_MIN + late, 17, text, ballot, wrong)
         lead = stamp - int(now * 1e6)
         if self._lead is None:
-            self._lead = lead
+            assert self._lead_max is not None
+            self._lead, self._misled = lead, self._lead_max
         self._led.add(ballot)
         text = "{}: replicated time is off by {} us since {} s, after {} leaders"
         drift = lead - self._lead
-        fair = abs(drift) <= late * len(self._led)
+        # A leader whom wrong clocks misled may have run ahead. What it stamped can be decided any
+        # time later, and time never goes back: so it may leap that far, and no further.
+        slack = late * len(self._led)
+        fair = self._lead - slack <= lead <= self._misled + slack
         require(fair, 17, text, ballot, drift, self._right_from, len(self._led))
