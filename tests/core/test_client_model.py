@@ -105,7 +105,7 @@ MISTAKES = [
 ]
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @pytest.mark.parametrize("mistaken", MISTAKES, ids=lambda each: each.__name__)
 def test_model_given_a_mistaken_client_finds_the_mistake(mistaken: type[Client]) -> None:
     class Machine(ClientMachine):

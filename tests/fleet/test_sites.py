@@ -244,7 +244,7 @@ def test_holding_of_a_prefix_counts_what_begins_so(keys: set[str], prefix: str) 
     assert Holdings(names).of([prefix]) == expected
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @trio_test
 async def test_thousand_sites_with_hundred_keys_each_are_read_in_seconds() -> None:
     world = Fleeting()
