@@ -103,24 +103,28 @@ test_turns_under_drawn_faults_keep_every_promise = pytest.mark.slow(
     )
 )
 
-test_watched_counter_under_drawn_faults_keeps_every_promise = cluster_test(
-    planted.Watched,
-    commands=st.just(b"add"),
-    queries=st.just(b"total"),
-    watches=st.sampled_from([b"1", b"3", b"1000", b"no number"]),
-    examples=30,
+test_watched_counter_under_drawn_faults_keeps_every_promise = pytest.mark.slow(
+    cluster_test(
+        planted.Watched,
+        commands=st.just(b"add"),
+        queries=st.just(b"total"),
+        watches=st.sampled_from([b"1", b"3", b"1000", b"no number"]),
+        examples=30,
+    )
 )
 
 KEYS = st.sampled_from([b"a", b"b"])
 WORDS = st.sampled_from([b"x", b"y"])
 
-test_registers_under_drawn_faults_keep_every_promise = cluster_test(
-    Registers,
-    commands=st.builds(operation, st.sampled_from([b"p", b"a", b"i", b"x"]), KEYS, WORDS)
-    | st.builds(operation, st.just(b"c"), KEYS, WORDS, WORDS),
-    queries=st.builds(operation, st.sampled_from([b"p", b"a", b"i"]), KEYS),
-    watches=st.builds(operation, st.just(b"a"), KEYS, st.just(b"0")),
-    examples=30,
+test_registers_under_drawn_faults_keep_every_promise = pytest.mark.slow(
+    cluster_test(
+        Registers,
+        commands=st.builds(operation, st.sampled_from([b"p", b"a", b"i", b"x"]), KEYS, WORDS)
+        | st.builds(operation, st.just(b"c"), KEYS, WORDS, WORDS),
+        queries=st.builds(operation, st.sampled_from([b"p", b"a", b"i"]), KEYS),
+        watches=st.builds(operation, st.just(b"a"), KEYS, st.just(b"0")),
+        examples=30,
+    )
 )
 
 NAMES = st.sampled_from(["site/a", "site/b"])

@@ -41,15 +41,17 @@ def test_typed_machine_keeps_the_state_machine_contract() -> None:
 names = st.sampled_from(["bolt", "nut"])
 items = st.builds(Item, st.integers(-1, 2**70), st.floats(), st.tuples(names))
 
-test_typed_machine_under_drawn_faults_keeps_every_promise = cluster_test(
-    machine,
-    commands=st.one_of(
-        st.builds(Add, names, items),
-        st.builds(Remove, names),
-        st.builds(Place, st.integers(0, 3), st.booleans(), st.none() | names),
-    ).map(typed.request_bytes),
-    queries=st.builds(Find, names).map(typed.request_bytes),
-    examples=30,
+test_typed_machine_under_drawn_faults_keeps_every_promise = pytest.mark.slow(
+    cluster_test(
+        machine,
+        commands=st.one_of(
+            st.builds(Add, names, items),
+            st.builds(Remove, names),
+            st.builds(Place, st.integers(0, 3), st.booleans(), st.none() | names),
+        ).map(typed.request_bytes),
+        queries=st.builds(Find, names).map(typed.request_bytes),
+        examples=30,
+    )
 )
 
 
