@@ -18,8 +18,6 @@ of format 2; state digests, slots in doubt (16 bytes for each range), and how fa
 such fields. What a node keeps of the others' logs is a record of format 3.
 Submissions, which a leader passes on unread, have a fixed header instead: ``submission_header``. In
 front of one, as a text of its own, a batch may name who sent it.
-
-Not for several threads at once.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, TypeAlias, TypeVar
 
-from msgpack import Packer, Unpacker, UnpackException, unpackb
+from msgpack import Unpacker, UnpackException, unpackb
 
 from paxos import configuration_codec
 from paxos.core.ballot import Ballot
@@ -104,6 +102,7 @@ from paxos.core.records import (
 )
 from paxos.core.rights import ACCESS
 from paxos.core.value import NOOP, Value
+from paxos.packing import packer
 
 PROTOCOL_VERSION = 1
 """Number of the message format. Features add to it; what they add is sent to nobody without."""
@@ -157,8 +156,6 @@ class ProtocolError(PaxosError):
 
 
 # --- parts: each checks what came, and says what it wanted --------------------------------------
-
-_pack: Callable[[object], bytes] = Packer().pack
 
 _ARRAY_MAX = 8
 """The longest array: the fields of a HeartbeatAnswer or Promise, with room. A header may claim no
@@ -263,7 +260,7 @@ def _extended(found: tuple[_Wire, _Wire, _Wire]) -> Value:
 def _items(items: Sequence[object]) -> bytes:
     """Return the items one behind another: as an array, but for the header with their number."""
     header = 1 if len(items) < 2**4 else 3 if len(items) < 2**16 else 5
-    return _pack(items)[header:]
+    return packer.pack(items)[header:]
 
 
 def _wire_value(value: Value) -> tuple[object, ...]:
@@ -529,7 +526,7 @@ def _encoder(tag: int, kind: type[Any], checks: Sequence[_Check]) -> Callable[[A
             getattr(made, name) if write is None else write(getattr(made, name))
             for name, write in parts
         ]
-        return first + _pack(fields)
+        return first + packer.pack(fields)
 
     return encode
 
@@ -551,7 +548,7 @@ def _encode_promise(m: Promise) -> bytes:
     marks = (m.decided_through, m.compacted_through, m.clock)
     reports = [(r.slot, r.ballot, _wire_value(r.value)) for r in m.reports]
     doubt = _wire_ranges(m.unknown)
-    return b"".join((b"\x12", _pack(fields + marks + doubt), _items(reports)))
+    return b"".join((b"\x12", packer.pack(fields + marks + doubt), _items(reports)))
 
 
 def _decode_promise(payload: bytes) -> Promise:
@@ -572,7 +569,7 @@ def _decode_promise(payload: bytes) -> Promise:
 
 
 def _encode_accept(m: Accept) -> bytes:
-    return b"\x13" + _pack((m.ballot, m.slot, _wire_value(m.value), m.decided_through))
+    return b"\x13" + packer.pack((m.ballot, m.slot, _wire_value(m.value), m.decided_through))
 
 
 def _decode_accept(payload: bytes) -> Accept:
@@ -581,7 +578,7 @@ def _decode_accept(payload: bytes) -> Accept:
 
 
 def _encode_accepted(m: Accepted) -> bytes:
-    return b"\x14" + _pack((m.ballot, m.slot, m.decided_through))
+    return b"\x14" + packer.pack((m.ballot, m.slot, m.decided_through))
 
 
 def _decode_accepted(payload: bytes) -> Accepted:
@@ -591,7 +588,7 @@ def _decode_accepted(payload: bytes) -> Accepted:
 
 def _encode_heartbeat(m: Heartbeat) -> bytes:
     fields = (m.number, m.ballot, m.connected, m.decided_through)
-    return b"\x16" + _pack(fields + _wire_tail(m))
+    return b"\x16" + packer.pack(fields + _wire_tail(m))
 
 
 def _decode_heartbeat(payload: bytes) -> Heartbeat:
@@ -607,7 +604,7 @@ def _decode_heartbeat(payload: bytes) -> Heartbeat:
 
 def _encode_heartbeat_answer(m: HeartbeatAnswer) -> bytes:
     fields = (m.number, m.promised, m.leader, m.sound, m.decided_through, m.clock)
-    return b"\x17" + _pack(fields + _wire_digests(m))
+    return b"\x17" + packer.pack(fields + _wire_digests(m))
 
 
 def _decode_heartbeat_answer(payload: bytes) -> HeartbeatAnswer:
@@ -625,7 +622,7 @@ def _decode_heartbeat_answer(payload: bytes) -> HeartbeatAnswer:
 
 def _encode_decided(m: Decided) -> bytes:
     values = [_wire_value(value) for value in m.values]
-    return b"".join((b"\x19", _pack((m.first, m.decided_through)), _items(values)))
+    return b"".join((b"\x19", packer.pack((m.first, m.decided_through)), _items(values)))
 
 
 def _decode_decided(payload: bytes) -> Decided:
@@ -639,7 +636,7 @@ def _decode_decided(payload: bytes) -> Decided:
 
 
 def _encode_snapshot_request(m: SnapshotRequest) -> bytes:
-    return b"\x1c" + _pack((m.name, m.offset))
+    return b"\x1c" + packer.pack((m.name, m.offset))
 
 
 def _decode_snapshot_request(payload: bytes) -> SnapshotRequest:
@@ -651,7 +648,7 @@ def _decode_snapshot_request(payload: bytes) -> SnapshotRequest:
 def _encode_snapshot_chunk(m: SnapshotChunk) -> bytes:
     if len(m.data) > SNAPSHOT_CHUNK_BYTES_MAX:
         raise ValueError(f"{len(m.data)} bytes are too many for a piece of a snapshot")
-    return b"\x1d" + _pack((m.name, m.offset, m.data))
+    return b"\x1d" + packer.pack((m.name, m.offset, m.data))
 
 
 def _decode_snapshot_chunk(payload: bytes) -> SnapshotChunk:
@@ -681,7 +678,9 @@ def _decode_open_session(payload: bytes) -> OpenSession:
 
 def _encode_submit(m: Submit) -> bytes:
     head = _HEADER.pack(SUBMIT if m.machine != ACCESS else SUBMIT_NAMED, m.session, m.first)
-    return b"".join((head, _pack(m.acked_through), _pack(_short(m.machine)), _items(m.commands)))
+    return b"".join(
+        (head, packer.pack(m.acked_through), packer.pack(_short(m.machine)), _items(m.commands))
+    )
 
 
 def _decode_submit(payload: bytes) -> Submit:
@@ -705,7 +704,7 @@ def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
 
 def _encode_read(m: Read) -> bytes:
     fields = (m.number, m.level, _short(m.machine), m.query, m.at_least)
-    return b"\x03" + _pack(fields)
+    return b"\x03" + packer.pack(fields)
 
 
 def _decode_read(payload: bytes) -> Read:
@@ -715,7 +714,7 @@ def _decode_read(payload: bytes) -> Read:
 
 def _encode_fresh_read(m: FreshRead) -> bytes:
     fields = (m.number, m.max_age, _short(m.machine), m.query, m.at_least)
-    return b"\x0a" + _pack(fields)
+    return b"\x0a" + packer.pack(fields)
 
 
 def _decode_fresh_read(payload: bytes) -> FreshRead:
@@ -734,7 +733,7 @@ def _decode_fresh_read(payload: bytes) -> FreshRead:
 
 
 def _encode_results(m: Results) -> bytes:
-    return b"".join((b"\x22", _pack((m.session,)), _items(m.results)))
+    return b"".join((b"\x22", packer.pack((m.session,)), _items(m.results)))
 
 
 def _decode_results(payload: bytes) -> Results:
@@ -743,7 +742,7 @@ def _decode_results(payload: bytes) -> Results:
 
 
 def _encode_read_answer(m: ReadAnswer) -> bytes:
-    return b"\x25" + _pack((m.number, m.status, m.slot, m.data))
+    return b"\x25" + packer.pack((m.number, m.status, m.slot, m.data))
 
 
 def _decode_read_answer(payload: bytes) -> ReadAnswer:
@@ -752,7 +751,7 @@ def _decode_read_answer(payload: bytes) -> ReadAnswer:
 
 
 def _encode_fresh_answer(m: FreshAnswer) -> bytes:
-    return b"\x28" + _pack((m.number, m.status, m.slot, m.data, m.age))
+    return b"\x28" + packer.pack((m.number, m.status, m.slot, m.data, m.age))
 
 
 def _decode_fresh_answer(payload: bytes) -> FreshAnswer:
@@ -765,7 +764,7 @@ def _decode_fresh_answer(payload: bytes) -> FreshAnswer:
 def _encode_admin_answer(m: AdminAnswer) -> bytes:
     # Cut rather than refused: it is for a person, and may name a hundred nodes.
     text = m.text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
-    return b"\x27" + _pack((m.number, m.status, m.slot, text))
+    return b"\x27" + packer.pack((m.number, m.status, m.slot, text))
 
 
 def _decode_admin_answer(payload: bytes) -> AdminAnswer:
@@ -777,7 +776,7 @@ def _decode_admin_answer(payload: bytes) -> AdminAnswer:
 
 
 def _encode_accepted_record(r: AcceptedRecord) -> bytes:
-    return _tag(r.value, 0x3) + _pack((r.ballot, r.slot, _wire_value(r.value)))
+    return _tag(r.value, 0x3) + packer.pack((r.ballot, r.slot, _wire_value(r.value)))
 
 
 def _decode_accepted_record(payload: bytes) -> AcceptedRecord:
@@ -786,7 +785,7 @@ def _decode_accepted_record(payload: bytes) -> AcceptedRecord:
 
 
 def _encode_decided_record(r: DecidedRecord) -> bytes:
-    return _tag(r.value, 0x4) + _pack((r.slot, _wire_value(r.value)))
+    return _tag(r.value, 0x4) + packer.pack((r.slot, _wire_value(r.value)))
 
 
 def _decode_decided_record(payload: bytes) -> DecidedRecord:
@@ -817,7 +816,7 @@ def _tag(value: Value, kind: int) -> bytes:
 
 
 def _encode_watermark_record(r: WatermarkRecord) -> bytes:
-    return b"\x15" + _pack((r.ballot, r.through))
+    return b"\x15" + packer.pack((r.ballot, r.through))
 
 
 def _decode_watermark_record(payload: bytes) -> WatermarkRecord:
@@ -984,7 +983,7 @@ def _read(table: Mapping[int, Callable[[bytes], _M]], payload: bytes, kind: str)
 def encode_governing(governing: Sequence[Governing]) -> bytes:
     """Return what governs a range of slots, as the head of a snapshot says it."""
     rows = [(each.first, configuration_codec.pack(each.configuration)) for each in governing]
-    return b"".join(map(_pack, rows))
+    return b"".join(map(packer.pack, rows))
 
 
 def decode_governing(packed: bytes) -> tuple[Governing, ...]:
@@ -1038,7 +1037,7 @@ def submission_header(payload: bytes) -> tuple[SessionId, RequestNumber]:
 
 def wrap_submission(payload: bytes) -> bytes:
     """Return a submission's payload as a batch holds it. A batch is these, one behind another."""
-    return _pack(payload)
+    return packer.pack(payload)
 
 
 def name_mark(name: str) -> bytes:
@@ -1047,7 +1046,7 @@ def name_mark(name: str) -> bytes:
     Raises:
         ValueError: The name is over ``TEXT_BYTES_MAX``.
     """
-    return _pack(_short(name))
+    return packer.pack(_short(name))
 
 
 def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved]:

@@ -13,15 +13,16 @@ the row of members.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
-from msgpack import Packer, Unpacker, UnpackException
+from msgpack import Unpacker, UnpackException
 
 from paxos.core.config import NODES_MAX, Configuration, Member, Part
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
 from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
+from paxos.packing import packer
 
 CONFIGURATION_BYTES_MAX = 96 * 1024
 """As many members as there may be, with the longest urls, and as many named quorums."""
@@ -34,8 +35,6 @@ QUORUM_SETS_MAX = 256
 
 _NUMBER_MAX = 2**63 - 1
 _FIELDS_MAX = 6
-
-_pack: Callable[[object], bytes] = Packer().pack
 
 
 def pack(configuration: Configuration) -> bytes:
@@ -83,7 +82,7 @@ def _packed(configuration: Configuration) -> bytes:
         phase1,
         phase2,
     )
-    return _pack(head) + b"".join(map(_pack, configuration.members))
+    return packer.pack(head) + b"".join(map(packer.pack, configuration.members))
 
 
 def _phases(quorums: QuorumSystem, places: dict[Voter, int]) -> tuple[int | bytes, int | bytes]:

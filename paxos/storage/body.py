@@ -6,9 +6,9 @@ batch's header repeats, so that they survive the loss of the batch they came fro
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
-from msgpack import Packer, Unpacker, UnpackException
+from msgpack import Unpacker, UnpackException
 
 from paxos.codec import ProtocolError, decode_record, encode_record
 from paxos.core.ballot import BALLOT_ZERO, Ballot
@@ -22,13 +22,12 @@ from paxos.core.records import (
     Record,
     WatermarkRecord,
 )
-
-_pack: Callable[[bytes], bytes] = Packer().pack
+from paxos.packing import packer
 
 
 def frame_record(record: Record) -> bytes:
     """Return a record as it stands in a batch."""
-    return _pack(encode_record(record))
+    return packer.pack(encode_record(record))
 
 
 def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
