@@ -254,8 +254,9 @@ class Network:
         if epoch is not None and epoch != way.pair.epoch:
             return  # that connection is gone, and what was in flight on it too
         if way.cuts:
-            # What is held goes with its connection: a node that was wiped since did not send it.
-            if way.pair.up:
+            # What is held leaves later in the name of whoever is at that end of the connection: a
+            # node that was wiped since did not send it.
+            if way.pair.up and sender == self._nodes[way.sender].voter:
                 self._blocked(way, messages)
             return
         node = self._nodes[way.to]

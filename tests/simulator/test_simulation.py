@@ -223,6 +223,20 @@ def test_witness_whose_disk_is_wiped_stays_a_witness() -> None:
     assert node._roles == {Role.ACCEPTOR}
 
 
+def test_late_frame_of_a_wiped_node_is_never_held_and_sent_in_the_name_of_the_next() -> None:
+    world = World(1, draw_plan(1), None)
+    cluster = Cluster(world, Replica, partial(make_machines, False, False))
+    node = cluster.join(7, witness=False)
+    before, network = node.voter, cluster.network
+    node.wipe(8)
+    way, held = network._ways[before.node, 1], []
+    way.pair.up, way.cuts = True, ["a cut"]
+    network._blocked = lambda _, messages: held.extend(messages)
+    network._arrive(way, before, None, ["of the old one"])
+    network._arrive(way, node.voter, None, ["of the new one"])
+    assert held == ["of the new one"]
+
+
 def test_outcome_names_the_spells_that_had_effect_and_counts_operations() -> None:
     outcome = simulate(8)
     numbers = [spell.number for spell in draw_schedule(8, draw_plan(8)).spells]
