@@ -93,12 +93,15 @@ class Doorbell:
     Attributes:
         patience_s: How long ``wait`` keeps the whole run waiting with it before it lets others go
             on. What comes so soon is had for a third less than through the run. Assign to it in a
-            process whose other tasks can wait so long.
+            process whose other tasks can wait so long. It does not count while a channel is open
+            whose frames are carried by tasks, as those of WebSocket are: they would wait too.
     """
 
     def __init__(self) -> None:
         self.patience_s = 0.0
         self._yielded = -math.inf  # when other tasks could last run
+        self._sockets: set[Channel] = set()  # the channels that need no task
+        self._of_tasks: Channel | None = None  # another one: the last that rang
         self._selector = selectors.DefaultSelector()
         self._rung: dict[Channel, None] = {}
         """Channels that rang since the last ``wait``, in that order."""
@@ -145,6 +148,7 @@ class Doorbell:
             flush: Called, inside ``wait``, when the socket is writable after ``want_writable``.
         """
         self._selector.register(sock, _READ, _Watched(channel, None, flush))
+        self._sockets.add(channel)
 
     def watch_readable(self, sock: socket.socket, readable: Callable[[], None]) -> None:
         """Register any other socket: ``readable`` is called, inside ``wait``, when it is so."""
@@ -157,7 +161,7 @@ class Doorbell:
 
     def forget(self, sock: socket.socket) -> None:
         """Unregister ``sock``. Call it before closing the socket."""
-        self._selector.unregister(sock)
+        self._sockets.discard(self._selector.unregister(sock).data.channel)
 
     # --- waiting ------------------------------------------------------------------------------
 
@@ -178,11 +182,14 @@ class Doorbell:
         self._sleeping = True
         now = trio.current_time()
         due = self._rung or self._rung_for_all or deadline <= now
-        arrived = self._collect(ready, 0 if due else min(self.patience_s, deadline - now))
+        patience_s = self.patience_s
+        if patience_s and self._of_tasks is not None and not self._of_tasks.closed:
+            patience_s = 0.0
+        arrived = self._collect(ready, 0 if due else min(patience_s, deadline - now))
         if arrived or due or self._rung or self._rung_for_all:
             # Going to sleep to be woken at once would cost several times a checkpoint.
             self._sleeping = False
-            if not self.patience_s or now - self._yielded > YIELD_S:
+            if not patience_s or now - self._yielded > YIELD_S:
                 self._yielded = now
                 await trio.lowlevel.checkpoint()
         else:
@@ -198,6 +205,8 @@ class Doorbell:
         for channel in list(self._rung):
             del self._rung[channel]
             ready[channel] = None
+            if channel not in self._sockets:
+                self._of_tasks = channel
         return list(ready)
 
     def _collect(self, ready: dict[Channel, None], patience_s: float = 0) -> bool:
@@ -216,8 +225,7 @@ class Doorbell:
 
     def _hear_poke(self) -> None:
         try:
-            while self._poked.recv(4096):
-                pass
+            self._poked.recv(4096)  # if there are more, the next wait ends at once
         except BlockingIOError:
             pass
 

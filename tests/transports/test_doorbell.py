@@ -336,5 +336,35 @@ def test_patient_doorbell_that_is_always_rung_lets_other_tasks_run_now_and_then(
     in_trio(test)
 
 
+def test_doorbell_has_no_patience_while_a_channel_is_open_that_tasks_must_serve() -> None:
+    async def test(bell: Doorbell) -> None:
+        async def carry(channel: Silent) -> None:
+            bell.ring(channel)
+
+        async def lets_tasks_run(channel: Silent, within_s: float) -> bool:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(carry, channel)
+                began = trio.current_time()
+                await bell.wait(began + within_s)
+                is_soon = trio.current_time() < began + within_s
+            await bell.wait(0)
+            return is_soon
+
+        bell.patience_s = 60.0
+        of_socket, of_tasks = Silent(), Silent()
+        one, other = socket.socketpair()
+        with one, other:
+            bell.watch_channel(one, of_socket, lambda: None)
+            for _ in range(2):
+                assert not await lets_tasks_run(of_socket, 0.02)
+            bell.ring(of_tasks)
+            await bell.wait(0)
+            assert await lets_tasks_run(of_tasks, 5)
+            of_tasks.closed = True
+            assert not await lets_tasks_run(of_socket, 0.02)
+
+    in_trio(test)
+
+
 async def _set(event: trio.Event) -> None:
     event.set()
