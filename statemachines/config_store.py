@@ -11,7 +11,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from statemachines.config_levels import read_effective
 from statemachines.edge_config_client import (
@@ -28,12 +28,16 @@ from statemachines.edge_config_client import (
     PutResult,
     RequestInvalid,
     WatchEvents,
+    decode_value,
+    get_query,
     json_value,
 )
 from statemachines.edge_config_format import BYTES, JSON, TEXT
-from statemachines.machine_client import Level, MachineClient
-from statemachines.machine_requests import names
+from statemachines.machine_client import AgedClient, Level, MachineClient
+from statemachines.machine_requests import age_of, names
 from statemachines.recipes.port import LeaseLost
+
+_BYTES = (bytes, bytearray, memoryview)
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +133,8 @@ class ConfigStore:
     """
 
     def __init__(self, client: MachineClient, machine: str = "config") -> None:
+        self._client = client
+        self._machine = machine
         self._store = EdgeConfigClient(client, machine)
 
     async def put(self, key: str, value: object, *, lease: Leased | None = None) -> PutResult:
@@ -158,8 +164,16 @@ class ConfigStore:
             level: How fresh it must be, as for ``Client.read``.
             max_age: How old it may be instead, in seconds, as for ``Client.read``.
         """
-        result = await self._store.get(key, level=level, max_age=max_age)
-        return _entry(key, result.item, result.revision, result.age)
+        # Not through ``_store``: what that makes of an answer costs as much as the read itself.
+        query = get_query(key)
+        if max_age is None:
+            answer = await self._client.query(self._machine, query, level)
+        else:
+            client = cast(AgedClient, self._client)
+            answer = await client.query(self._machine, query, level, max_age)
+        revision, data, content_type, changed = decode_value(answer[1])
+        value = None if data is None else plain(data, content_type)
+        return Entry(key, value, changed, revision, age_of(answer))
 
     async def delete(self, key: str) -> DeleteResult:
         """Delete a key; the answer says whether it was there, and the store's ``revision``."""
@@ -279,7 +293,7 @@ class Changes:
 
 def stored(value: object) -> tuple[bytes, str]:
     """Return a value's bytes and content type: text as the command line writes it."""
-    if isinstance(value, bytes | bytearray | memoryview):
+    if isinstance(value, _BYTES):
         return bytes(value), BYTES
     if isinstance(value, str):
         try:

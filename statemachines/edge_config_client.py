@@ -63,6 +63,8 @@ from statemachines.machine_requests import RequestInvalid as RequestInvalid
 IMPORT_BYTES_MAX = 512 * 1024
 """Values in one transaction of an import, unless a single value is longer: half a batch."""
 
+_MACHINE = "edge configuration"
+
 
 class RevisionCompacted(CommandFailed):
     """The revision asked for is no longer kept. Read the present state and go on from there.
@@ -371,7 +373,7 @@ def put_command(
     _check_key(key, limits)
     if content_type != BYTES or type(value) is not bytes or len(value) > limits.value_bytes_max:
         _check_typed_value(value, content_type, limits)  # the usual case is decided above
-    return _bytes(form.PUT, key, value, content_type)
+    return request(FORMAT, form.PUT, key, value, content_type)
 
 
 def delete_command(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bytes:
@@ -503,8 +505,9 @@ def get_query(
 ) -> bytes:
     """Read one key, now or as it was at a kept revision."""
     _check_key(key, limits)
-    _check_revision(revision)
-    return _bytes(form.GET, key, revision)
+    if revision is not None:
+        _check_revision(revision)
+    return request(FORMAT, form.GET, key, revision)
 
 
 def range_query(
@@ -578,7 +581,7 @@ def watch_query(
 
 def decode_put(data: bytes, slot: int = 0) -> PutResult:
     """Read the answer to ``put_command``."""
-    (revision,) = _fields(data, 1)
+    (revision,) = answer_fields(data, 1, FORMAT, _MACHINE)
     return PutResult(revision, slot)
 
 
@@ -611,6 +614,20 @@ def decode_get(data: bytes, slot: int = 0, age: float | None = None) -> GetResul
     """Read the answer to ``get_query``."""
     revision, item = _fields(data, 2)
     return GetResult(_key_value(item), revision, slot, age)
+
+
+def decode_value(data: bytes) -> tuple[int, bytes | None, str, int]:
+    """Read of the answer to ``get_query`` what most want, for a third of what all of it costs.
+
+    Returns:
+        The revision that it was read at; the value, None if there is none; its content type; and
+        the revision of its last change, or 0.
+    """
+    revision, item = answer_fields(data, 2, FORMAT, _MACHINE)
+    if item is None:
+        return revision, None, "", 0
+    _, value, content_type, _, changed, _, _ = answer_row(item, 7)
+    return revision, value, content_type, changed
 
 
 def decode_page(data: bytes, slot: int = 0, age: float | None = None) -> Page:
@@ -680,6 +697,8 @@ class EdgeConfigClient:
         machine: str = "config",
         limits: EdgeConfigLimits = DEFAULT_LIMITS,
     ) -> None:
+        self._client = client
+        self._machine = machine
         self._calls = Calls(client, machine, decode_failure)
         self._limits = limits
 
@@ -696,7 +715,8 @@ class EdgeConfigClient:
             done = await self.transaction([], [put])
             return PutResult(done.revision, done.slot)
         command = put_command(key, value, content_type, self._limits)
-        slot, data = await self._calls.execute(command)
+        # No refusal of a plain put has a type of its own.
+        slot, data = await self._client.execute(self._machine, command)
         return decode_put(data, slot)
 
     async def put_json(self, key: str, document: object) -> PutResult:
@@ -1027,9 +1047,10 @@ class WatchEvents:
 
 
 def _check_key(key: str, limits: EdgeConfigLimits) -> None:
-    fault = key_fault(key, limits)
-    if fault is not None:
-        raise RequestInvalid(fault)
+    try:
+        form.check_key(key, limits)
+    except CommandFailed:
+        raise RequestInvalid(key_fault(key, limits)) from None
 
 
 def _check_prefix(prefix: str, limits: EdgeConfigLimits) -> None:
@@ -1117,7 +1138,7 @@ def _bytes(kind: int, *fields: object) -> bytes:
 
 
 def _fields(data: bytes, count: int) -> tuple[Any, ...]:
-    return answer_fields(data, count, FORMAT, "edge configuration")
+    return answer_fields(data, count, FORMAT, _MACHINE)
 
 
 def _key_value(item: object) -> KeyValue | None:

@@ -10,11 +10,14 @@ from collections.abc import Callable, Iterable
 from numbers import Real
 from typing import Any, cast
 
-from msgpack import UnpackException, packb, unpackb
+from msgpack import Packer, UnpackException, unpackb
 
 from paxos.core.errors import CopyableError
 from paxos.core.state_machine import CommandFailed
 from statemachines.machine_client import AgedClient, Level, MachineClient
+
+_idle_packers: list[Callable[[object], bytes]] = []
+"""To make one costs more than to use it, and two threads cannot use one at a time."""
 
 
 class RequestInvalid(CopyableError, ValueError):
@@ -44,13 +47,18 @@ def check_seconds(value: object, name: str) -> None:
     Raises:
         TypeError: It is a text or a timedelta, for instance.
     """
-    if not isinstance(value, int | float | Real):  # the first two are told faster
+    if type(value) is not float and not isinstance(value, int | Real):  # told faster so
         raise TypeError(f"{name} is a number of seconds, such as 2.5, not {value!r}")
 
 
 def request(number: int, kind: int, *fields: object) -> bytes:
     """Return a command or query of format ``number`` as bytes."""
-    data: bytes = packb((number, kind, *fields))
+    try:
+        pack = _idle_packers.pop()
+    except IndexError:
+        pack = Packer().pack
+    data = pack((number, kind, *fields))
+    _idle_packers.append(pack)
     return data
 
 

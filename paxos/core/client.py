@@ -59,6 +59,7 @@ _SIGN_OF_LIFE = 0
 # Plain numbers: comparing members of an enumeration costs several times as much, per command.
 _DONE, _FAILED = Status.DONE.value, Status.FAILED.value
 _APPLIED = (_DONE, _FAILED)
+_LINEARIZABLE = Level.LINEARIZABLE
 
 _sent = attrgetter("sent")
 _token_of = attrgetter("token")
@@ -304,8 +305,8 @@ class _Question:
 
     __slots__ = ("message", "reason", "sent_at", "token")
 
-    def __init__(self, token: int, message: Read | Watch) -> None:
-        self.token = token
+    def __init__(self, message: Read | Watch) -> None:
+        self.token = message.number
         self.message = message
         self.reason = ""
         """Why it was refused last, if it was and is to be asked again."""
@@ -505,14 +506,27 @@ class Client:
         Raises:
             ValueError: The name is too long.
         """
+        return self.read_all(level, machine, (query,), deadline, at_least, max_age)[0]
+
+    def read_all(
+        self,
+        level: Level,
+        machine: str,
+        queries: Sequence[bytes],
+        deadline: float,
+        at_least: Slot | None = None,
+        max_age: int | None = None,
+    ) -> range:
+        """Do as ``read`` does for each of several queries, and cheaper; return their tokens."""
         check_name(machine)
         if at_least is None:
             at_least = self._seen_through if level is Level.SESSION or max_age else 0
-        token = self._next_token
-        read = Read(token, level, machine, query, at_least)
-        if max_age is not None:
-            read = FreshRead(token, Level.LINEARIZABLE, machine, query, at_least, max_age)
-        return self._ask(token, read, deadline)
+        asked = enumerate(queries, self._next_token)
+        if max_age is None:
+            return self._ask([Read(n, level, machine, q, at_least) for n, q in asked], deadline)
+        level = Level.LINEARIZABLE
+        reads = [FreshRead(n, level, machine, q, at_least, max_age) for n, q in asked]
+        return self._ask(reads, deadline)
 
     def watch(self, machine: str, query: bytes, deadline: float) -> int:
         """Wait until a state machine has something to tell, however often the connection changes.
@@ -529,8 +543,8 @@ class Client:
             ValueError: The name is too long.
         """
         check_name(machine)
-        token = self._next_token
-        return self._ask(token, Watch(token, machine, query, self._seen_through), deadline)
+        watch = Watch(self._next_token, machine, query, self._seen_through)
+        return self._ask((watch,), deadline)[0]
 
     def cancel(self, token: int) -> None:
         """Stop waiting: nothing more is said of ``token``. A command may be applied all the same.
@@ -619,7 +633,8 @@ class Client:
             if status in _APPLIED:
                 token = request.token
                 del sent[number], entered[token]
-                out.append(Ended(token, _applied(status, slot, data)))
+                outcome = Done(slot, data) if status == _DONE else Failed(slot, _text(data))
+                out.append(Ended(token, outcome))
             elif request.frame or request.doubtful:
                 self._not_applied(request, status, _text(data), expired, out)
         self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in message.results]])
@@ -690,14 +705,16 @@ class Client:
         if question is None:
             return
         asked = question.message
-        linearizable = isinstance(asked, Read) and asked.level is Level.LINEARIZABLE
+        linearizable = isinstance(asked, Read) and asked.level is _LINEARIZABLE
         if status in _APPLIED:
             if linearizable and not isinstance(message, FreshAnswer):
                 self._progressed()
             self._patience_s = self._options.silence_timeout_s
-            self._seen_through = max(self._seen_through, message.slot)
+            if message.slot > self._seen_through:
+                self._seen_through = message.slot
             del self._open[token]
-            outcome = _applied(status, message.slot, message.data)
+            slot, data = message.slot, message.data
+            outcome = Done(slot, data) if status == _DONE else Failed(slot, _text(data))
             if isinstance(asked, FreshRead) and isinstance(outcome, Done):
                 told = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
                 outcome.age = told + now + self._slept - question.sent_at
@@ -926,14 +943,18 @@ class Client:
             heapify(heap)
         heappush(heap, (deadline, start, [start, stop]))
 
-    def _ask(self, token: int, message: Read | Watch, deadline: float) -> int:
-        self._next_token = token + 1
-        if len(self._open) >= self._options.requests_max:
+    def _ask(self, messages: Sequence[Read | Watch], deadline: float) -> range:
+        """Take questions that are numbered with the next tokens, as many as there is room for."""
+        tokens = range(self._next_token, self._next_token + len(messages))
+        self._next_token = tokens.stop
+        room, entered, unasked = self.room, self._open, self._unasked
+        for message in messages[:room]:
+            entered[message.number] = unasked[message.number] = _Question(message)
+        for token in tokens[room:]:
             self._late.append(Ended(token, self._too_many()))
-        else:
-            self._open[token] = self._unasked[token] = _Question(token, message)
-            self._expect_by(deadline, token, token + 1)
-        return token
+        if room:
+            self._expect_by(deadline, tokens.start, tokens.stop)
+        return tokens
 
     def _too_many(self) -> Refused:
         most = self._options.requests_max
@@ -1045,7 +1066,3 @@ def check_name(machine: str) -> None:
 
 def _text(data: bytes) -> str:
     return data.decode(errors="replace")
-
-
-def _applied(status: int, slot: Slot, data: bytes) -> Done | Failed:
-    return Done(slot, data) if status == _DONE else Failed(slot, _text(data))
