@@ -50,14 +50,16 @@ async def _write_in_loop(client: Any, seconds: float, together: Callable[..., An
     return writes
 
 
-async def _trio_tasks(count: int, write: Callable[[], Awaitable[None]]) -> None:
+async def trio_tasks(count: int, work: Callable[[], Awaitable[None]]) -> None:
+    """Run so many tasks until all have ended."""
     async with trio.open_nursery() as nursery:
         for _ in range(count):
-            nursery.start_soon(write)
+            nursery.start_soon(work)
 
 
-async def _asyncio_tasks(count: int, write: Callable[[], Awaitable[None]]) -> None:
-    await asyncio.gather(*(write() for _ in range(count)))
+async def asyncio_tasks(count: int, work: Callable[[], Awaitable[None]]) -> None:
+    """Run so many tasks until all have ended."""
+    await asyncio.gather(*(work() for _ in range(count)))
 
 
 async def _in_loop(config: Path, seconds: float, count: int, together: Callable[..., Any]) -> int:
@@ -125,8 +127,8 @@ def _wake_s(seconds: float, count: int) -> float:
 
 
 WAYS: dict[str, Way] = {
-    "trio tasks": lambda *given: trio.run(_in_loop, *given, _trio_tasks),
-    "asyncio tasks": lambda *given: asyncio.run(_in_loop(*given, _asyncio_tasks)),
+    "trio tasks": lambda *given: trio.run(_in_loop, *given, trio_tasks),
+    "asyncio tasks": lambda *given: asyncio.run(_in_loop(*given, asyncio_tasks)),
     "threads": _threads,
     "1 thread, submit_many": _thread,
 }

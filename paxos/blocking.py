@@ -10,7 +10,6 @@ waits for ever: a forked process connects anew, and a program that forgot to clo
 from __future__ import annotations
 
 import os
-import threading
 import weakref
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import partial, update_wrapper
@@ -25,10 +24,11 @@ from paxos.client.calls import check_one
 from paxos.client.client import Answer, Callback, LevelName
 from paxos.client.client import Client as TrioClient
 from paxos.client.freshness import freshness
+from paxos.client.handed_over import NOWHERE, Commands, Queries, Told, commands_to, queries_to
 from paxos.client.leases import Leases
 from paxos.client.outcomes import RequestRefused
 from paxos.client.recipes import OffersRecipes
-from paxos.client.thread import Call, ClientThread, Commands, Opening, Queries, Request, Single
+from paxos.client.thread import ClientThread, Opening
 from paxos.core.client import Done
 from paxos.core.ids import NodeId, Slot
 from paxos.core.state_machine import StateMachine
@@ -118,8 +118,8 @@ def _there(
     """Return a method that has the trio client do it: the same arguments, results and errors."""
 
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        asked = partial(Call, lambda client: method(client, *args, **kwargs))
-        return cast(R, self._outcome(asked))
+        thread = self._here()
+        return cast(R, thread.outcome(NOWHERE, b"", lambda client: method(client, *args, **kwargs)))
 
     update_wrapper(call, method)  # for help() and the like
     return call
@@ -226,7 +226,8 @@ class Client(CallsBack):
     def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Have one command applied, exactly once; see the trio client's ``submit``."""
         check_one(machine, command, "command")
-        return cast(Done, self._outcome(partial(Single, Commands(machine, timeout), command)))
+        done: Done = self._here().outcome(commands_to(machine, timeout), command)
+        return done
 
     def read(
         self,
@@ -240,8 +241,11 @@ class Client(CallsBack):
         """Ask a state machine; see the trio client's ``read``."""
         check_one(machine, query, "query")
         wanted = freshness(level, max_age)
-        asked = partial(Single, Queries(machine, timeout, wanted), query)
-        return cast(Answer, self._outcome(asked))
+        thread = self._here()
+        if max_age and (here := thread.read_here(machine, query, max_age)) is not None:
+            return here
+        answer: Answer = thread.outcome(queries_to(machine, timeout, wanted), query)
+        return answer
 
     submit_many = _there(TrioClient.submit_many)
     read_many = _there(TrioClient.read_many)
@@ -297,56 +301,18 @@ class Client(CallsBack):
             thread.started.result()
         return thread
 
-    def _outcome(self, asked: Callable[[Callable[..., None]], Request]) -> Any:
-        """Hand a request over, made with whom to tell, and wait until it has ended."""
-        thread = self._here()
-        thread.check_waiting()
-        waiter = _Waiter()
-        request = asked(waiter.tell)
-        thread.hand_over(request)
-        thread.wake()
-        try:
-            return waiter.wait()
-        except BaseException:
-            if not waiter.told:
-                thread.give_up(request)  # interrupted
-            raise
-
     def _begin_many(
         self, to: Commands | Queries, items: Sequence[bytes], callback: Callback
     ) -> None:
         thread = self._here()
         for position, item in enumerate(items):
-            thread.hand_over(Single(to, item, partial(call_back, callback, position)))
+            thread.hand_over(Told(to, item, partial(call_back, callback, position)))
         thread.wake()
 
 
 def _stop(threads: Mapping[int, ClientThread]) -> None:
     for thread in threads.values():
         thread.stop()
-
-
-class _Waiter:
-    """What one thread waits on, once. A bare lock costs a fraction of a ``threading.Event``."""
-
-    __slots__ = ("_error", "_lock", "_value", "told")
-
-    def __init__(self) -> None:
-        self.told = False
-        self._value: Any = None
-        self._error: BaseException | None = None
-        self._lock = threading.Lock()
-        self._lock.acquire()
-
-    def tell(self, value: Any, error: BaseException | None) -> None:
-        self._value, self._error, self.told = value, error, True
-        self._lock.release()
-
-    def wait(self) -> Any:
-        self._lock.acquire()
-        if self._error is not None:
-            raise self._error
-        return self._value
 
 
 # --- the configuration store ----------------------------------------------------------------------

@@ -21,6 +21,7 @@ import transports
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
+from paxos.core.config import Part
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.runtime.node import Node
@@ -134,6 +135,11 @@ async def _open_with_client(
         here = replace(cluster.node(node), url=running.url)
         others = (entry for entry in cluster.entries if entry.id != node)
         known = replace(cluster, nodes=(here, *others), joined=())
-        async with service.open_client(known, transport_for=transport_for, rng=rng) as client:
+        near = None if running.part is Part.WITNESS else running.url
+        async with service.open_client(
+            known, near=near, transport_for=transport_for, rng=rng
+        ) as client:
+            if near is not None:
+                client.read_from(running.read_at_once)
             running.client = client
             yield running

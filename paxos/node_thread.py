@@ -19,8 +19,9 @@ import trio
 from paxos.blocking import Client as BlockingClient
 from paxos.client.asyncio_client import AsyncioClient
 from paxos.client.client import Client
+from paxos.client.handed_over import Call
 from paxos.client.outcomes import OutcomeUnknown, RequestRefused
-from paxos.client.thread import Call, ClientThread, Request
+from paxos.client.thread import ClientThread
 from paxos.core.ids import NodeId, Slot
 from paxos.core.replica import ReplicaStatus
 from paxos.runtime.departure import Removal
@@ -153,8 +154,8 @@ class AsyncioNode(_NodeElsewhere):
 
     def __init__(self, opening: _Opening, thread: ClientThread) -> None:
         super().__init__(opening, thread)
-        self.client = cast(Client, AsyncioClient(thread))
-        """A client of the node's cluster, which asks this node first."""
+        self.client = cast(Client, AsyncioClient(thread, has_node=True))
+        """A client of the node's cluster, whose reads this node answers."""
 
     async def wait_applied(self, slot: Slot) -> None:
         """Wait until this node's state machines reflect ``slot``."""
@@ -242,7 +243,7 @@ class BlockingNode(_NodeElsewhere):
         opening = _Opening(open_here)
         try:
             self.client = _LentClient(opening, reopens=False)
-            """A client of the node's cluster, which asks this node first."""
+            """A client of the node's cluster, whose reads this node answers."""
         except BaseException:
             opening.abandon()
             raise
@@ -312,10 +313,3 @@ class _LentClient(BlockingClient):
 
     def close(self) -> None:
         """Do nothing: the node closes it."""
-
-    def _outcome(self, asked: Callable[[Callable[..., None]], Request]) -> Any:
-        try:
-            return super()._outcome(asked)
-        except _ENDED as error:
-            ended = self.thread.ended
-            raise error from (ended.exception() if ended.done() else None)

@@ -20,8 +20,20 @@ from paxos.client.callbacks import CallsBack, call_back
 from paxos.client.calls import check_one
 from paxos.client.client import Answer, Callback, Client, LevelName
 from paxos.client.freshness import freshness
+from paxos.client.handed_over import (
+    NOWHERE,
+    Ask,
+    Call,
+    Commands,
+    Queries,
+    Request,
+    Single,
+    Told,
+    commands_to,
+    queries_to,
+)
 from paxos.client.recipes import OffersRecipes
-from paxos.client.thread import Call, ClientThread, Commands, Opening, Queries, Request, Single
+from paxos.client.thread import ClientThread, Opening
 from paxos.core.client import Done
 from paxos.core.ids import Slot
 
@@ -42,8 +54,8 @@ def _there(
     """Return a method that has the trio client do it: the same arguments, results and errors."""
 
     async def call(self: AsyncioClient, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        asked = partial(Call, lambda client: method(client, *args, **kwargs))
-        return cast(R, await self._outcome(asked))
+        ended = self._outcome(NOWHERE, b"", lambda client: method(client, *args, **kwargs))
+        return cast(R, await ended)
 
     update_wrapper(call, method)  # for help() and the like
     return call
@@ -52,8 +64,9 @@ def _there(
 class AsyncioClient(CallsBack, OffersRecipes):
     """Has the methods of ``Client``, for the tasks of the asyncio loop in which it was opened."""
 
-    def __init__(self, thread: ClientThread) -> None:
+    def __init__(self, thread: ClientThread, *, has_node: bool = False) -> None:
         self._thread = thread
+        self._has_node = has_node
         self._loop = asyncio.get_running_loop()
         self._wake_planned = False
         self._ended: deque[tuple[_Ended, Any, BaseException | None]] = deque()
@@ -79,8 +92,8 @@ class AsyncioClient(CallsBack, OffersRecipes):
     async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Have one command applied, exactly once; see ``Client.submit``."""
         check_one(machine, command, "command")
-        asked = partial(Single, Commands(machine, timeout), command)
-        return cast(Done, await self._outcome(asked))
+        done: Done = await self._outcome(commands_to(machine, timeout), command)
+        return done
 
     async def read(
         self,
@@ -94,8 +107,12 @@ class AsyncioClient(CallsBack, OffersRecipes):
         """Ask a state machine; see ``Client.read``."""
         check_one(machine, query, "query")
         wanted = freshness(level, max_age)
-        asked = partial(Single, Queries(machine, timeout, wanted), query)
-        return cast(Answer, await self._outcome(asked))
+        if max_age and self._has_node:
+            await asyncio.sleep(0)  # a task that reads in a loop must not keep others from running
+            if (here := self._thread.read_here(machine, query, max_age)) is not None:
+                return here
+        answer: Answer = await self._outcome(queries_to(machine, timeout, wanted), query)
+        return answer
 
     submit_many = _there(Client.submit_many)
     read_many = _there(Client.read_many)
@@ -112,7 +129,8 @@ class AsyncioClient(CallsBack, OffersRecipes):
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """As ``submit``, for a state machine's own client: the slot and the result."""
-        done = await self.submit(machine, command)
+        check_one(machine, command, "command")
+        done: Done = await self._outcome(commands_to(machine, None), command)
         return done.slot, done.data
 
     async def query(
@@ -138,10 +156,11 @@ class AsyncioClient(CallsBack, OffersRecipes):
 
     # --- there ----------------------------------------------------------------------------------
 
-    async def _outcome(self, asked: Callable[[Callable[..., None]], Request]) -> Any:
-        """Hand a request over, made with whom to tell, and wait until it has ended."""
+    async def _outcome(self, to: Commands | Queries, item: bytes, ask: Ask | None = None) -> Any:
+        """Hand over a command or query, or else ``ask``, and wait until it has ended."""
         future: asyncio.Future[Any] = self._loop.create_future()
-        request = asked(partial(self._note, partial(_settle, future)))
+        awaited = _Awaited(to, item, future, self._note)
+        request = awaited if ask is None else Call(ask, awaited.tell)
         self._begin(request)
         try:
             return await future
@@ -154,7 +173,7 @@ class AsyncioClient(CallsBack, OffersRecipes):
     ) -> None:
         for position, item in enumerate(items):
             ended = partial(call_back, callback, position)
-            self._begin(Single(to, item, partial(self._note, ended)))
+            self._begin(Told(to, item, partial(self._note, ended)))
 
     def _begin(self, request: Request) -> None:
         self._thread.check_process()
@@ -195,13 +214,31 @@ class AsyncioClient(CallsBack, OffersRecipes):
             ended(value, error)
 
 
-def _settle(future: asyncio.Future[Any], value: Any, error: BaseException | None) -> None:
-    if future.done():
-        return  # its task was cancelled
-    if error is None:
-        future.set_result(value)
-    else:
-        future.set_exception(error)
+class _Awaited(Single):
+    """What a task waits for. Called, in the asyncio loop, it wakes that task."""
+
+    __slots__ = ("_future", "_note")
+
+    def __init__(
+        self,
+        to: Commands | Queries,
+        item: bytes,
+        future: asyncio.Future[Any],
+        note: Callable[[_Ended, Any, BaseException | None], None],
+    ) -> None:
+        self.to, self.item, self.token = to, item, 0
+        self._future, self._note = future, note
+
+    def tell(self, value: Any, error: BaseException | None) -> None:
+        self._note(self, value, error)
+
+    def __call__(self, value: Any, error: BaseException | None) -> None:
+        if self._future.done():
+            return  # its task was cancelled
+        if error is None:
+            self._future.set_result(value)
+        else:
+            self._future.set_exception(error)
 
 
 @asynccontextmanager

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-import trio
+from trio.lowlevel import Abort, current_task, reschedule
 
 from paxos.core.client import Outcome
 
@@ -23,11 +23,14 @@ class Threads(Protocol):
     def are_alone(self) -> bool:
         """Whether nothing else in the client's event loop waits for its turn."""
 
+    def begin_pass(self) -> None:
+        """The client has woken up, and is about to tell who was answered."""
+
     def begin_all(self) -> None:
         """Give the client what they have asked for since the last pass."""
 
-    def end_pass(self) -> None:
-        """The client has sent all there was, and is about to wait."""
+    def end_pass(self) -> float:
+        """The client has sent all there was, and is about to wait: at most until what this says."""
 
 
 class AwaitedCall:
@@ -35,32 +38,28 @@ class AwaitedCall:
 
     Args:
         forget: Called with this if the task is cancelled first.
-        command: What is to be submitted, if that is still to be done.
+        item: Its command or query.
 
     Attributes:
-        command: As given.
+        item: As given.
+        task: Who waits.
         token: Of the request, once there is one.
         outcome: How it has ended.
     """
 
-    __slots__ = ("_forget", "_task", "command", "outcome", "token")
+    __slots__ = ("_forget", "item", "outcome", "task", "token")
 
-    def __init__(self, forget: Callable[[AwaitedCall], None], command: bytes = b"") -> None:
+    def __init__(self, forget: Callable[[AwaitedCall], None], item: bytes) -> None:
         self._forget = forget
-        self._task = trio.lowlevel.current_task()
-        self.command = command
+        self.task = current_task()
+        self.item = item
         self.token = 0
         self.outcome: Outcome | None = None
 
-    def end(self, outcome: Outcome) -> None:
-        """Wake the task."""
-        self.outcome = outcome
-        trio.lowlevel.reschedule(self._task)
-
-    def abort(self, _: object) -> trio.lowlevel.Abort:
+    def __call__(self, _: object) -> Abort:
         """Take note that the task is cancelled: for ``wait_task_rescheduled``."""
         self._forget(self)
-        return trio.lowlevel.Abort.SUCCEEDED
+        return Abort.SUCCEEDED
 
 
 Waiting = tuple[Callback, int] | AwaitedCall
@@ -69,7 +68,8 @@ Waiting = tuple[Callback, int] | AwaitedCall
 def tell(waiting: Waiting, outcome: Outcome) -> None:
     """Tell whoever waits; a callback also the position that stands beside it."""
     if isinstance(waiting, AwaitedCall):
-        waiting.end(outcome)
+        waiting.outcome = outcome
+        reschedule(waiting.task)
     else:
         callback, position = waiting
         callback(position, outcome)

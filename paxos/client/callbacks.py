@@ -9,7 +9,7 @@ from typing import Any
 from paxos.client.calls import check_many
 from paxos.client.client import Callback, LevelName
 from paxos.client.freshness import freshness
-from paxos.client.thread import Commands, Queries
+from paxos.client.handed_over import Commands, Queries
 from paxos.core.client import Refused
 
 

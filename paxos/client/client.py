@@ -18,6 +18,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, assert_never, cast
 
 import trio
+from trio.lowlevel import reschedule, wait_task_rescheduled
 
 from paxos import codec
 from paxos.client.administering import Administers
@@ -96,6 +97,9 @@ PORTION = 256
 
 _NO_MACHINE = ""  # no state machine can be named so
 
+OwnNode = Callable[[str, bytes, float, Slot], Done | None]
+"""``Node.read_at_once``."""
+
 
 @asynccontextmanager
 async def running(
@@ -160,10 +164,10 @@ class Client(OffersRecipes, Administers):
         self._timeout_s = timeout_s
         # By token: whom to tell, and the position of the token among those submitted with it.
         self._waiting: dict[int, Waiting] = {}
-        # Commands that tasks have submitted and the core has not yet got, where they go, and when
-        # they are overdue.
+        # What tasks have asked and the core has not yet got; its machine, timeout and freshness;
+        # and when it is overdue.
         self._calls: dict[AwaitedCall, None] = {}
-        self._calls_to: tuple[str, float | None] = ("", None)
+        self._calls_to: tuple[str, float | None, Freshness | None] = ("", None, None)
         self._calls_by = 0.0
         self._threads: Threads | None = None
         self._flush_wanted = False
@@ -178,6 +182,7 @@ class Client(OffersRecipes, Administers):
         self._beside: trio.Nursery | None = None  # of further tasks, while ``run`` runs
         self._leases: Leases | None = None
         self._reader: Client | None = None  # where reads and watches go, if not here
+        self._own_node: OwnNode | None = None
         self._reads_anywhere = False  # linearizable reads too are for any replica
         self._tells_ages = False  # so that sleep must be counted
 
@@ -217,26 +222,11 @@ class Client(OffersRecipes, Administers):
             RequestRefused: It was not applied and never will be.
             OutcomeUnknown: It may or may not have been, or be yet, applied.
         """
-        check_one(machine, command, "command")
-        # Those that tasks submit in one pass are given to the core together: for half its cost.
-        if self._calls and self._calls_to == (machine, timeout):
-            self._home.check()
-            if len(self._calls) >= PORTION and self._connection is not None:
-                self._flush()
-        else:
-            pure.check_name(machine)
-            deadline = self._deadline(timeout)
-            self._begin_calls()
-            self._calls_to, self._calls_by = (machine, timeout), deadline
-        call = AwaitedCall(self._forget, command)
-        self._calls[call] = None
-        self._want_flush()
-        await trio.lowlevel.wait_task_rescheduled(call.abort)
-        outcome = call.outcome
-        if type(outcome) is Done:
-            return outcome
-        assert isinstance(outcome, Failed | Refused | Unknown)
-        raise self.error(outcome)
+        call = self._call(machine, command, timeout, None)
+        await wait_task_rescheduled(call)
+        if type(call.outcome) is Done:
+            return call.outcome
+        raise self._error_of(call)
 
     async def submit_many(
         self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
@@ -303,17 +293,23 @@ class Client(OffersRecipes, Administers):
         """
         check_one(machine, query, "query")
         wanted = freshness(level, max_age)
+        if max_age and self._own_node is not None:
+            self._deadline(timeout)  # refuses whom every call refuses
+            await trio.lowlevel.checkpoint()
+            answer = self.read_here(machine, query, max_age)
+            if answer is not None:
+                return answer
+        reader = self
         if self._reader is not None:
-            self._reader.saw(self._core.seen_through)
-            return await self._reader.read(
-                machine, query, level=level, max_age=max_age, timeout=timeout
-            )
-        (token,) = self._ask(machine, (query,), wanted, self._deadline(timeout))
-        return self._answer(await self._outcome(token))
+            reader = self._reader
+            reader.saw(self._core.seen_through)
+        call = reader._call(machine, query, timeout, wanted)
+        await wait_task_rescheduled(call)
+        return reader._answer(call)
 
     def _ask(
         self, machine: str, queries: Sequence[bytes], wanted: Freshness, deadline: float
-    ) -> list[int]:
+    ) -> range:
         """Have the core ask, as freshly as is wanted."""
         level, max_age = Level.LINEARIZABLE, None
         if not isinstance(wanted, str):
@@ -321,8 +317,7 @@ class Client(OffersRecipes, Administers):
         elif (level := LEVELS[wanted]) is Level.LINEARIZABLE and self._reads_anywhere:
             max_age = 0
         self._tells_ages = self._tells_ages or max_age is not None
-        read = self._core.read
-        return [read(level, machine, query, deadline, max_age=max_age) for query in queries]
+        return self._core.read_all(level, machine, queries, deadline, max_age=max_age)
 
     async def read_many(
         self,
@@ -403,15 +398,24 @@ class Client(OffersRecipes, Administers):
             self._reader.saw(self._core.seen_through)
             return await self._reader.watch_once(machine, query, timeout=timeout)
         deadline = self._deadline(math.inf if timeout is None else timeout)
-        token = self._core.watch(machine, query, deadline)
-        return self._answer(await self._outcome(token))
+        call = AwaitedCall(self._forget, query)
+        call.token = self._core.watch(machine, query, deadline)
+        self._waiting[call.token] = call
+        self._want_flush()
+        await wait_task_rescheduled(call)
+        return self._answer(call)
 
     # --- the adapter that state machines' own clients are written against ----
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """As ``submit``, for a state machine's own client: the slot and the result."""
-        done = await self.submit(machine, command)
-        return done.slot, done.data
+        # Not through ``submit``: each coroutine between a task and its wait costs a twentieth.
+        call = self._call(machine, command, None, None)
+        await wait_task_rescheduled(call)
+        done = call.outcome
+        if type(done) is Done:
+            return done.slot, done.data
+        raise self._error_of(call)
 
     async def query(
         self,
@@ -444,6 +448,20 @@ class Client(OffersRecipes, Administers):
         """Leave reads and watches to another client, which asks any replica."""
         self._reader, reader._reads_anywhere = reader, True
 
+    def read_from(self, node: OwnNode) -> None:
+        """Have a node of this very trio run answer reads with ``max_age``, where it can."""
+        self._own_node = node
+
+    def read_here(self, machine: str, query: bytes, max_age: float) -> Answer | None:
+        """Return what the own node answers at once; None if it must be asked as others ask."""
+        if self._own_node is None or self._closed:
+            return None
+        done = self._own_node(machine, query, max_age, self.seen_through)
+        if done is None:
+            return None
+        self._core.saw(done.slot)
+        return Answer.of(done)
+
     def saw(self, slot: Slot) -> None:
         """Have session reads and watches reflect this slot too."""
         self._core.saw(slot)
@@ -461,7 +479,7 @@ class Client(OffersRecipes, Administers):
 
     def rest(self) -> None:
         """Close the connection until there is something to ask again, unless there is now."""
-        if self._connection is not None and not self._waiting:
+        if self._connection is not None and not (self._waiting or self._calls):
             self._lose(self._connection, "there was nothing to ask")
 
     # --- leases, for recipes -------------------------------------------------
@@ -563,28 +581,44 @@ class Client(OffersRecipes, Administers):
             if self._waits:
                 self._doorbell.ring()
 
-    async def _outcome(self, token: int) -> Outcome:
-        call = AwaitedCall(self._forget)
-        call.token = token
-        self._waiting[token] = call
-        self._want_flush()
-        await trio.lowlevel.wait_task_rescheduled(call.abort)
-        assert call.outcome is not None
-        return call.outcome
+    def _call(
+        self, machine: str, item: bytes, timeout: float | None, wanted: Freshness | None
+    ) -> AwaitedCall:
+        """Note a task's command, or its query if a freshness is ``wanted``; it must wait next."""
+        # Those that tasks ask in one pass are given to the core together: for half its cost.
+        if self._calls and type(item) is bytes and self._calls_to == (machine, timeout, wanted):
+            self._home.check()
+            if len(self._calls) >= PORTION and self._connection is not None:
+                self._flush()
+        else:
+            check_one(machine, item, "command" if wanted is None else "query")
+            pure.check_name(machine)
+            deadline = self._deadline(timeout)
+            self._begin_calls()
+            self._calls_to, self._calls_by = (machine, timeout, wanted), deadline
+        call = AwaitedCall(self._forget, item)
+        self._calls[call] = None
+        if not self._flush_wanted:
+            self._want_flush()
+        return call
 
     def _begin_calls(self) -> None:
-        """Give the core what tasks have submitted, in order."""
+        """Give the core what tasks have asked, in order."""
         if not self._calls:
             return
-        calls, self._calls = list(self._calls), {}
-        machine, by = self._calls_to[0], self._calls_by
-        if len(calls) <= self._core.room:
-            tokens: Iterable[int] = self._core.submit(machine, [c.command for c in calls], by)
+        calls, self._calls = self._calls, {}
+        (machine, _, wanted), by = self._calls_to, self._calls_by
+        items = [call.item for call in calls]
+        if wanted is not None:
+            tokens: Iterable[int] = self._ask(machine, items, wanted, by)
+        elif len(items) <= self._core.room:
+            tokens = self._core.submit(machine, items, by)
         else:  # some of them must be refused, and not all
-            tokens = [self._core.submit(machine, (call.command,), by)[0] for call in calls]
+            tokens = [self._core.submit(machine, (item,), by)[0] for item in items]
+        waiting = self._waiting
         for call, token in zip(calls, tokens, strict=True):
             call.token = token
-            self._waiting[token] = call
+            waiting[token] = call
 
     def _forget(self, call: AwaitedCall) -> None:
         """A task was cancelled that waited."""
@@ -602,13 +636,18 @@ class Client(OffersRecipes, Administers):
         if self._reader is not None:
             self._reader.give_up([~token for token in tokens if token < 0])
 
-    def _answer(self, outcome: Outcome) -> Answer:
+    def _answer(self, call: AwaitedCall) -> Answer:
+        outcome = call.outcome
         if isinstance(outcome, Done):
             return Answer.of(outcome)
         if isinstance(outcome, Unknown):
             # A read has no effect, so that there is nothing unknown about it.
             raise RequestRefused(outcome.reason)
-        raise self.error(outcome)
+        raise self._error_of(call)
+
+    def _error_of(self, call: AwaitedCall) -> PaxosError:
+        assert isinstance(call.outcome, Failed | Refused | Unknown)
+        return self.error(call.outcome)
 
     def error(self, outcome: Failed | Refused | Unknown) -> PaxosError:
         """Return what ``submit`` raises for a request that ended so."""
@@ -640,16 +679,18 @@ class Client(OffersRecipes, Administers):
             self._beside = None  # it takes no task once those that run have ended
 
     async def _serve(self) -> None:
-        core = self._core
+        core, due_for_threads = self._core, math.inf
         while True:
             if self._flush_wanted:
                 self._doorbell.ring()  # of what was told that it ended, after the last flush
             due = core.next_deadline()
             self._doorbell.patience_s = PATIENCE_S if self._is_alone else 0.0
             self._waits = True
-            rung = await self._doorbell.wait(due)
+            rung = await self._doorbell.wait(min(due, due_for_threads))
             self._waits = False
             connection, threads = self._connection, self._threads
+            if threads is not None:
+                threads.begin_pass()
             if connection is not None and connection.channel in rung:
                 self._take(connection)
                 if threads is None:
@@ -663,7 +704,7 @@ class Client(OffersRecipes, Administers):
                 self._flush()
             self._transmit()
             if threads is not None:
-                threads.end_pass()
+                due_for_threads = threads.end_pass()
 
     @property
     def _is_alone(self) -> bool:
@@ -699,7 +740,10 @@ class Client(OffersRecipes, Administers):
         for effect in effects:
             if isinstance(effect, Ended):
                 waiting = self._waiting.pop(effect.token, None)
-                if waiting is not None:
+                if type(waiting) is AwaitedCall:  # as ``tell`` does, for one call less
+                    waiting.outcome = effect.outcome
+                    reschedule(waiting.task)
+                elif waiting is not None:
                     tell(waiting, effect.outcome)
             elif isinstance(effect, Transmit):
                 if self._connection is not None:

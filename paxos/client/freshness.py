@@ -29,7 +29,8 @@ def freshness(level: LevelName, max_age: float | None) -> Freshness:
     Raises:
         ValueError: No such level or age, or both.
     """
-    check_choice(level, LEVELS, "level")
+    if level != "linearizable":
+        check_choice(level, LEVELS, "level")
     if max_age is None:
         return level
     if level != "linearizable":
@@ -58,7 +59,7 @@ class Answer(_SlotAndData):
     @classmethod
     def of(cls, done: Done) -> Answer:
         """Return what a read gave that ended so."""
-        answer = cls(done.slot, done.data)
+        answer = tuple.__new__(cls, (done.slot, done.data))  # in half the time
         if done.age is not None:
             answer.age = done.age
         return answer

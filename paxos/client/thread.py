@@ -15,121 +15,35 @@ from __future__ import annotations
 import atexit
 import os
 import threading
-import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
-from typing import Any, NamedTuple
+from itertools import groupby
+from operator import attrgetter
+from typing import Any, cast
 
 import trio
 
-from paxos.client.client import Answer, Callback, Client
-from paxos.client.freshness import Freshness
-from paxos.client.outcomes import OutcomeUnknown, RequestRefused
-from paxos.core.client import Done, Outcome, Refused, Unknown
+from paxos.client.client import Answer, Client
+from paxos.client.handed_over import Ask, Call, Commands, Queries, Request, Single, begin
+from paxos.client.idle import Idleness
+from paxos.client.outcomes import RequestRefused
+from paxos.client.waiters import Line, Waiter
 from paxos.runtime.errors import plain_errors
 
 Opening = Callable[[], AbstractAsyncContextManager[Client]]
 """Opens the client, in the thread's own trio run."""
 
-Tell = Callable[[Any, BaseException | None], None]
-"""Takes what the client gave, or its error. Called once, in the client's thread."""
-
 EXIT_S = 5.0
 """How long a program that forgot to close its client waits for it at its end."""
 
-
-class Commands(NamedTuple):
-    """Where commands go. Neighbours for which it is the same are submitted together."""
-
-    machine: str
-    timeout: float | None
-    plain: bool = False
-    """Tell the outcome as it is, whatever it is."""
-
-    def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
-        """Submit ``items``."""
-        return client.begin_commands(self.machine, items, callback, self.timeout)
-
-    def end(self, client: Client, outcome: Outcome, tell: Tell) -> None:
-        """Tell what ``Client.submit`` would have returned or raised."""
-        if self.plain or isinstance(outcome, Done):
-            tell(outcome, None)
-        else:
-            tell(None, client.error(outcome))
+GATHERED = 32
+"""While threads wake one another, what they ask leaves when the last is awake, or so many have
+asked: fewer make too many slots, more let the replicas idle."""
 
 
-class Queries(NamedTuple):
-    """Where queries go, as ``Commands``."""
-
-    machine: str
-    timeout: float | None
-    wanted: Freshness
-    plain: bool = False
-
-    def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
-        """Ask ``items``."""
-        return client.begin_queries(self.machine, items, callback, self.wanted, self.timeout)
-
-    def end(self, client: Client, outcome: Outcome, tell: Tell) -> None:
-        """Tell what ``Client.read`` would have returned or raised."""
-        if self.plain:
-            tell(outcome, None)
-        elif isinstance(outcome, Done):
-            tell(Answer.of(outcome), None)
-        elif isinstance(outcome, Unknown):
-            tell(None, client.error(Refused(outcome.reason)))  # a read has no effect
-        else:
-            tell(None, client.error(outcome))
-
-
-class Single:
-    """One command or query on its way."""
-
-    __slots__ = ("item", "tell", "to", "token")
-
-    def __init__(self, to: Commands | Queries, item: bytes, tell: Tell) -> None:
-        self.to = to
-        self.item = item
-        self.tell = tell
-        self.token = -1  # until the client has it
-
-    def give_up(self, client: Client) -> None:
-        """Have the client forget it."""
-        client.give_up((self.token,))
-
-
-class Call:
-    """Anything else that is asked of the client: a task of its own."""
-
-    __slots__ = ("_ask", "_scope", "tell")
-
-    def __init__(self, ask: Callable[[Client], Awaitable[Any]], tell: Tell) -> None:
-        self._ask = ask
-        self._scope = trio.CancelScope()
-        self.tell = tell
-
-    async def run(self, client: Client) -> None:
-        """Ask, and tell what came of it."""
-        with self._scope:
-            try:
-                answer = await self._ask(client)
-            except trio.Cancelled:
-                # Whoever gave it up does not listen; all others must hear that nothing comes.
-                self.tell(None, OutcomeUnknown("the client was closed before the answer came"))
-                raise
-            except Exception as error:  # noqa: BLE001 - it is the caller's, and is raised there
-                self.tell(None, error)
-            else:
-                self.tell(answer, None)
-
-    def give_up(self, _: Client) -> None:
-        """Cancel it."""
-        self._scope.cancel()
-
-
-Request = Single | Call
+_to = attrgetter("to")
 
 
 class ClientThread:
@@ -157,6 +71,10 @@ class ClientThread:
         # Bounded by the callers: each waits for its own request. The client bounds those it has.
         self._asked: deque[Request] = deque()
         self._given_up: deque[Request] = deque()
+        self._line = Line()
+        self._idleness = Idleness()
+        self._client: Client | None = None
+        self._ident = 0  # of the thread while it runs: afterwards another may get that number
         self._woken = False
         self._serves = False  # the client asks in each pass what was handed over
         self._stopping = False
@@ -172,13 +90,50 @@ class ClientThread:
     @property
     def client(self) -> Client:
         """The client, of which other threads may only read what is a plain number or text."""
-        return self.started.result()
+        return self._client or self.started.result()  # to ask a future takes a lock
 
     # --- requests -----------------------------------------------------------------------------
 
     def hand_over(self, request: Request) -> None:
         """Have the client serve ``request`` after the next ``wake``."""
         self._asked.append(request)
+
+    def outcome(self, to: Commands | Queries, item: bytes, ask: Ask | None = None) -> Any:
+        """Hand over a command or query, or else ``ask``, and let this thread wait for its end.
+
+        Raises:
+            RuntimeError: The caller is a callback.
+        """
+        if threading.get_ident() == self._ident:
+            self.check_waiting()
+        line, asked = self._line, self._asked
+        waiter = Waiter(to, item, line)
+        request = waiter if ask is None else Call(ask, waiter.tell)
+        asked.append(request)
+        try:
+            if not line.asleep or len(asked) >= GATHERED:
+                self.wake()
+            waiter.lock.acquire()
+        except BaseException:
+            if not waiter.told:
+                self.give_up(request)  # interrupted
+            raise
+        if not line.wake_next() and asked:
+            self.wake()  # for those before this one, who have left it to the last
+        if waiter.error is None:
+            return waiter.value
+        if self.ended.done() and self.ended.exception() is not None:
+            raise waiter.error from self.ended.exception()
+        raise waiter.error
+
+    def read_here(self, machine: str, query: bytes, max_age: float) -> Answer | None:
+        """Return what a node in the client's thread answers, in this one; None if it is at work."""
+        if self._idleness.is_idle:
+            self.check_process()  # in a fork nobody may be left to release the lock
+            with self._idleness.lock:
+                if self._idleness.is_idle:
+                    return self.client.read_here(machine, query, max_age)
+        return None
 
     def check_process(self) -> None:
         """Refuse a forked process, in which the client does not run.
@@ -198,7 +153,7 @@ class ClientThread:
         Raises:
             RuntimeError: The caller is a callback.
         """
-        if threading.get_ident() == self._thread.ident:
+        if threading.get_ident() == self._ident:
             raise RuntimeError("a callback cannot wait for the client: it runs in its thread")
 
     def give_up(self, request: Request) -> None:
@@ -266,11 +221,12 @@ class ClientThread:
 
     def _run(self) -> None:
         failure: BaseException | None = None
+        self._ident = threading.get_ident()
         try:
-            trio.run(self._serve)
+            trio.run(self._serve, instruments=[] if self._alone else [self._idleness])
         except BaseException as error:  # noqa: BLE001 - raised in the thread that opened or closes
             failure = error
-        self._over = True
+        self._over, self._ident = True, 0
         self._refuse_all()
         _threads.discard(self)
         if not self.started.done():
@@ -287,7 +243,7 @@ class ClientThread:
             return
         with plain_errors():
             async with self._opening() as client, trio.open_nursery() as nursery:
-                self._nursery = nursery
+                self._client, self._nursery = client, nursery
                 if self._alone:
                     client.serve(self)
                     self._serves = True
@@ -297,7 +253,8 @@ class ClientThread:
                     await client.end_leases()
                 finally:
                     # No pass follows: what is told from now on must not wait for the end of one.
-                    self._nursery, self._serves = None, False
+                    self._nursery, self._serves, self._line.is_open = None, False, False
+                    self._line.wake_all()
                     client.close()  # tells whoever waits how the request ended
                     self.end_pass()  # the client makes no other
                     nursery.cancel_scope.cancel()
@@ -307,11 +264,17 @@ class ClientThread:
         """Whether no call runs in the loop, which would have to wait."""
         return not self._calls
 
-    def end_pass(self) -> None:
-        """Do what was to be done once the client has dealt with all."""
+    def begin_pass(self) -> None:
+        """Have threads that are told from now on stand in line."""
+        self._line.is_open = self._serves
+
+    def end_pass(self) -> float:
+        """Do what was to be done once the client has dealt with all; return when to look again."""
+        self._line.close(trio.current_time())
         later, self._later = self._later, []
         for function in later:
             function()
+        return self._line.late_at
 
     def begin_all(self) -> None:
         """Give the client what was handed over."""
@@ -319,27 +282,24 @@ class ClientThread:
         if self._nursery is None:
             self._refuse_all()
             return
-        client, asked = self.started.result(), self._asked
+        client, asked, line = self.client, self._asked, self._line
+        if line.asleep and trio.current_time() < line.late_at:
+            if len(asked) < GATHERED:
+                return
+        else:
+            line.wake_all()
         # Taken first: whoever gave up had handed over before, so that all of these begin below.
         # What begins and is given up in one go never leaves.
         given_up = [self._given_up.popleft() for _ in range(len(self._given_up))]
-        gathered = 1  # one alone leaves at once: even a sleep of 0 takes some 50 microseconds
-        while len(asked) > gathered:
-            # Threads that were told together ask again one after the other. To let those that are
-            # ready go first makes larger batches: a fifth more commands with 64 threads.
-            gathered = len(asked)
-            time.sleep(0)
-        while asked:
-            request = asked.popleft()
-            if isinstance(request, Call):
-                self._calls += 1  # from now on: the client must not keep it from starting
-                self._nursery.start_soon(self._run_call, request, client)
+        # No more than are there now: whom the own node answers at once may ask again at once.
+        taken = [asked.popleft() for _ in range(len(asked))]
+        for to, together in groupby(taken, _to):
+            if to is not None:
+                begin(client, to, cast("list[Single]", list(together)))
                 continue
-            together, to = [request], request.to
-            while asked and isinstance(after := asked[0], Single) and after.to == to:
-                together.append(after)
-                asked.popleft()
-            _begin(client, to, together)
+            for call in cast("Iterable[Call]", together):
+                self._calls += 1  # from now on: the client must not keep it from starting
+                self._nursery.start_soon(self._run_call, call, client)
         for request in given_up:
             request.give_up(client)
 
@@ -348,20 +308,6 @@ class ClientThread:
             await call.run(client)
         finally:
             self._calls -= 1
-
-
-def _begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> None:
-    def callback(position: int, outcome: Outcome) -> None:
-        to.end(client, outcome, singles[position].tell)
-
-    try:
-        tokens = to.begin(client, [single.item for single in singles], callback)
-    except Exception as error:  # noqa: BLE001 - it is the callers', and is raised there
-        for single in singles:
-            single.tell(None, error)
-        return
-    for single, token in zip(singles, tokens, strict=True):
-        single.token = token
 
 
 _threads: set[ClientThread] = set()

@@ -20,6 +20,7 @@ import trio
 
 from paxos import codec
 from paxos.core.ages import Ages
+from paxos.core.client import Done
 from paxos.core.config import Configurations, Governing, Part
 from paxos.core.effects import (
     Compact,
@@ -99,6 +100,7 @@ from paxos.runtime.status import (
 )
 from paxos.runtime.writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
 from paxos.security.credentials import listening
+from paxos.security.identity import node_name
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.past import KnowsItsPast
 from paxos.transport import Channel, Proven, Transport
@@ -212,12 +214,13 @@ class Node(Passes):
     """A replica on a real clock, disk and network. Made by ``running``."""
 
     client: Client
-    """A client of the node's cluster that asks this node first: of ``paxos.open_node``."""
+    """A client of the node's cluster, whose reads this node answers: of ``paxos.open_node``."""
 
     def __init__(self, setup: NodeSetup, recovery: Recovery, doorbell: Doorbell) -> None:
         self._setup = setup
         self._storage = setup.storage
         self._doorbell = doorbell
+        self._monotonic: Callable[[], float] = trio.current_time
         self._wall_clock_us = setup.wall_clock_us
         super().__init__(
             Voter(setup.identity.node, setup.identity.incarnation), self._read_clocks()
@@ -248,6 +251,8 @@ class Node(Passes):
             roles=frozenset({Role.ACCEPTOR}) if self.part is Part.WITNESS else ALL_ROLES,
         )
         self._react, self._execute = self._replica.take, self._replica.execute
+        self._serves = False
+        self._name = node_name(self._me.node)  # whose rights its own program has
         self._troubles = MachineTroubles(self._log)
         self._replica.executor.note = self._troubles.note_exception
         self._still = (0, 0.0)  # the slot applied at the last status, and since when
@@ -364,6 +369,27 @@ class Node(Passes):
         self._answer(client, message)
         self._doorbell.ring()
 
+    def read_at_once(
+        self, machine: str, query: bytes, max_age: float, at_least: Slot
+    ) -> Done | None:
+        """Answer the node's own program from a state that is no older than ``max_age`` seconds.
+
+        Another thread may call it while the node's whole trio run stands still.
+
+        Returns:
+            None unless that is all there is to do. A read over a connection also has the node ask
+            for a newer state, from half the age on, and is told what is wrong.
+        """
+        replica = self._replica
+        slot = replica.executor.applied_through
+        if not self._serves or slot < at_least or self._departure.removal is not None:
+            return None
+        age_s = replica.ages.age(self._read_clocks().elapsed, slot) / 1e6
+        if 2 * age_s > max_age or replica.snapshots.must_stop:
+            return None
+        status, data = replica.executor.query(machine, query, self._name)
+        return Done(slot, data, age_s) if status is Status.DONE else None
+
     async def wait_applied(self, slot: Slot) -> None:
         """Wait until this node's state machines reflect ``slot``."""
         await self.wait_status(lambda status: status.applied_through >= slot)
@@ -444,19 +470,23 @@ class Node(Passes):
         self._writer.close()
 
     async def _serve(self) -> None:
-        while True:
-            if self._writer.can_write():
-                # What was staged since the last write: take in what has arrived, do not wait.
-                self._doorbell.ring()
-            self._due = self._replica.next_deadline()
-            try:
+        self._monotonic = trio.lowlevel.current_clock().current_time  # in other threads too
+        self._serves = True
+        try:
+            while True:
+                if self._writer.can_write():
+                    # What was staged since the last write: take in what has arrived, do not wait.
+                    self._doorbell.ring()
+                self._due = self._replica.next_deadline()
                 self._pass(await self._doorbell.wait(self._due))
-            except StatesDiffer as error:
-                self._look_for_troubles()
-                raise StatesDiffer(f"{error}{self._difference_text()}") from error
+        except StatesDiffer as error:
+            self._look_for_troubles()
+            raise StatesDiffer(f"{error}{self._difference_text()}") from error
+        finally:
+            self._serves = False  # a pass that failed may have left half a command in the state
 
     def _read_clocks(self) -> Instant:
-        return Instant(trio.current_time(), self._wall_clock_us(), read_slept_us())
+        return Instant(self._monotonic(), self._wall_clock_us(), read_slept_us())
 
     # --- a pass -----------------------------------------------------------------------------------
 
@@ -632,6 +662,7 @@ class Node(Passes):
         if self._elsewhere is not None:
             frames = self._elsewhere.take(client, frames)
         header, wrap = codec.submission_header, codec.wrap_submission
+        removed = self._departure.removal is not None  # its state never moves again
         for frame in frames:
             if frame[:1] in _SUBMISSIONS:
                 session, first = header(frame)
@@ -639,7 +670,7 @@ class Node(Passes):
                 submissions.append(Submission(client, session, first, wrap(frame), is_named))
                 continue
             message = codec.decode_client(frame)
-            if isinstance(message, Read | Watch) and self._is_stale_for(message):
+            if removed and isinstance(message, Read | Watch) and _is_for_any_replica(message):
                 text = f"n{self._me.node} was {self._departure.removal}: ask a member".encode()
                 refused = ReadAnswer(message.number, Status.REFUSED, self.applied_through, text)
                 self._answer(client, refused)
@@ -664,12 +695,6 @@ class Node(Passes):
                     self._answer(client, SnapshotChunk(message.name, message.offset, b""))
             elif isinstance(message, Reconfigure | TransferLeader | TakeSnapshot):
                 self._handle(AdminRequested(client, message))
-
-    def _is_stale_for(self, message: Read | Watch) -> bool:
-        """Whether a removed node would answer from a state that never moves again."""
-        if self._departure.removal is None:
-            return False
-        return isinstance(message, Watch) or message.level is not Level.LINEARIZABLE
 
     # --- snapshots, disk and members --------------------------------------------------------------
 
@@ -763,6 +788,10 @@ class Node(Passes):
             troubles={peer.node: peer.trouble for peer in links.peers if peer.trouble},
             removal=self._departure.removal,
         )
+
+
+def _is_for_any_replica(message: Read | Watch) -> bool:
+    return isinstance(message, Watch) or message.level is not Level.LINEARIZABLE
 
 
 _SUBMISSIONS = tuple(bytes([tag]) for tag in (codec.SUBMIT, codec.OPEN_SESSION, codec.SUBMIT_NAMED))

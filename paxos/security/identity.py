@@ -64,7 +64,7 @@ class Identity:
         if self.role is None:
             return ""
         if self.role is Role.NODE:
-            return f"{_NODE}{self.name}"
+            return node_name(self.name)
         if self.token:
             return f"{self.name}{PROVED_BY}{self.token}"
         # Names that other authorities gave may be any text.
@@ -73,6 +73,11 @@ class Identity:
     def is_node(self, node: int) -> bool:
         """Whether it is this node, and no other."""
         return self.role is Role.NODE and self.name == str(node)
+
+
+def node_name(node: int | str) -> str:
+    """Return the name that a node's rights are granted to."""
+    return f"{_NODE}{node}"
 
 
 def uri(cluster: str, role: Role, name: str) -> str:

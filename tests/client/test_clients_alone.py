@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,9 @@ import pytest
 import paxos
 import paxos.blocking
 from paxos.client import client as client_module
+from paxos.client import waiters
+from paxos.client.handed_over import commands_to
+from statemachines.edge_config_client import put_command
 
 pytestmark = pytest.mark.processes
 
@@ -96,3 +100,54 @@ def test_client_that_waits_for_an_answer_hears_at_once_that_it_is_closed(served:
     assert time.monotonic() - start < 30
     with pytest.raises(paxos.RequestRefused, match="closed"):
         client.config.put("closed", 2)
+
+
+def test_threads_that_are_told_together_wake_one_another_without_the_client(
+    served: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(waiters, "LATE_S", 3600.0)
+
+    def work(number: int) -> list[int]:
+        # Some leave early: nobody may count on their next call.
+        return [client.config.put(f"line/{number}", n).revision for n in range(1 + number % 7)]
+
+    with ThreadPoolExecutor(80) as pool, paxos.blocking.open_client(served) as client:
+        revisions = [each for made in pool.map(work, range(80), timeout=60) for each in made]
+    assert len(set(revisions)) == sum(1 + number % 7 for number in range(80))
+
+
+def told_together(client: paxos.blocking.Client) -> list[waiters.Waiter]:
+    """Hand over commands for which threads waited that were interrupted: none wakes the next."""
+    thread, command = client._here(), put_command("line/interrupted", b"")
+    made = [waiters.Waiter(commands_to("config", None), command, thread._line) for _ in range(6)]
+    thread._asked.extend(made)
+    thread.wake()
+    return made
+
+
+def test_threads_behind_one_that_was_interrupted_are_woken_all_the_same(served: Path) -> None:
+    with paxos.blocking.open_client(served) as client:
+        made = told_together(client)
+        assert all(each.lock.acquire(timeout=30) for each in made)
+        assert [each.error for each in made] == [None] * 6
+
+
+def test_closing_wakes_the_threads_that_still_stand_in_line(
+    served: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(waiters, "LATE_S", 3600.0)
+    with paxos.blocking.open_client(served) as client:
+        first, second, *rest = told_together(client)
+        assert first.lock.acquire(timeout=30)
+        assert second.lock.acquire(timeout=30)
+        assert all(each.told and each.lock.locked() for each in rest)
+    assert not any(each.lock.locked() for each in rest)
+
+
+def test_new_thread_is_not_taken_for_that_of_a_client_that_is_closed(served: Path) -> None:
+    with paxos.blocking.open_client(served) as client:
+        thread = client._here()
+    thread.join(30)
+    time.sleep(0.05)  # the system frees its number a little later, and gives it to the next
+    with ThreadPoolExecutor(1) as pool:
+        assert isinstance(pool.submit(client.config.get, "k").exception(), paxos.RequestRefused)

@@ -34,7 +34,7 @@ MACHINERY = {
     "run",
     "serve",
     "waits",
-    *("connected_to", "move", "read_through", "rest", "saw", "urls"),
+    *("connected_to", "move", "read_from", "read_here", "read_through", "rest", "saw", "urls"),
 }
 
 

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -28,6 +29,7 @@ from paxos.storage.base import DirectoryInUse
 # How the node's own machinery calls a Node, and nobody else.
 MACHINERY = {
     *("answer", "start", "close", "figures", "has_process", "leave_to", "listen", "tell_ages"),
+    "read_at_once",
 }
 
 
@@ -79,8 +81,8 @@ class Awaited:
         if not callable(found) or name in ("status", "submit_nowait"):
             return found
 
-        async def call(*arguments: Any) -> Any:
-            return found(*arguments)
+        async def call(*arguments: Any, **named: Any) -> Any:
+            return found(*arguments, **named)
 
         return call
 
@@ -139,6 +141,62 @@ def test_node_in_each_way_answers_from_the_first_line_and_keeps_what_it_had(
             service.open_storage(file, 1).close()
 
     run(main)
+
+
+@each_way
+def test_read_with_a_bound_needs_no_connection_in_each_way(
+    run: Any, file: ClusterFile, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main(open_node: Any) -> None:
+        async with open_node(file.path, 1) as node:
+            done = await node.client.submit("m", b"x")
+            await node.client.read("m", b"", max_age=600)  # now the node knows its age
+            monkeypatch.setattr(paxos.Node, "_take_client", lambda *_: None)
+            answer = await node.client.read("m", b"", max_age=600)
+            assert (answer.data, answer.slot >= done.slot) == (b"1", True)
+            assert 0 < answer.age < 300
+
+    run(main)
+
+
+class Transfers(Fragile):
+    """Is inconsistent amid each command, and lets other threads run then."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_amid, self.readers = False, set()
+
+    def apply(self, command: bytes, at: paxos.Stamp) -> bytes:
+        self.is_amid = True
+        time.sleep(0.001)
+        self.is_amid = False
+        return super().apply(command, at)
+
+    def query(self, query: bytes) -> bytes:
+        self.readers.add(threading.get_ident())
+        before = (self.is_amid, self.count)
+        time.sleep(0.002)
+        return b"whole" if before == (False, self.count) and not self.is_amid else b"torn"
+
+
+def test_thread_that_reads_the_state_itself_never_does_so_beside_a_command(
+    file: ClusterFile,
+) -> None:
+    machine, seen = Transfers(), set()
+
+    def write() -> None:
+        for _ in range(40):
+            node.client.submit("m", b"x")
+            time.sleep(0.002)
+
+    with embedding.open_blocking(file, 1, machines={"m": machine}) as node:
+        writer = threading.Thread(target=write)
+        writer.start()
+        end = time.monotonic() + 30
+        while writer.is_alive() or threading.get_ident() not in machine.readers:
+            assert time.monotonic() < end
+            seen.add(node.client.read("m", b"", max_age=600).data)
+    assert (seen, machine.count) == ({b"whole"}, 40)
 
 
 @each_way

@@ -13,11 +13,14 @@ import trio
 import paxos
 import transports
 from paxos import cluster as cluster_file
+from paxos.client.access import Access
 from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid
+from paxos.core.rights import Grant
 from paxos.edge.site import open_edge
 from paxos.security.credentials import credentials_of
 from paxos.testing.processes import free_base_port
+from statemachines.edge_config_client import get_query
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
@@ -93,6 +96,19 @@ async def test_embedded_node_and_edge_show_the_certificates_of_their_file(tmp_pa
         site = open_edge(secure, tmp_path / "edge", scope=["site-7/"], listen="tcp://127.0.0.1:0")
         async with site as edge:
             assert (await edge.client.config.get("site-7/fps")).value == 25
+
+
+async def test_program_reads_of_its_own_node_only_what_that_has_a_right_to(tmp_path: Path) -> None:
+    secure = found(tmp_path / "c")
+    async with node_of(secure) as node, client_of(secure) as admin:
+        await admin.config.put("site-7/fps", 25)
+        assert (await node.client.config.get("site-7/fps", max_age=600)).value == 25
+        await Access(admin).grant(
+            Grant("admin", "administer"), Grant("node 1", "read", "config", "site-8")
+        )
+        assert node.read_at_once("config", get_query("site-8/fps"), 600, 0) is not None
+        with pytest.raises(paxos.RequestForbidden, match="node 1"):
+            await node.client.config.get("site-7/fps", max_age=600)
 
 
 async def test_client_whose_certificate_is_gone_is_told_where_it_should_be(tmp_path: Path) -> None:

@@ -1,0 +1,131 @@
+"""A program with a replica inside reads from that, and with ``max_age`` over no connection."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import combinations
+from random import Random
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+import paxos
+from tests.runtime.conftest import NAME, Ledger
+from transports.memory import MemoryNetwork
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
+@asynccontextmanager
+async def three_programs(seed: int = 0) -> AsyncIterator[tuple[list[Any], Callable[..., None]]]:
+    """Yield their nodes, the leader first, and what cuts one off from the others, or none."""
+    file, network = paxos.memory_cluster(3, "n"), MemoryNetwork()
+
+    def cut_off(node: Any = None) -> None:
+        for pair in combinations(file.urls, 2):
+            change = network.cut if node is not None and node.id in pair else network.heal
+            change(*(f"n-{number}" for number in pair))
+
+    async with AsyncExitStack() as stack:
+        nodes = []
+        for number in file.urls:
+            transport = network.transport(f"n-{number}")
+            opening = paxos.open_node(
+                file,
+                number,
+                machines={NAME: Ledger()},
+                transport_for=lambda _, transport=transport: transport,
+                rng=Random(3 * seed + number),
+            )
+            nodes.append(await stack.enter_async_context(opening))
+        await nodes[0].client.submit(NAME, b"first")
+        leader = await nodes[0].wait_leader()
+        yield sorted(nodes, key=lambda node: node.id != leader), cut_off
+
+
+async def test_read_with_a_bound_waits_for_no_other_task_and_is_a_checkpoint() -> None:
+    async with three_programs() as ((_, node, _), _):
+        await node.client.read(NAME, b"", max_age=10)  # now the node knows its age
+        node.client._reader.close()
+        await trio.sleep(2)
+        with trio.testing.assert_checkpoints():
+            answer = await node.client.read(NAME, b"", max_age=10)
+        assert (answer.data, answer.age) == (b"1", pytest.approx(2, abs=0.01))
+
+
+async def test_read_with_a_bound_shows_what_the_program_wrote_through_the_leader() -> None:
+    async with three_programs() as ((_, node, _), _):
+        for count in range(2, 12):
+            await node.client.submit(NAME, b"x")
+            assert (await node.client.read(NAME, b"", max_age=60)).data == b"%d" % count
+
+
+async def test_steady_reads_keep_the_state_young_so_that_none_has_to_wait() -> None:
+    async with three_programs() as ((_, node, _), _):
+        for _ in range(100):
+            assert (await node.client.read(NAME, b"", max_age=1)).age <= 0.6
+            await trio.sleep(0.05)
+
+
+async def test_node_that_is_cut_off_answers_until_its_state_is_too_old() -> None:
+    async with three_programs() as ((_, node, _), cut_off):
+        await node.client.read(NAME, b"", max_age=5)
+        cut_off(node)
+        for age in (2, 4):
+            await trio.sleep(2)
+            answer = await node.client.read(NAME, b"", max_age=5)
+            assert answer.age == pytest.approx(age, abs=0.01)
+        await trio.sleep(2)
+        with pytest.raises(paxos.RequestRefused, match="hears no leader"):
+            await node.client.read(NAME, b"", max_age=5)
+
+
+async def test_refusals_and_mistakes_are_told_as_over_a_connection() -> None:
+    async with three_programs() as ((_, node, _), _):
+        await node.client.read(NAME, b"", max_age=60)
+        with pytest.raises(paxos.CommandFailed, match="no state machine is named 'other'"):
+            await node.client.read("other", b"", max_age=60)
+        with pytest.raises(TypeError, match="a query is bytes"):
+            await node.client.read(NAME, "text", max_age=60)
+    assert node.read_at_once(NAME, b"", 60, 0) is None
+    with pytest.raises(paxos.RequestRefused, match="closed"):
+        await node.client.read(NAME, b"", max_age=60)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_no_answer_is_older_than_it_says_while_nodes_are_cut_off(seed: int) -> None:
+    rng, acknowledged, answers = Random(seed), [], []
+
+    async def write(node: Any) -> None:
+        while True:
+            await trio.sleep(rng.random() / 5)
+            (outcome,) = await node.client.submit_many(NAME, [b"x"], timeout=1)
+            if isinstance(outcome, paxos.Done):
+                acknowledged.append((trio.current_time(), int(outcome.data)))
+
+    async def read(node: Any) -> None:
+        while True:
+            await trio.sleep(rng.random() / 5)
+            try:
+                answer = await node.client.read(NAME, b"", max_age=rng.choice([0.1, 3]), timeout=1)
+            except paxos.RequestRefused:
+                continue
+            answers.append((trio.current_time(), answer.age, int(answer.data)))
+
+    async with three_programs(seed) as (nodes, cut_off), trio.open_nursery() as nursery:
+        for node in nodes:
+            nursery.start_soon(write, node)
+            nursery.start_soon(read, node)
+        for _ in range(6):
+            cut_off(rng.choice([None, *nodes]))
+            await trio.sleep(4 * rng.random())
+        nursery.cancel_scope.cancel()
+
+    def count_at(moment: float) -> int:
+        return max((count for at, count in acknowledged if at < moment - 1e-5), default=0)
+
+    assert all(count >= count_at(at - age) for at, age, count in answers)
+    assert any(count < count_at(at) for at, _, count in answers)  # or ages were never needed
