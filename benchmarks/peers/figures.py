@@ -17,6 +17,7 @@ LOADS = (("read", 1024), ("read", 64), *(("write", level) for level in reversed(
 
 OURS = "multipaxos"
 PEERS = ("etcd", "ZooKeeper", "NATS")
+FLOOR = "floor"
 
 
 def rate(operation: str, outstanding: int) -> str:
@@ -88,9 +89,9 @@ def figure(samples: Samples, system: str, row: str) -> float | None:
     return median(found) if found else None
 
 
-def measured(samples: Samples, target: Target) -> float | None:
+def measured(samples: Samples, target: Target, system: str = OURS) -> float | None:
     """Return what a run has for a target; None if it lacks any system that this compares."""
-    ours = figure(samples, OURS, target.row)
+    ours = figure(samples, system, target.row)
     if not target.peers:
         return ours
     peers = [figure(samples, peer, target.row) for peer in target.peers]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from random import Random
 from typing import Any
@@ -96,13 +97,18 @@ async def arrive(
         number += 1
 
 
-async def main(operation: str, number: int, urls: list[str]) -> None:
+async def main(
+    operation: str,
+    number: int,
+    urls: list[str],
+    open_client: Callable[..., Any] = paxos.open_client,
+) -> None:
     """Load the replicas until there are no more lines to read."""
     async with AsyncExitStack() as stack:
         clients = []
         for connection in range(min(number, CONNECTIONS_MAX)):
             first = connection % len(urls)  # each begins with another one
-            opening = paxos.open_client([*urls[first:], *urls[:first]])
+            opening = open_client([*urls[first:], *urls[:first]])
             clients.append(await stack.enter_async_context(opening))
         nursery = await stack.enter_async_context(trio.open_nursery())  # ends before they close
         tally = Tally()

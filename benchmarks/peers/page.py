@@ -13,6 +13,7 @@ from typing import cast
 
 from benchmarks.peers.figures import (
     ALONE,
+    FLOOR,
     LEVELS,
     MEMORY,
     OURS,
@@ -56,12 +57,19 @@ class PageInvalid(Exception):
 def section(record: Record) -> str:
     """Return the measured part of the page."""
     samples = record["samples"]
-    cells = [[row, *(number(figure(samples, each, row)) for each in COLOURS)] for row in ROWS]
+    cells = [
+        [
+            row,
+            *(number(figure(samples, each, row)) for each in COLOURS),
+            number(figure(samples, FLOOR, row), ""),
+        ]
+        for row in ROWS
+    ]
     plot = PLOT_NAME.removeprefix("docs/")
     return "\n\n".join(
         [
             measured_on(record),
-            table(["", *COLOURS], cells),
+            table(["", *COLOURS, FLOOR], cells),
             f"![Durable writes per second over writes outstanding]({plot})",
             "### Targets missed",
             missed(samples),
@@ -96,14 +104,20 @@ def missed(samples: Samples) -> str:
     values = [(target, measured(samples, target)) for target in TARGETS]
     known = [(target, value) for target, value in values if value is not None]
     cells = [
-        [asked(target), f"{'≥' if target.row in RATES else '≤'} {target.bound:g}", number(value)]
+        [
+            asked(target),
+            f"{'≥' if target.row in RATES else '≤'} {target.bound:g}",
+            number(value),
+            number(measured(samples, target, FLOOR), ""),
+        ]
         for target, value in known
         if not is_met(target, value)
     ]
     text = f"{len(known) - len(cells)} of {len(values)} were met, {len(cells)} missed"
     if len(known) < len(values):
         text += f", {len(values) - len(known)} not measured"
-    return f"{text}.\n\n{table(['', 'asked', 'measured'], cells)}" if cells else f"{text}."
+    heads = ["", "asked", "measured", FLOOR]
+    return f"{text}.\n\n{table(heads, cells)}" if cells else f"{text}."
 
 
 def asked(target: Target) -> str:
@@ -120,10 +134,10 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
-def number(value: float | None) -> str:
+def number(value: float | None, lacking: str = "not measured") -> str:
     """Return three digits, or all in front of the point."""
     if value is None:
-        return "not measured"
+        return lacking
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 

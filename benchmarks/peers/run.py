@@ -23,6 +23,7 @@ from benchmarks.peers.figures import (
     Record,
     rate,
 )
+from benchmarks.peers.floor import Floor
 from benchmarks.peers.machine import busy_s, description, own_s
 from benchmarks.peers.nats import Nats
 from benchmarks.peers.ours import Ours
@@ -30,7 +31,7 @@ from benchmarks.peers.progress import say
 from benchmarks.peers.servers import NODES, Servers, Tell
 from benchmarks.peers.zookeeper import ZooKeeper
 
-SYSTEMS = {each.name: each for each in (Ours, Etcd, ZooKeeper, Nats)}
+SYSTEMS = {each.name: each for each in (Ours, Etcd, ZooKeeper, Nats, Floor)}
 
 WARM_UPS_S = {ZooKeeper.name: 10.0}
 """Java compiles a program as it runs: until then, a write takes it three times as long."""
@@ -131,6 +132,13 @@ def turn(servers: Servers, window_s: float, warm_up_s: float) -> Iterator[Mappin
     yield kill_leader(servers)
 
 
+def turn_of_floor(servers: Servers, window_s: float) -> Iterator[Mapping[str, float]]:
+    """Do as ``turn`` does, with what survives no fault."""
+    fill(servers)
+    for operation, outstanding in LOADS:
+        yield put_load(servers, operation, outstanding, window_s)
+
+
 def measure(names: Sequence[str], rounds: int, window_s: float, parent: Path | None) -> Record:
     """Measure systems, and return all that was found.
 
@@ -149,7 +157,7 @@ def measure(names: Sequence[str], rounds: int, window_s: float, parent: Path | N
         "rounds": rounds,
         "window_s": window_s,
         "machine": description(parent or Path(gettempdir())),
-        "versions": {name: SYSTEMS[name].version() for name in installed},
+        "versions": {name: SYSTEMS[name].version() for name in installed if name != Floor.name},
         "other_cores": 0.0,
         "failures": {name: [f"not installed: {', '.join(what)}"] for name, what in missing.items()},
         "samples": {name: {} for name in installed},
@@ -162,7 +170,11 @@ def measure(names: Sequence[str], rounds: int, window_s: float, parent: Path | N
             with noted(record, name), children(name, parent) as owned:
                 os.sync()  # what the one before has not written yet is no burden of this one
                 servers = Servers(SYSTEMS[name](owned.directory), owned)
-                for found in turn(servers, window_s, WARM_UPS_S.get(name, 0.0)):
+                if name == Floor.name:
+                    findings = turn_of_floor(servers, window_s)
+                else:
+                    findings = turn(servers, window_s, WARM_UPS_S.get(name, 0.0))
+                for found in findings:
                     for row, value in found.items():
                         record["samples"][name].setdefault(row, []).append(round(value, 4))
                         say(f"  {row}: {value:,.4g}")

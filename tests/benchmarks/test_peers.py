@@ -11,6 +11,7 @@ import pytest
 from benchmarks.peers import run
 from benchmarks.peers.children import ClusterFailed, children
 from benchmarks.peers.figures import PAUSE, RESTART, rate
+from benchmarks.peers.floor import Floor
 from benchmarks.peers.our_load import Tally
 from benchmarks.peers.ours import Ours
 from benchmarks.peers.servers import Servers, cores
@@ -83,3 +84,15 @@ def test_replicas_of_ours_are_loaded_restarted_and_lose_their_leader(tmp_path: P
         assert run.restart(servers)[RESTART] > 0
         assert run.kill_leader(servers)[PAUSE] > 0
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="the comparison runs on Linux only")
+def test_floor_is_written_to_and_read_from_by_one_load_after_another(tmp_path: Path) -> None:
+    with children("floor", tmp_path) as owned:
+        servers = Servers(Floor(owned.directory), owned)
+        for operation in ("write", "read"):
+            found = run.put_load(servers, operation, 16, 0.2)
+            assert found[rate(operation, 16)] > 0
+        assert all(b"v" * 64 in path.read_bytes() for path in owned.directory.glob("floor-*.data"))
