@@ -2,7 +2,7 @@
 
 Owns that thread, its trio run, and the way there and back. It guards that whoever asks is told
 once, whatever becomes of the client: done, refused or unknown, and never left waiting. How callers
-wait is theirs: see ``paxos.client.asyncio_client`` and ``paxos.blocking``.
+wait is theirs: see ``paxos.client.asyncio_client`` and ``paxos.client.waiters``.
 
 Why a thread: with 64 writes under way, asyncio tasks write as fast through it as trio tasks do, and
 0.86 times as fast with trio as a guest of their loop, which would help no plain thread. Client and
@@ -111,14 +111,16 @@ class ClientThread:
         request = waiter if ask is None else Call(ask, waiter.tell)
         asked.append(request)
         try:
-            if not line.asleep or len(asked) >= GATHERED:
+            if not line.coming or len(asked) >= GATHERED:
                 self.wake()
             waiter.lock.acquire()
         except BaseException:
             if not waiter.told:
                 self.give_up(request)  # interrupted
             raise
-        if not line.wake_next() and asked:
+        line.coming.discard(waiter.lock)
+        line.wake_next()
+        if asked and not line.coming:
             self.wake()  # for those before this one, who have left it to the last
         if waiter.error is None:
             return waiter.value
@@ -283,7 +285,7 @@ class ClientThread:
             self._refuse_all()
             return
         client, asked, line = self.client, self._asked, self._line
-        if line.asleep and trio.current_time() < line.late_at:
+        if line.coming and trio.current_time() < line.late_at:
             if len(asked) < GATHERED:
                 return
         else:

@@ -23,6 +23,8 @@ class Line:
 
     Attributes:
         asleep: What they wait on, in order.
+        coming: The same, and that of those who were woken and do not run yet. Each takes its own
+            out. What is asked meanwhile waits for the last, so that all of it leaves together.
         is_open: A client is amid a pass, and will call ``close``. Else nobody has to stand in line.
         told: How many were told in this pass. The first is woken at once.
         late_at: When to call ``wake_all``; infinite if nobody has stood here since.
@@ -30,6 +32,7 @@ class Line:
 
     def __init__(self) -> None:
         self.asleep: deque[threading.Lock] = deque()
+        self.coming: set[threading.Lock] = set()
         self.is_open = False
         self.late_at = math.inf
         self.told = 0
@@ -53,6 +56,7 @@ class Line:
         """Wake all that are left."""
         while self.wake_next():
             pass
+        self.coming.clear()
         self.late_at = math.inf
 
 
@@ -80,6 +84,7 @@ class Waiter(Single):
         if line.is_open:
             line.told += 1
             if line.told > 1:
+                line.coming.add(self.lock)
                 line.asleep.append(self.lock)
                 return
         self.lock.release()

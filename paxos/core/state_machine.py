@@ -86,7 +86,10 @@ class StateMachine(Protocol):
         """Change the state; return the result for the client. Raise CommandFailed to refuse."""
 
     def query(self, query: bytes) -> bytes:
-        """Answer a question without changing the state. Raise CommandFailed to refuse."""
+        """Answer a question without changing the state. Raise CommandFailed to refuse.
+
+        A program that holds the node may call it in a thread of its own, never beside another call.
+        """
 
     def snapshot(self) -> Iterable[bytes]:
         """Return the whole state, as it is at this call, as chunks.
