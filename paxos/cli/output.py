@@ -12,6 +12,7 @@ import base64
 import json
 import os
 import re
+import shlex
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -59,6 +60,11 @@ def print_line(text: str = "", *, err: bool = False, style: str = "") -> None:
         return
     stream.write((visible(text) if stream.isatty() else one_line(text)) + "\n")
     stream.flush()
+
+
+def serve_line(config: object, node: int) -> str:
+    """Return the command that runs a node of the cluster file at ``config``, to be typed."""
+    return f"paxos serve --config {shlex.quote(str(config))} --node {node}"
 
 
 def print_json(document: Mapping[str, Any]) -> None:

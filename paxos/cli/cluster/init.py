@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-import shlex
 from pathlib import Path
 
 import click
 
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import base_port_option, json_option, storage_option, transport_option
-from paxos.cli.output import print_json, print_line
+from paxos.cli.output import print_json, print_line, serve_line
 from paxos.cli.teaching import TaughtCommand
 
 MACHINES = {
@@ -131,11 +130,10 @@ def init(
         return
     print_line(f"founded cluster {made.cluster} in {made.path}")
     for node, path in parts.items():
-        start = f"paxos serve --config cluster.toml --node {node}"
+        start = serve_line("cluster.toml", node)
         print_line(f"  {path}: move it to {hosts[node - 1]}; in it: {start}")
-    config = shlex.quote(str(made.path))
     for entry in made.nodes if not parts else ():
-        print_line(f"  paxos serve --config {config} --node {entry.id}    # {entry.url}")
+        print_line(f"  {serve_line(made.path, entry.id)}    # {entry.url}")
     if secure:
         key = made.path.parent / "tls" / "authority.key"
         print_line(f"connections are encrypted; whoever has {key} can join: keep it off the nodes")

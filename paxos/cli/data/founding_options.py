@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import wraps
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from paxos.cli.options import base_port_option, storage_option, transport_option
-from paxos.cli.output import print_json, print_line
+from paxos.cli.output import print_json, print_line, serve_line
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile, StorageKind
@@ -96,8 +95,7 @@ def tell_founded(made: ClusterFile, through: int, as_json: bool, rights: Rights)
         return
     print_line(f"founded cluster {made.cluster} in {made.path}; it goes on after slot {through}")
     for entry in made.nodes:
-        config = shlex.quote(str(made.path))
-        print_line(f"  paxos serve --config {config} --node {entry.id}    # {entry.url}")
+        print_line(f"  {serve_line(made.path, entry.id)}    # {entry.url}")
     if rights.grants and made.tls is None:
         print_line(
             "  its rights are left out: nobody can prove a name here, and all may do everything"

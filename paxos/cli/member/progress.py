@@ -6,22 +6,16 @@ printed; under ``--json`` there is one object per event on standard output, and 
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
-from paxos.cli.output import print_json, print_line, warn
+from paxos.cli.output import print_json, print_line, serve_line, warn
 from paxos.cli.screen import progress_bar
 from paxos.core.config import Configuration, Member, Part
 
 if TYPE_CHECKING:
     from paxos.operations.directories import NewNode
-
-
-def serve_line(node: NewNode) -> str:
-    """Return the line that runs a new node, to be typed on its machine."""
-    return f"paxos serve --config {shlex.quote(str(node.file.path))} --node {node.entry.id}"
 
 
 class Teller:
@@ -53,7 +47,7 @@ class Teller:
         """Say that a node is a learner now, and how to run it."""
         self._clear()
         entry = node.entry
-        line = serve_line(node)
+        line = serve_line(node.file.path, node.entry.id)
         if self._as_json:
             config = str(node.file.path)
             fields = {"node": entry.id, "url": entry.url, "config": config, "serve": line}
