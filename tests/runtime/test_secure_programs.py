@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 import paxos
 import transports
@@ -109,6 +110,23 @@ async def test_program_reads_of_its_own_node_only_what_that_has_a_right_to(tmp_p
         assert node.read_at_once("config", get_query("site-8/fps"), 600, 0) is not None
         with pytest.raises(paxos.RequestForbidden, match="node 1"):
             await node.client.config.get("site-7/fps", max_age=600)
+
+
+async def test_edge_whose_scope_lacks_a_slash_and_so_a_right_is_told_both(tmp_path: Path) -> None:
+    secure = found(tmp_path / "c")
+    site = open_edge(secure, tmp_path / "edge", scope=["site-7"], listen="tcp://127.0.0.1:0")
+    async with node_of(secure) as node:
+        await Access(node.client).grant(
+            Grant("node 1", "administer"), Grant("admin", "read", "config", "site-7")
+        )
+        with capture_logs() as logs:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(site.__aenter__)  # it waits for its first copy
+                while not (told := [e["why"] for e in logs if "not reached" in e["event"]]):  # noqa: ASYNC110
+                    await trio.sleep(0.02)
+                nursery.cancel_scope.cancel()
+    assert "paxos access grant admin read" in told[0]
+    assert "end the scope with a slash" in told[0]
 
 
 async def test_client_whose_certificate_is_gone_is_told_where_it_should_be(tmp_path: Path) -> None:
