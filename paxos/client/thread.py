@@ -15,6 +15,7 @@ from __future__ import annotations
 import atexit
 import os
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
@@ -289,6 +290,11 @@ class ClientThread:
             if len(asked) < GATHERED:
                 return
         else:
+            for _ in range(2):
+                if 0 < len(asked) < line.length:
+                    # The last thread rang as it woke. Let it ask too, or it needs a slot of its own
+                    # from now on: a tenth more commands with 16 threads.
+                    time.sleep(0)
             line.wake_all()
         # Taken first: whoever gave up had handed over before, so that all of these begin below.
         # What begins and is given up in one go never leaves.

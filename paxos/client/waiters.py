@@ -27,6 +27,7 @@ class Line:
             out. What is asked meanwhile waits for the last, so that all of it leaves together.
         is_open: A client is amid a pass, and will call ``close``. Else nobody has to stand in line.
         told: How many were told in this pass. The first is woken at once.
+        length: How many were told in the pass that began the line, until all of them are awake.
         late_at: When to call ``wake_all``; infinite if nobody has stood here since.
     """
 
@@ -36,11 +37,12 @@ class Line:
         self.is_open = False
         self.late_at = math.inf
         self.told = 0
+        self.length = 0
 
     def close(self, now: float) -> None:
         """End a pass. Two go through the line abreast: one wakes up while the other runs."""
         if self.told > 1:
-            self.late_at = now + LATE_S
+            self.late_at, self.length = now + LATE_S, self.told
             self.wake_next()
         self.is_open, self.told = False, 0
 
@@ -57,7 +59,7 @@ class Line:
         while self.wake_next():
             pass
         self.coming.clear()
-        self.late_at = math.inf
+        self.late_at, self.length = math.inf, 0
 
 
 class Waiter(Single):
