@@ -24,12 +24,21 @@ from paxos.client.calls import check_one
 from paxos.client.client import Answer, Callback, LevelName
 from paxos.client.client import Client as TrioClient
 from paxos.client.freshness import freshness
-from paxos.client.handed_over import NOWHERE, Commands, Queries, Told, commands_to, queries_to
+from paxos.client.handed_over import (
+    NOWHERE,
+    Call,
+    Commands,
+    Many,
+    Queries,
+    Told,
+    commands_to,
+    queries_to,
+)
 from paxos.client.leases import Leases
 from paxos.client.outcomes import RequestRefused
 from paxos.client.recipes import OffersRecipes
 from paxos.client.thread import ClientThread, Opening
-from paxos.core.client import Done
+from paxos.core.client import Done, Outcome
 from paxos.core.ids import NodeId, Slot
 from paxos.core.state_machine import StateMachine
 from statemachines.config_store import Change, ConfigStore
@@ -118,8 +127,8 @@ def _there(
     """Return a method that has the trio client do it: the same arguments, results and errors."""
 
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        thread = self._here()
-        return cast(R, thread.outcome(NOWHERE, b"", lambda client: method(client, *args, **kwargs)))
+        instead = partial(Call, lambda client: method(client, *args, **kwargs))
+        return cast(R, self._here().outcome(NOWHERE, b"", instead))
 
     update_wrapper(call, method)  # for help() and the like
     return call
@@ -221,7 +230,7 @@ class Client(CallsBack):
     queue = offered(OffersRecipes.queue, recipes.Queue)
     registry = offered(OffersRecipes.registry, recipes.Registry)
 
-    # The two that programs call most: these cost no task in the client's thread.
+    # Those that programs call most: these cost no task in the client's thread.
 
     def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Have one command applied, exactly once; see the trio client's ``submit``."""
@@ -247,7 +256,15 @@ class Client(CallsBack):
         answer: Answer = thread.outcome(queries_to(machine, timeout, wanted), query)
         return answer
 
-    submit_many = _there(TrioClient.submit_many)
+    def submit_many(
+        self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
+    ) -> list[Outcome]:
+        """Have several commands applied, in order; see the trio client's ``submit_many``."""
+        if not len(commands):
+            return []
+        instead = partial(Many, commands_to(machine, timeout), commands)
+        return cast("list[Outcome]", self._here().outcome(NOWHERE, b"", instead))
+
     read_many = _there(TrioClient.read_many)
     watch_once = _there(TrioClient.watch_once)
     barrier = _there(TrioClient.barrier)

@@ -22,9 +22,10 @@ from paxos.client.client import Answer, Callback, Client, LevelName
 from paxos.client.freshness import freshness
 from paxos.client.handed_over import (
     NOWHERE,
-    Ask,
     Call,
     Commands,
+    Instead,
+    Many,
     Queries,
     Request,
     Single,
@@ -34,7 +35,7 @@ from paxos.client.handed_over import (
 )
 from paxos.client.recipes import OffersRecipes
 from paxos.client.thread import ClientThread, Opening
-from paxos.core.client import Done
+from paxos.core.client import Done, Outcome
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
@@ -54,8 +55,8 @@ def _there(
     """Return a method that has the trio client do it: the same arguments, results and errors."""
 
     async def call(self: AsyncioClient, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        ended = self._outcome(NOWHERE, b"", lambda client: method(client, *args, **kwargs))
-        return cast(R, await ended)
+        instead = partial(Call, lambda client: method(client, *args, **kwargs))
+        return cast(R, await self._outcome(NOWHERE, b"", instead))
 
     update_wrapper(call, method)  # for help() and the like
     return call
@@ -87,7 +88,7 @@ class AsyncioClient(CallsBack, OffersRecipes):
         """The highest slot that any answer so far reflected."""
         return self._thread.client.seen_through
 
-    # The two that programs call most: these cost no task in the client's thread.
+    # Those that programs call most: these cost no task in the client's thread.
 
     async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Have one command applied, exactly once; see ``Client.submit``."""
@@ -114,7 +115,15 @@ class AsyncioClient(CallsBack, OffersRecipes):
         answer: Answer = await self._outcome(queries_to(machine, timeout, wanted), query)
         return answer
 
-    submit_many = _there(Client.submit_many)
+    async def submit_many(
+        self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
+    ) -> list[Outcome]:
+        """Have several commands applied, in order; see ``Client.submit_many``."""
+        if not len(commands):
+            return []
+        instead = partial(Many, commands_to(machine, timeout), commands)
+        return cast("list[Outcome]", await self._outcome(NOWHERE, b"", instead))
+
     read_many = _there(Client.read_many)
     watch_once = _there(Client.watch_once)
     barrier = _there(Client.barrier)
@@ -156,11 +165,13 @@ class AsyncioClient(CallsBack, OffersRecipes):
 
     # --- there ----------------------------------------------------------------------------------
 
-    async def _outcome(self, to: Commands | Queries, item: bytes, ask: Ask | None = None) -> Any:
-        """Hand over a command or query, or else ``ask``, and wait until it has ended."""
+    async def _outcome(
+        self, to: Commands | Queries, item: bytes, instead: Instead | None = None
+    ) -> Any:
+        """Hand over a command or query, or something ``instead``, and wait for its end."""
         future: asyncio.Future[Any] = self._loop.create_future()
         awaited = _Awaited(to, item, future, self._note)
-        request = awaited if ask is None else Call(ask, awaited.tell)
+        request = awaited if instead is None else instead(awaited.tell)
         self._begin(request)
         try:
             return await future

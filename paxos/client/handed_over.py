@@ -107,7 +107,39 @@ class Told(Single):
 
 
 NOWHERE = Commands("", None)
-"""Where a ``Single`` goes that is never handed over, and only waits for a ``Call``."""
+"""Where a ``Single`` goes that is never handed over, and only waits for a ``Many`` or ``Call``."""
+
+
+class Many:
+    """Commands whose outcomes are told together, in a list. Cheaper than a task that waits."""
+
+    __slots__ = ("_commands", "_tokens", "_where", "tell")
+
+    to = None
+
+    def __init__(self, where: Commands, commands: Sequence[bytes], tell: Tell) -> None:
+        self._where = where
+        self._commands = commands
+        self._tokens: Sequence[int] = ()
+        self.tell = tell
+
+    def begin(self, client: Client) -> None:
+        """Submit them."""
+        ended: dict[int, Outcome] = {}
+
+        def note(position: int, outcome: Outcome) -> None:
+            ended[position] = outcome
+            if len(ended) == len(self._tokens):
+                self.tell([ended[each] for each in range(len(ended))], None)
+
+        try:
+            self._tokens = self._where.begin(client, self._commands, note)
+        except Exception as error:  # noqa: BLE001 - it is the caller's, and is raised there
+            self.tell(None, error)
+
+    def give_up(self, client: Client) -> None:
+        """Have the client forget them."""
+        client.give_up(self._tokens)
 
 
 class Call:
@@ -141,7 +173,10 @@ class Call:
         self._scope.cancel()
 
 
-Request = Single | Call
+Request = Single | Many | Call
+
+Instead = Callable[[Tell], Many | Call]
+"""Makes what is handed over instead of a ``Single``, of whom to tell."""
 
 
 def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> None:

@@ -27,7 +27,7 @@ from typing import Any, cast
 import trio
 
 from paxos.client.client import Answer, Client
-from paxos.client.handed_over import Ask, Call, Commands, Queries, Request, Single, begin
+from paxos.client.handed_over import Call, Commands, Instead, Many, Queries, Request, Single, begin
 from paxos.client.idle import Idleness
 from paxos.client.outcomes import RequestRefused
 from paxos.client.waiters import Line, Waiter
@@ -99,8 +99,8 @@ class ClientThread:
         """Have the client serve ``request`` after the next ``wake``."""
         self._asked.append(request)
 
-    def outcome(self, to: Commands | Queries, item: bytes, ask: Ask | None = None) -> Any:
-        """Hand over a command or query, or else ``ask``, and let this thread wait for its end.
+    def outcome(self, to: Commands | Queries, item: bytes, instead: Instead | None = None) -> Any:
+        """Hand over a command or query, or something ``instead``, and wait for its end.
 
         Raises:
             RuntimeError: The caller is a callback.
@@ -109,7 +109,7 @@ class ClientThread:
             self.check_waiting()
         line, asked = self._line, self._asked
         waiter = Waiter(to, item, line)
-        request = waiter if ask is None else Call(ask, waiter.tell)
+        request = waiter if instead is None else instead(waiter.tell)
         asked.append(request)
         try:
             if not line.coming or len(asked) >= GATHERED:
@@ -305,7 +305,10 @@ class ClientThread:
             if to is not None:
                 begin(client, to, cast("list[Single]", list(together)))
                 continue
-            for call in cast("Iterable[Call]", together):
+            for call in cast("Iterable[Many | Call]", together):
+                if isinstance(call, Many):
+                    call.begin(client)
+                    continue
                 self._calls += 1  # from now on: the client must not keep it from starting
                 self._nursery.start_soon(self._run_call, call, client)
         for request in given_up:

@@ -83,6 +83,11 @@ def test_requests_end_in_each_way_as_in_every_other(run: Any) -> None:
             await client.submit("counter", b"x", timeout=-1)
         with pytest.raises(TypeError, match="encode it"):
             await client.submit("counter", "text")
+        with pytest.raises(TypeError, match="put it in a list"):
+            await client.submit_many("counter", b"x")
+        assert await client.submit_many("counter", []) == []
+        late = await client.submit_many("counter", [b"x", b"x"], timeout=-1)
+        assert [type(each) for each in late] == [paxos.Refused] * 2
         outcomes = await client.submit_many("counter", [b"x", b"refuse", b"x"])
         assert [type(each) for each in outcomes] == [paxos.Done, paxos.Failed, paxos.Done]
         answer = await client.read("counter", b"")
@@ -110,6 +115,20 @@ def test_cancelled_asyncio_calls_are_applied_once_or_never() -> None:
             count = int((await client.read("counter", b"")).data)
             assert len(done) <= count <= len(done) + len(cancelled)
             assert len({call.result().data for call in done}) == len(done)
+
+    asyncio.run(main())
+
+
+def test_asyncio_commands_that_are_cancelled_together_before_they_leave_never_do() -> None:
+    async def main() -> None:
+        async with paxos.open_local(MACHINES) as client:
+            many = asyncio.create_task(client.submit_many("counter", [b"x"] * 5))
+            client._wake_planned = True  # so that the client hears of both at once
+            await asyncio.sleep(0)
+            many.cancel()
+            await asyncio.wait([many])
+            client._wake_planned = False
+            assert (await client.submit("counter", b"x")).data == b"1"
 
     asyncio.run(main())
 
