@@ -550,22 +550,28 @@ class Executor:
         if self._has_calendar:
             at.calendar = calendar
         given = machine.apply_all(commands, at)
-        if set(map(type, given)) == _BYTES_ONLY:
-            done = zip(requests, repeat(_DONE), repeat(slot), given)
-            made = list(map(_new_result, cast("Iterable[tuple[int, int, int, bytes]]", done)))
-        else:
-            made = [
-                self._result(request, submit.machine, each)
-                for request, each in zip(requests, given, strict=True)
-            ]
-        session.results.update(zip(requests, made, strict=True))
+        try:
+            if set(map(type, given)) == _BYTES_ONLY:
+                done = zip(requests, repeat(_DONE), repeat(slot), given)
+                made = list(map(_new_result, cast("Iterable[tuple[int, int, int, bytes]]", done)))
+            else:
+                made = [
+                    self._result(request, submit.machine, each)
+                    for request, each in zip(requests, given, strict=True)
+                ]
+            session.results.update(zip(requests, made, strict=True))
+        except (TypeError, ValueError):  # not a sequence, or one of another length
+            why = b"apply_all did not return one result for each command"
+            made = [Result(request, _FAILED, slot, why) for request in requests]
+            session.results.update(zip(requests, made, strict=True))
         return made
 
-    def _result(self, request: RequestNumber, machine: str, given: bytes | Exception) -> Result:
+    def _result(self, request: RequestNumber, machine: str, given: object) -> Result:
         slot = self._applied_through
-        if isinstance(given, Exception):
-            return Result(request, _FAILED, slot, self._failure(machine, given))
-        return Result(request, _DONE, slot, given)
+        if isinstance(given, bytes | bytearray | memoryview):
+            return Result(request, _DONE, slot, bytes(given))
+        error = given if isinstance(given, Exception) else _wrong_type(given)
+        return Result(request, _FAILED, slot, self._failure(machine, error))
 
     def _no_session(self, session_id: SessionId, name: str) -> tuple[Status, bytes]:
         """Say why a submission finds no session: none was opened for this name, or it is gone.
@@ -661,7 +667,11 @@ def only_bytes(result: object) -> bytes:
 
 def refuse_result(result: object) -> NoReturn:
     """Say that a state machine gave something else than the port asks for."""
-    raise CommandFailed(f"the state machine returned {type(result).__qualname__}, not bytes")
+    raise _wrong_type(result)
+
+
+def _wrong_type(result: object) -> CommandFailed:
+    return CommandFailed(f"the state machine returned {type(result).__qualname__}, not bytes")
 
 
 def describe_failure(error: Exception) -> bytes:

@@ -30,8 +30,11 @@ class RecentResults:
 
         It costs 1 us, and 0.05 for each command.
         """
+        try:
+            self._lengths += array("I", [*map(len, pieces), _END])
+        except OverflowError:
+            return  # a result of 4 GiB, far more than is kept
         self._joined += joined
-        self._lengths += array("I", [*map(len, pieces), _END])
         if len(self._joined) > KEPT_BYTES_MAX // 2:
             fits = len(self._joined) <= KEPT_BYTES_MAX
             self._older = (self._joined, self._lengths) if fits else (bytearray(), array("I"))

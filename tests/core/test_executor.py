@@ -12,7 +12,7 @@ from paxos.core.config import Configuration, Governing
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken
 from paxos.core.executor import RESULTS_WINDOW_SLOTS, SLOT_OVERHEAD_BYTES, Executor
 from paxos.core.ids import Voter
-from paxos.core.messages import Malformed, OpenSession, Result, Submit
+from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
 from paxos.core.quorum import Quorums
 from paxos.core.sessions import CHUNK_BYTES, SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
@@ -434,3 +434,31 @@ def test_capture_lets_go_of_the_table_once_it_is_read_and_only_of_its_own() -> N
     used.acknowledge(5)
     assert list(second) == expected
     assert table._capture is None
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ([b"1", "2"], [(Status.DONE, b"1"), (Status.FAILED, b"returned str, not bytes")]),
+        ([None, bytearray(b"2")], [(Status.FAILED, b"NoneType, not bytes"), (Status.DONE, b"2")]),
+        ([b"1"], [(Status.FAILED, b"one result for each command")] * 2),
+        (None, [(Status.FAILED, b"one result for each command")] * 2),
+    ],
+)
+def test_apply_all_that_returns_the_wrong_type_or_count_fails_the_commands(
+    given: object, expected: list[tuple[Status, bytes]]
+) -> None:
+    class Wrong(Tally):
+        def apply(self, command: bytes, at: Stamp) -> bytes:
+            return super().apply(command, at)
+
+        def apply_all(self, commands: Sequence[bytes], at: Stamp) -> object:
+            return given
+
+    log = Log(machine=Wrong)
+    log.apply(OpenSession(1))
+    log.batches.append([Submit(1, 1, 0, "a", (b"1", b"1"))])
+    results = log.executor.apply(2, Value(7, b"1")).results[1]
+    for result, (status, text) in zip(results, expected, strict=True):
+        assert result.status == status
+        assert result.data.endswith(text)

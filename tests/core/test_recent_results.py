@@ -32,3 +32,13 @@ def test_only_the_latest_are_kept_and_one_that_is_too_large_is_not() -> None:
     add(recent, b"21 [", b"x")
     assert recent.beginning_with(b"20 [") == []
     assert recent.beginning_with(b"21 [") == [b"21 [", b"x"]
+
+
+def test_result_whose_length_needs_more_than_32_bits_is_not_kept() -> None:
+    class Huge(bytes):
+        def __len__(self) -> int:
+            return 2**32
+
+    recent = RecentResults()
+    recent.add([b"1 [", Huge()], Huge())
+    assert recent.beginning_with(b"1 [") == []
