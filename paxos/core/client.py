@@ -89,6 +89,8 @@ class ClientOptions:
             still. So a connection given up although it was up makes the next one last up to twice
             as long, but no longer than this, and what ends a request or read with an answer makes
             it ``silence_timeout_s`` again.
+        query_bytes_max: A longer query of a read or watch is refused before it is sent. The default
+            leaves room in a frame for the other fields.
     """
 
     command_bytes_max: int = 2 * 1024 * 1024
@@ -101,6 +103,7 @@ class ClientOptions:
     silence_timeout_s: float = 2.0
     watch_silence_timeout_s: float = 5.0
     silence_timeout_max_s: float = 16.0
+    query_bytes_max: int = 8 * 1024 * 1024 - 2048
 
 
 # --- events: what can happen to a client --------------------------------------------------------
@@ -948,8 +951,13 @@ class Client:
         tokens = range(self._next_token, self._next_token + len(messages))
         self._next_token = tokens.stop
         room, entered, unasked = self.room, self._open, self._unasked
+        longest = self._options.query_bytes_max
         for message in messages[:room]:
-            entered[message.number] = unasked[message.number] = _Question(message)
+            if len(message.query) > longest:
+                text = f"a query may have {longest} bytes, not {len(message.query)}"
+                self._late.append(Ended(message.number, Refused(text)))
+            else:
+                entered[message.number] = unasked[message.number] = _Question(message)
         for token in tokens[room:]:
             self._late.append(Ended(token, self._too_many()))
         if room:

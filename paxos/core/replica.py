@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from paxos.core.administration import Administration
 from paxos.core.ages import Ages, TakenRead, arrived
 from paxos.core.agreement import Agreement, Learned
+from paxos.core.backpressure import SMALL_ANSWER_BYTES_MAX, Backpressure
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.barrier import Question, ReadBarrier
 from paxos.core.catching_up import CatchingUp
@@ -231,6 +232,7 @@ class Replica:
         self._repeated_at: Slot = recovered.compacted_through  # when those were last all written
         self._catching_up = CatchingUp(me, self.agreement, self.elector)
         self._clients = Clients(limits)
+        self.backpressure = Backpressure()
         self._unapplied: list[tuple[Slot, Value]] = []  # decided without a gap, for ``execute``
         self._results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # of this event
         self._opened: list[tuple[ClientId, SessionOpened]] = []
@@ -940,9 +942,11 @@ class Replica:
 
     def _on_watch_cancelled(self, event: WatchCancelled, now: Instant, out: list[Effect]) -> None:
         self._clients.drop_watch(event.client, event.number)
+        self.backpressure.cancel(event.client, event.number)
 
     def _on_client_gone(self, event: ClientGone, now: Instant, out: list[Effect]) -> None:
         self._clients.gone(event.client)
+        self.backpressure.forget(event.client)
         self.barrier.forget(event.client)
         self.ages.forget(event.client)
         self.proposer.forget(event.client)
@@ -960,11 +964,16 @@ class Replica:
             self._answer(client, read, out)
 
     def _answer(self, client: ClientId, read: Read, out: list[Effect]) -> None:
+        if client in self.backpressure.congested:
+            self.backpressure.defer(client, read)
+            return
         name = ""
         if self.executor.rights.grants or read.machine == ACCESS:
             name = self._clients.name(client)
         status, data = self.executor.query(read.machine, read.query, name)
         slot = self.executor.applied_through
+        if len(data) > SMALL_ANSWER_BYTES_MAX:
+            self.backpressure.count(client, len(data))
         answer = ReadAnswer(read.number, status, slot, data)
         if isinstance(read, TakenRead):
             answer = FreshAnswer(read.number, status, slot, data, self.ages.age(read.at, slot))
@@ -990,10 +999,16 @@ class Replica:
         slot = self.executor.applied_through
         if slot < watch.at_least:
             return
+        if client in self.backpressure.congested:
+            self._clients.drop_watch(client, watch.number)
+            self.backpressure.defer(client, watch)
+            return
         name = self._clients.name(client) if self.executor.rights.grants else ""
         answer = self.executor.watch(watch.machine, watch.query, name, is_new=is_new)
         if answer is not None:
             self._clients.drop_watch(client, watch.number)
+            if len(answer[1]) > SMALL_ANSWER_BYTES_MAX:
+                self.backpressure.count(client, len(answer[1]))
             out.append(Reply(client, ReadAnswer(watch.number, answer[0], slot, answer[1])))
 
     def _send_elsewhere(

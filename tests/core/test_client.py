@@ -1015,3 +1015,15 @@ def test_answers_that_come_together_end_their_reads_as_those_that_come_alone() -
     assert together.handle(ReadsAnswered(answers)) == ended
     assert [each.token for each in ended if isinstance(each, Ended)] == [2, 4, 5]
     assert together.pause == alone.pause
+
+
+def test_query_that_does_not_fit_a_frame_is_refused_before_it_is_sent() -> None:
+    each = opened(query_bytes_max=3)
+    long, short = each.client.read_all(Level.LOCAL, "m", [b"1234", b"123"], FAR)
+    watch = each.client.watch("m", b"1234", FAR)
+    refused = Refused("a query may have 3 bytes, not 4")
+    assert each.flush() == [
+        Ended(long, refused),
+        Ended(watch, refused),
+        Transmit(Read(short, Level.LOCAL, "m", b"123", 0)),
+    ]

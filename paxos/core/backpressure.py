@@ -1,0 +1,77 @@
+"""Backpressure for reads and watches with large answers.
+
+A query of a few bytes can have an answer of megabytes, and a client may send thousands at once. A
+replica that computed all those answers in one step would run out of memory. So it counts the large
+answers of each client. Once they exceed a window, it defers that client's other reads and watches.
+The runtime reports how much the client has left to read, and submits the deferred requests again.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import deque
+
+from paxos.core.ages import TakenRead
+from paxos.core.ids import ClientId
+from paxos.core.messages import FreshRead, Read, Watch
+
+SMALL_ANSWER_BYTES_MAX = 1024
+"""Answers up to this size are not counted: ``reads_max`` of them take only 10 MB."""
+
+RESUMED_MAX = 256
+"""Deferred requests that are resumed together. Most may be deferred again, so it is not all."""
+
+
+class Backpressure:
+    """The unsent answers and deferred requests of each client.
+
+    Attributes:
+        window_bytes: The limit on a client's unsent answers. Unlimited until a runtime sets it.
+        unsent: Bytes of unsent answers, for the clients that have large ones.
+        congested: The clients that are over the window.
+        deferred: The requests that wait for their client to read.
+    """
+
+    def __init__(self) -> None:
+        self.window_bytes = sys.maxsize
+        self.unsent: dict[ClientId, int] = {}
+        self.congested: set[ClientId] = set()
+        self.deferred: dict[ClientId, deque[Read | Watch]] = {}
+
+    def count(self, client: ClientId, size: int) -> None:
+        """Count an answer of ``size`` bytes."""
+        self.unsent[client] = self.unsent.get(client, 0) + size
+        if self.unsent[client] > self.window_bytes:
+            self.congested.add(client)
+
+    def defer(self, client: ClientId, request: Read | Watch) -> None:
+        """Keep a request of a congested client, in the form in which it arrived."""
+        if isinstance(request, TakenRead):
+            asked = (request.number, request.level, request.machine, request.query)
+            request = FreshRead(*asked, request.at_least, request.max_age)
+        self.deferred.setdefault(client, deque()).append(request)
+
+    def cancel(self, client: ClientId, number: int) -> None:
+        """Drop a deferred watch that its client has cancelled."""
+        if client in self.deferred:
+            self.deferred[client] = deque(
+                each for each in self.deferred[client] if each.number != number
+            )
+
+    def resume(self, client: ClientId, unsent_bytes: int) -> list[Read | Watch]:
+        """Record what a client has left to read; return the requests to submit again."""
+        self.unsent[client] = unsent_bytes
+        if unsent_bytes > self.window_bytes:
+            return []
+        self.congested.discard(client)
+        waiting = self.deferred.get(client, deque())
+        resumed = [waiting.popleft() for _ in range(min(len(waiting), RESUMED_MAX))]
+        if not waiting and not unsent_bytes:
+            self.forget(client)
+        return resumed
+
+    def forget(self, client: ClientId) -> None:
+        """Drop everything about a client."""
+        self.unsent.pop(client, None)
+        self.congested.discard(client)
+        self.deferred.pop(client, None)
