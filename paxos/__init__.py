@@ -22,6 +22,7 @@ if TYPE_CHECKING:
         RequestFailed,
         RequestForbidden,
         RequestRefused,
+        ResultTooLarge,
     )
     from paxos.cluster import ClusterFile, ClusterFileInvalid
     from paxos.core.client import Done, Failed, Outcome, Refused, Unknown
@@ -77,6 +78,7 @@ _HOME = {
     "RequestFailed": "paxos.client.outcomes",
     "RequestForbidden": "paxos.client.outcomes",
     "RequestRefused": "paxos.client.outcomes",
+    "ResultTooLarge": "paxos.client.outcomes",
     "Stamp": "paxos.core.state_machine",
     "StateMachine": "paxos.core.state_machine",
     "StorageError": "paxos.storage.base",
@@ -121,6 +123,7 @@ __all__ = [
     "RequestFailed",
     "RequestForbidden",
     "RequestRefused",
+    "ResultTooLarge",
     "Stamp",
     "StateMachine",
     "StorageError",

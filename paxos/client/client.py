@@ -32,11 +32,13 @@ from paxos.client.freshness import Answer as Answer
 from paxos.client.freshness import Freshness, freshness
 from paxos.client.freshness import LevelName as LevelName
 from paxos.client.outcomes import (
+    RESULT_TOO_LARGE,
     NoReplicaReachable,
     OutcomeUnknown,
     RequestFailed,
     RequestForbidden,
     RequestRefused,
+    ResultTooLarge,
 )
 from paxos.client.recipes import OffersRecipes
 from paxos.core import client as pure
@@ -655,7 +657,8 @@ class Client(OffersRecipes, Administers):
             slot = outcome.slot if isinstance(outcome, Failed) else 0
             return RequestForbidden(outcome.reason, slot)
         if isinstance(outcome, Failed):
-            return RequestFailed(outcome.reason, outcome.slot)
+            kind = ResultTooLarge if outcome.reason.startswith(RESULT_TOO_LARGE) else RequestFailed
+            return kind(outcome.reason, outcome.slot)
         if isinstance(outcome, Unknown):
             if outcome.request is None:
                 return OutcomeUnknown(outcome.reason)

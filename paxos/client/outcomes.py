@@ -10,6 +10,9 @@ from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 from paxos.core.state_machine import CommandFailed
 
+RESULT_TOO_LARGE = "result too large to send: "
+"""Starts the error that a replica sends in place of an oversized result. Clients match on it."""
+
 
 class RequestFailed(CommandFailed):
     """The command was applied, at ``slot``, and the state machine refused it; a final answer.
@@ -29,6 +32,13 @@ class RequestForbidden(RequestFailed):
     """The cluster has rights, and they do not allow this: nothing was changed, or shown.
 
     ``reason`` says who lacks which right, and the command that would grant it.
+    """
+
+
+class ResultTooLarge(RequestFailed):
+    """The request succeeded, but its result does not fit a frame (8 MiB) and was not sent.
+
+    A command **was applied**, at ``slot``: do not repeat it. A read or watch changed nothing.
     """
 
 
