@@ -622,15 +622,20 @@ class Links:
         link = self._clients.get(client)
         if link is None:
             return False
-        unsent_bytes = link.channel.unsent_bytes
-        if unsent_bytes > self._options.client_unsent_bytes_max:
-            why, remote = "it does not read its answers", link.channel.remote
-            fields = {"remote": remote, "unsent_bytes": unsent_bytes}
-            self._repeats.warn("client cut off", why, self._now, **fields)
-            self._drop(link, why)
+        if link.channel.unsent_bytes > self._options.client_unsent_bytes_max:
+            self.disconnect_slow(client)
             return False
         link.told = self._now
         return self._transmit(link, frames)
+
+    def disconnect_slow(self, client: ClientId) -> None:
+        """Disconnect a client that does not read its answers, unless it is gone already."""
+        link = self._clients.get(client)
+        if link is not None:
+            why = "it does not read its answers"
+            fields = {"remote": link.channel.remote, "unsent_bytes": link.channel.unsent_bytes}
+            self._repeats.warn("client cut off", why, self._now, **fields)
+            self._drop(link, why)
 
     def peer_unsent_bytes(self, node: NodeId) -> int:
         """Return what a peer has not taken yet."""
@@ -684,6 +689,11 @@ class Links:
         try:
             link.channel.send_nowait(frames)
         except ChannelClosed as error:
+            self._drop(link, str(error))
+            return False
+        except ValueError as error:
+            # Senders split their messages to fit, but a custom transport may have a lower limit.
+            self._log.error("frame too large to send", remote=link.channel.remote, why=str(error))
             self._drop(link, str(error))
             return False
         return True

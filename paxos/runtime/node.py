@@ -82,6 +82,7 @@ from paxos.runtime.errors import plain_errors
 from paxos.runtime.figures import Figures
 from paxos.runtime.flight import FlightRecorder
 from paxos.runtime.handshake import machines_text
+from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
 from paxos.runtime.links import ClientDown, ClientUp, Links, Member, PeerDown, PeerUp, Taken
 from paxos.runtime.machine_troubles import MachineTroubles, difference_fields, difference_text
 from paxos.runtime.membership import Membership, part_at_start
@@ -259,6 +260,7 @@ class Node(Passes):
         # What the present pass has gathered, by whom it is for.
         self._to_peers: dict[NodeId, list[bytes]] = {}
         self._to_clients: dict[ClientId, list[bytes]] = {}
+        self._large = LargeAnswers(self._links, self._replica.backpressure, setup.options)
         self._last_sent: tuple[Message | None, bytes] = (None, b"")
         self._peers: set[NodeId] = set()  # connected now, as the replica was told
         self._clients: set[ClientId] = set()  # likewise
@@ -478,7 +480,10 @@ class Node(Passes):
                     # What was staged since the last write: take in what has arrived, do not wait.
                     self._doorbell.ring()
                 self._due = self._replica.next_deadline()
-                self._pass(await self._doorbell.wait(self._due))
+                wake = self._due
+                if self._large.queues or self._replica.backpressure.deferred:
+                    wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
+                self._pass(await self._doorbell.wait(wake))
         except StatesDiffer as error:
             self._look_for_troubles()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
@@ -519,7 +524,20 @@ class Node(Passes):
         for channel, origin, frames in self._taken:
             if type(origin) is Voter:
                 self._handle_peer(channel, origin, frames)
+        if self._replica.backpressure.unsent:
+            self._resume_deferred()
         self._handle_clients(self._taken)
+
+    def _resume_deferred(self) -> None:
+        """Submit the reads and watches again that waited for their clients to catch up."""
+        reads: list[tuple[ClientId, Read]] = []
+        for client, request in self._large.resume(self._now.monotonic):
+            if isinstance(request, Watch):
+                self._handle(WatchRequested(client, request))
+            else:
+                reads.append((client, request))
+        if reads:
+            self._handle(ReadsRequested(reads))
 
     def _take_deadline(self) -> None:
         # What was handled may have put the deadline off; a nearer one is found by the next pass.
@@ -563,7 +581,11 @@ class Node(Passes):
             self._to_peers.setdefault(send.to, []).append(self._last_sent[1])
 
     def _answer(self, client: ClientId, message: Message) -> None:
-        if client in self._clients:
+        if client not in self._clients:
+            return
+        if client in self._large.queues or payload_bytes(message) > LARGE_BYTES:
+            self._large.add(client, message)
+        else:
             self._to_clients.setdefault(client, []).append(codec.encode(message))
 
     def _flush(self) -> None:
@@ -577,6 +599,8 @@ class Node(Passes):
             for client, frames in self._to_clients.items():
                 self._links.reply(client, frames)
             self._to_clients = {}
+        if self._large.queues:
+            self._large.send(self._now.monotonic)
 
     # --- what arrived -----------------------------------------------------------------------------
 
@@ -600,6 +624,7 @@ class Node(Passes):
                 case ClientDown(client):
                     self._clients.discard(client)
                     self._unheard.discard(client)
+                    self._large.forget(client)
                     self._snapshots.forget_client(client)
                     if self._elsewhere is not None:
                         self._elsewhere.forget(client)

@@ -169,8 +169,9 @@ class SnapshotSaver:
                 raise
             except Exception as error:
                 # A state machine's own code: no reason to stop serving what it still can do.
+                # Its text is truncated, because every status answer repeats it.
                 raise _MachineFailed(
-                    f"a state machine's snapshot failed: {type(error).__name__}: {error}"
+                    f"a state machine's snapshot failed: {type(error).__name__}: {error!s:.1000}"
                 ) from error
             if len(gathered) < PIECE_BYTES:
                 await trio.sleep(self._pause_s)

@@ -1,0 +1,187 @@
+"""The send queue for large answers: each fits a frame, and is sent as fast as its client reads.
+
+A batch of results is split over several frames. A single result over ``RESULT_BYTES_MAX`` is
+replaced by an error, and an error text over it is truncated. Both have the status FAILED, which
+clients of every release treat as final, so none retries on another replica. Only the copy that is
+sent changes: the session table and the results digest keep the original.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from operator import itemgetter
+from typing import TYPE_CHECKING
+
+from paxos import codec
+from paxos.client.outcomes import RESULT_TOO_LARGE
+from paxos.core.backpressure import Backpressure
+from paxos.core.ids import ClientId
+from paxos.core.messages import (
+    Message,
+    Read,
+    ReadAnswer,
+    Result,
+    Results,
+    Status,
+    StatusAnswer,
+    Watch,
+)
+from paxos.transport import FRAME_BYTES_MAX
+
+if TYPE_CHECKING:
+    from paxos.runtime.links import Links
+    from paxos.runtime.options import NodeOptions
+
+OVERHEAD_BYTES = 64
+"""More than the fields around one result take in a frame."""
+
+RESULT_BYTES_MAX = FRAME_BYTES_MAX - OVERHEAD_BYTES
+"""The largest result of a command, query or watch that a client can receive."""
+
+LARGE_BYTES = 256 * 1024
+"""A larger answer goes through the queue. Batches of results are split into parts of this size."""
+
+TRUNCATED_BYTES = 4096
+"""How much is kept of a text that does not fit a frame."""
+
+DEFERRED_MAX = 2**17
+"""Deferred requests of one connection: twice what a client of this library may have in flight."""
+
+POLL_INTERVAL_S = 0.002
+"""How often a connection with a backlog is checked: transports do not report that they drained."""
+
+_data_of = itemgetter(3)  # of a Result
+
+
+def payload_bytes(message: Message) -> int:
+    """Return the size of the parts of an answer that have no limit of their own."""
+    if type(message) is Results:
+        return sum(map(len, map(_data_of, message.results))) + OVERHEAD_BYTES * len(message.results)
+    if isinstance(message, ReadAnswer):
+        return len(message.data)
+    return len(message.document) if isinstance(message, StatusAnswer) else 0
+
+
+def _split_to_fit(message: Message) -> Iterator[Message]:
+    """Yield an answer as one or more messages that each fit a frame."""
+    if isinstance(message, Results):
+        yield from _split_results(message)
+    elif isinstance(message, ReadAnswer) and len(message.data) > RESULT_BYTES_MAX:
+        status, data = _replacement(message.status, message.data, "nothing was changed")
+        yield replace(message, status=status, data=data)
+    else:
+        yield message
+
+
+def _split_results(message: Results) -> Iterator[Results]:
+    part: list[Result] = []
+    size = 0
+    for original in message.results:
+        result = original
+        if len(result.data) > RESULT_BYTES_MAX:
+            effect = f"the command WAS applied, in slot {result.slot}, so do not repeat it"
+            status, data = _replacement(result.status, result.data, effect)
+            result = result._replace(status=status, data=data)
+        if part and size + len(result.data) > LARGE_BYTES:
+            yield Results(message.session, tuple(part))
+            part, size = [], 0
+        part.append(result)
+        size += len(result.data) + OVERHEAD_BYTES
+    yield Results(message.session, tuple(part))
+
+
+def _replacement(status: int, data: bytes, effect: str) -> tuple[int, bytes]:
+    """Return the status and the text that are sent in place of oversized ``data``."""
+    if status != Status.DONE:
+        # Clients recognize an error by the start of its text.
+        return status, b"%b... (truncated from %d bytes)" % (data[:TRUNCATED_BYTES], len(data))
+    text = (
+        f"{RESULT_TOO_LARGE}{effect}. The state machine returned {len(data)} bytes, and the limit"
+        f" is {RESULT_BYTES_MAX}: return less, or read the data in pages"
+    )
+    return Status.FAILED, text.encode()
+
+
+def _held_bytes(message: Message) -> int:
+    """Return the memory that a queued answer takes. The session table holds results anyway."""
+    if isinstance(message, Results):
+        return OVERHEAD_BYTES * (1 + len(message.results))
+    return OVERHEAD_BYTES + payload_bytes(message)
+
+
+@dataclass(slots=True)
+class _Queue:
+    messages: deque[Message] = field(default_factory=deque)
+    held_bytes: int = 0
+
+
+class LargeAnswers:
+    """Queues large answers, and every answer behind one, until the client has read the earlier.
+
+    Args:
+        links: The node's connections.
+        backpressure: The replica's; its window is set here.
+        options: The limits on slow clients.
+
+    Attributes:
+        queues: The answers that wait, by client.
+    """
+
+    def __init__(self, links: Links, backpressure: Backpressure, options: NodeOptions) -> None:
+        self._links = links
+        self._backpressure = backpressure
+        self._timeout_s = options.frame_timeout_s
+        # A full window and one frame stay below the limit at which ``Links`` disconnects a client.
+        self._window_bytes = backpressure.window_bytes = options.client_unsent_bytes_max // 4
+        self._held_bytes_max = 4 * options.client_unsent_bytes_max + FRAME_BYTES_MAX
+        self._blocked_since: dict[ClientId, float] = {}
+        self.queues: dict[ClientId, _Queue] = {}
+
+    def add(self, client: ClientId, message: Message) -> None:
+        """Queue an answer of any size."""
+        queue = self.queues.setdefault(client, _Queue())
+        for part in _split_to_fit(message):
+            queue.messages.append(part)
+            queue.held_bytes += _held_bytes(part)
+
+    def send(self, now: float) -> None:
+        """Send as many queued answers as each client's window allows."""
+        for client, queue in list(self.queues.items()):
+            is_connected = True
+            while is_connected and queue.messages and self._has_room(client, now):
+                message = queue.messages.popleft()
+                queue.held_bytes -= _held_bytes(message)
+                is_connected = self._links.reply(client, [codec.encode(message)])
+            if queue.held_bytes > self._held_bytes_max:
+                self._links.disconnect_slow(client)
+            if not (is_connected and queue.messages):
+                del self.queues[client]
+
+    def resume(self, now: float) -> list[tuple[ClientId, Read | Watch]]:
+        """Return the deferred reads and watches of clients that have caught up."""
+        resumed: list[tuple[ClientId, Read | Watch]] = []
+        for client in list(self._backpressure.unsent):
+            if len(self._backpressure.deferred.get(client, ())) > DEFERRED_MAX:
+                self._links.disconnect_slow(client)
+            elif client not in self.queues and self._has_room(client, now):
+                requests = self._backpressure.resume(
+                    client, self._links.client_unsent_bytes(client)
+                )
+                resumed += [(client, request) for request in requests]
+        return resumed
+
+    def forget(self, client: ClientId) -> None:
+        """Drop the answers of a client that has disconnected."""
+        self.queues.pop(client, None)
+        self._blocked_since.pop(client, None)
+
+    def _has_room(self, client: ClientId, now: float) -> bool:
+        """Whether the window is open. A client that keeps it full for too long is disconnected."""
+        if self._links.client_unsent_bytes(client) <= self._window_bytes:
+            self._blocked_since.pop(client, None)
+            return True
+        if now - self._blocked_since.setdefault(client, now) > self._timeout_s:
+            self._links.disconnect_slow(client)
+        return False
