@@ -169,7 +169,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     options = parser.parse_args(arguments)
     seconds = options.seconds
     with founded("ways", 3, options.directory) as cluster:
-        released = partial(_released, release.unpack_release(cluster.owned.directory))
+        released = partial(_released, release.V0_2.unpack(cluster.owned.directory))
         ways = {"trio tasks of 0.2.0": released, **WAYS}
         cluster.serve_all()
         for count in options.under_way:

@@ -1,101 +1,177 @@
-"""How golden clusters are made, by a release that is about to be followed. Once each, never again.
+"""Records the data of a release: clusters, edge directories and command results.
 
-It runs in that release, with the unpacked wheel in front of the module path::
+Run it once per release, in an unpacked wheel of that release. Never replace recorded files::
 
-    PYTHONSAFEPATH=1 PYTHONPATH=WHEEL python tests/golden/make.py DIRECTORY FEATURE segments sqlite
+    PYTHONSAFEPATH=1 PYTHONPATH=WHEEL:. python -m tests.golden.make VERSION
 
-Three nodes; the third comes late, so that it catches up. Snapshots are taken and the log is
-compacted, but for a cluster of the first feature, which knows neither. (No member is changed: where
-they listen would then stand in the log, and the tests could not move them.) At the end all are
-killed, so that their logs end as they do in a crash. What is acknowledged to the writer goes to
-contents.json.
+The version must be listed in ``release.RELEASES``. Build the wheel from ``git archive COMMIT`` with
+``pip wheel --no-deps`` and SOURCE_DATE_EPOCH set to the commit's date. The examples are
+``git archive COMMIT examples``. The clusters of 0.2.0 hold keys only; the version of this script
+in commit 20b0b91 wrote them.
 
-The wheel: ``git archive COMMIT``, then ``pip wheel --no-deps`` with SOURCE_DATE_EPOCH set to that
-commit's date, by hatchling.
+Each cluster has three nodes and uses mutual TLS. The third node starts late and catches up. Every
+kind of state is written twice, before and after a snapshot. Then all nodes are killed, so the logs
+end as they do in a crash. Membership never changes, because the tests must be able to move ports.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import gzip
 import json
-import shutil
 import sys
 import tarfile
 import tempfile
-from collections.abc import Iterable
+import time
+from importlib import metadata
 from pathlib import Path
-from typing import get_args
+from typing import Any
+from unittest import mock
 
+import pytest
 import trio
 
-from paxos import cluster, service
+import paxos
+from paxos import cluster, typed
+from paxos.client.access import Access
+from paxos.core.rights import Grant
+from paxos.security import making
+from paxos.security.authority import Authority
+from paxos.security.identity import Role
 from paxos.testing.processes import free_base_port, replica_processes, serve_command
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config_client import EdgeConfigClient, Put
+from statemachines.task_log_client import TaskLogClient
+from statemachines.task_log_requests import node_spec, task_spec
+from tests.golden import inventory, make_edges, make_results, release
 
-MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
-ENTRIES = 20
-"""A snapshot every so many slots."""
+MACHINES = {
+    "config": "statemachines.edge_config:EdgeConfig",
+    "tasks": "statemachines.task_log:TaskLog",
+    "stock": "tests.golden.inventory:stock_machine",
+}
+DAY_S = 86_400
+CENTURY_DAYS = 36_500
 
 
-async def write_cluster(
-    directory: Path, storage: cluster.StorageKind, feature: int
-) -> dict[str, str]:
-    """Make a cluster below ``directory`` and write to it; return what was acknowledged."""
-    made = cluster.found(
-        directory, replicas=3, machines=MACHINES, base_port=free_base_port(3), storage=storage
-    )
-    limits = dataclasses.replace(made.limits, snapshot_entries=ENTRIES, kept_entries=5)
+def bootstrap(directory: Path, storage: Any, feature: int) -> cluster.ClusterFile:
+    """Create a cluster whose certificates are valid from 20 years ago for more than a century."""
+    build = making._builder
+
+    def long_lived(c: Any, subject: Any, issuer: Any, key: Any, _days: float, *rest: Any) -> Any:
+        return build(c, subject, issuer, key, CENTURY_DAYS, *rest)
+
+    with (
+        mock.patch.object(making, "_builder", long_lived),
+        mock.patch.object(making, "_CLOCKS_DIFFER", datetime.timedelta(days=20 * 365)),
+    ):
+        made = cluster.found(
+            directory,
+            replicas=3,
+            machines=MACHINES,
+            base_port=free_base_port(3),
+            storage=storage,
+            secure=True,
+        )
+        for name in ("alice", "revoked"):
+            Authority(directory, made.cluster).issue(Role.CLIENT, name)
+    limits = dataclasses.replace(made.limits, kept_entries=5)
     made = dataclasses.replace(made, limits=limits, feature=feature)
     made.path.write_text(cluster.dump(made))
-    written: dict[str, str] = {}
-
-    async def write(store: EdgeConfigClient, numbers: range) -> None:
-        for number in numbers:
-            key, value = f"golden/{number % 40}", f"value {number}"
-            await store.put(key, value.encode())
-            written[key] = value
-
-    async def has_compacted() -> bool:
-        answers = await client.status()
-        return all(each.get("compacted_through") for each in answers.values())
-
-    with tempfile.TemporaryDirectory() as logs:
-        async with (
-            replica_processes(serve_command(made.path), Path(logs)) as processes,
-            service.open_client(made, timeout=60) as client,
-        ):
-            store = EdgeConfigClient(client)
-            await processes.start_all([1, 2])
-            await write(store, range(70))
-            await processes.start(3)
-            await write(store, range(70, 100))
-            while feature > 1 and not await has_compacted():
-                await write(store, range(70, 100))
-            await write(store, range(100, 104))
-            await processes.kill(1, 2, 3)
-    return written
+    revoke = release.command("cert", "revoke", "client", "revoked", "--config", str(made.path))
+    trio.run(trio.run_process, revoke)
+    return made
 
 
-def pack(directory: Path, name: str, to: Path) -> None:
-    """Pack the directory ``name`` in ``directory``."""
-    plain = directory / f"{name}.tar"
-    with tarfile.open(plain, "w") as packed:
-        packed.add(directory / name, arcname=name)
-    with plain.open("rb") as source, gzip.GzipFile(to / f"{name}.tar.gz", "wb", mtime=0) as out:
-        shutil.copyfileobj(source, out)
+async def write_state(client: paxos.Client, phase: str) -> None:
+    """Write every kind of state once. Some commands fail, and their errors are in the log too."""
+    await Access(client).grant(
+        Grant("alice", "read", "", phase), Grant("alice", "write", "", phase)
+    )
+    config = EdgeConfigClient(client)
+    for number in range(12):
+        await config.put(f"golden/{number % 5}", f"{phase} {number}".encode())
+    await config.delete("golden/0")
+    await client.config.put(f"{phase}/json", {"fps": 25})
+    await client.counter("visits").add(3)
+    await client.queue("jobs").put(phase)
+
+    kept, ended = [(await config.grant(DAY_S)).lease for _ in range(2)]
+    held = [Put(f"{phase}/kept", b"1", lease=kept), Put(f"{phase}/ended", b"1", lease=ended)]
+    await config.transaction([], held)
+    await config.end(ended)
+    with pytest.raises(paxos.CommandFailed):
+        await config.renew(ended)
+
+    tasks, day_us, labels = TaskLogClient(client), DAY_S * 10**6, {"phase": phase}
+    worker = node_spec(phase, "cloud", lease=day_us, capacity=10**7, labels=labels)
+    registration = (await tasks.register(worker)).registration
+    names = [f"{phase}-{name}" for name in ("done", "dead", "claimed", "ready")]
+    await tasks.submit(task_spec(name, "resize", name.encode(), labels=labels) for name in names)
+    await tasks.submit([task_spec(f"{phase}-blocked", "resize", depends_on=names[2:])])
+    done, dead, _ = (await tasks.claim(phase, registration, 3, day_us)).claims
+    await tasks.complete(done.task.id, done.token, b"result")
+    await tasks.fail(dead.task.id, dead.token, "out of memory", retry=False)
+
+    stock = typed.Client(client, "stock")
+    await stock.submit(inventory.Deliver("bolt", 50))
+    with pytest.raises(paxos.CommandFailed):
+        await stock.submit(inventory.Deliver("bolt", 0))
 
 
-def main(to: Path, feature: int, storages: Iterable[cluster.StorageKind]) -> None:
+async def write_cluster(made: cluster.ClusterFile, logs: Path) -> dict[str, Any]:
+    """Fill a new cluster and kill it; return its inventory and the time of day."""
+    async with (
+        replica_processes(serve_command(made.path), logs) as processes,
+        paxos.open_client(made, timeout=60) as client,
+    ):
+        await processes.start_all([1, 2])
+        await Access(client).grant(Grant("admin", "administer"))
+        await write_state(client, "snapshot")
+        await processes.start(3)
+        await client.barrier()
+        for entry in made.nodes:
+            await client.take_snapshot(entry.url)
+        await write_state(client, "tail")
+        state = await inventory.take(client)
+        await processes.kill(1, 2, 3)
+    return {"time_us": time.time_ns() // 1000, "state": state}
+
+
+def pack(directory: Path, archive: Path) -> None:
+    """Pack a directory under its own name. Refuses to replace an archive."""
+    with (
+        gzip.GzipFile(archive, "xb", mtime=0) as out,
+        tarfile.open(fileobj=out, mode="w") as packed,
+    ):
+        packed.add(directory, arcname=directory.name)
+
+
+def record_clusters(feature: int, scratch: Path) -> None:
+    target = release.GOLDEN / f"feature-{feature}"
+    target.mkdir()
     contents = {}
-    with tempfile.TemporaryDirectory() as directory:
-        for storage in storages:
-            name = f"cluster-{storage}"
-            contents[storage] = trio.run(write_cluster, Path(directory) / name, storage, feature)
-            pack(Path(directory), name, to)
-    (to / "contents.json").write_text(json.dumps(contents, indent=1) + "\n")
+    for storage in release.STORAGES:
+        directory = scratch / str(feature) / f"cluster-{storage}"
+        contents[storage] = trio.run(write_cluster, bootstrap(directory, storage, feature), scratch)
+        pack(directory, target / f"{directory.name}.tar.gz")
+    (target / "contents.json").write_text(json.dumps(contents, indent=1) + "\n")
+
+
+def main(version: str) -> None:
+    (recorded,) = (each for each in release.RELEASES if each.version == version)
+    if metadata.version("multipaxos") != version or release.GOLDEN.parents[1] in (
+        Path(paxos.__file__).parents
+    ):
+        sys.exit(f"put the unpacked wheel of {version} first on PYTHONPATH, outside this tree")
+    with tempfile.TemporaryDirectory() as name:
+        scratch = Path(name)
+        for feature in recorded.features:
+            record_clusters(feature, scratch)
+        trio.run(make_edges.write, scratch / "edges")
+        pack(scratch / "edges", release.GOLDEN / f"edges-{version}.tar.gz")
+    make_results.write(release.GOLDEN / f"results-{version}.jsonl")
 
 
 if __name__ == "__main__":
-    kinds = [kind for kind in get_args(cluster.StorageKind) if kind in sys.argv]
-    main(Path(sys.argv[1]), int(sys.argv[2]), kinds)
+    main(sys.argv[1])

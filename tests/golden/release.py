@@ -1,42 +1,65 @@
-"""The release that programs and data must go on with: its wheel, and clusters that it wrote.
+"""The recorded releases: their wheels, their examples, and data directories that they wrote.
 
-Owns where these things lie and how they are used. The wheel is unpacked into a directory of its
-own, which stands in front of the module path of a process of its own: nothing of it is ever
-imported here. ``make.py`` says how everything was made; nothing of it is ever made again.
+A wheel is unpacked into its own directory and put first on the module path of a subprocess. It is
+never imported into the test process. ``make.py`` wrote the data; recorded files are never replaced.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tarfile
 import zipfile
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
+
+from paxos import cluster
+from paxos.testing.processes import free_base_port
 
 GOLDEN = Path(__file__).parent
 
-WHEEL = GOLDEN / "multipaxos-0.2.0-py3-none-any.whl"
-"""Built from commit e21afd8: records of formats 1 and 2, features 1 and 2."""
 
-EXAMPLES = GOLDEN / "examples-0.2.0.tar.gz"
-"""``git archive`` of that commit's ``examples``."""
+@dataclass(frozen=True)
+class Release:
+    """A published version.
 
-FEATURES = (1, 2)
-"""Of its clusters. One whose file was written without the key ``feature`` has the first."""
+    Attributes:
+        version: Its version number.
+        commit: The commit that the wheel and the examples were built from.
+        features: The feature levels that it introduced. It wrote the clusters in ``feature-N/``.
+    """
+
+    version: str
+    commit: str
+    features: tuple[int, ...]
+
+    @property
+    def wheel(self) -> Path:
+        return GOLDEN / f"multipaxos-{self.version}-py3-none-any.whl"
+
+    @property
+    def examples(self) -> Path:
+        return GOLDEN / f"examples-{self.version}.tar.gz"
+
+    def unpack(self, directory: Path) -> Path:
+        """Unpack the wheel below ``directory``; return the entry for the module path."""
+        unpacked = directory / f"release-{self.version}"
+        with zipfile.ZipFile(self.wheel) as wheel:
+            wheel.extractall(unpacked)  # our own wheel, made from our own commit
+        return unpacked
+
+
+V0_2 = Release("0.2.0", "e21afd8", (1, 2))
+V0_3 = Release("0.3.0", "20b0b91", (3, 4))
+RELEASES = (V0_2, V0_3)
 
 STORAGES = ("segments", "sqlite")
 RUN_TIMEOUT_S = 60
-
-
-def unpack_release(directory: Path) -> Path:
-    """Unpack the wheel below ``directory``; return what belongs in front of the module path."""
-    release = directory / "release"
-    with zipfile.ZipFile(WHEEL) as wheel:
-        wheel.extractall(release)  # our own wheel, made from our own commit
-    return release
 
 
 def environment(release: Path) -> dict[str, str]:
@@ -63,15 +86,32 @@ def run(
     )
 
 
+def extract(archive: Path, directory: Path) -> None:
+    """Extract a recorded archive into ``directory``."""
+    with tarfile.open(archive) as packed:
+        packed.extractall(directory, filter="data")
+
+
 def unpack_cluster(storage: str, directory: Path, feature: int) -> Path:
     """Unpack the cluster of a feature that was written with ``storage``; return its file."""
-    with tarfile.open(GOLDEN / f"feature-{feature}" / f"cluster-{storage}.tar.gz") as packed:
-        packed.extractall(directory, filter="data")
+    extract(GOLDEN / f"feature-{feature}" / f"cluster-{storage}.tar.gz", directory)
     return directory / f"cluster-{storage}" / "cluster.toml"
 
 
-def contents(storage: str, feature: int) -> Mapping[str, str]:
-    """Return the keys and values that were acknowledged to the writer of that cluster."""
+def move_to_free_ports(path: Path) -> cluster.ClusterFile:
+    """Rewrite a cluster file to use ports that are free on this machine, and load it."""
+    nodes = cluster.load(path).nodes
+    base = free_base_port(len(nodes))
+    urls = {
+        entry.url: f"{entry.url.rpartition(':')[0]}:{base + offset}"
+        for offset, entry in enumerate(nodes)
+    }
+    path.write_text(re.sub("|".join(map(re.escape, urls)), lambda m: urls[m[0]], path.read_text()))
+    return cluster.load(path)
+
+
+def contents(storage: str, feature: int) -> Mapping[str, Any]:
+    """Return the state of a recorded cluster, as the release that wrote it reported it."""
     text = (GOLDEN / f"feature-{feature}" / "contents.json").read_text()
-    found: dict[str, dict[str, str]] = json.loads(text)
+    found: dict[str, dict[str, Any]] = json.loads(text)
     return found[storage]

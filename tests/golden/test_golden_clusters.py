@@ -1,4 +1,4 @@
-"""Clusters that the release wrote, opened by this tree: everything acknowledged is there."""
+"""Clusters that release 0.2.0 wrote, opened by this tree: everything acknowledged is there."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from paxos.core.records import (
     PromisedRecord,
     WatermarkRecord,
 )
-from paxos.testing.processes import free_base_port, replica_processes, serve_command
+from paxos.testing.processes import replica_processes, serve_command
 from statemachines.edge_config_client import EdgeConfigClient
 from tests.golden import release
 
@@ -23,18 +23,7 @@ NODES = (1, 2, 3)
 WAIT_S = 60.0
 
 
-BOTH = pytest.mark.parametrize("feature", release.FEATURES)
-
-
-def unpacked(storage: str, tmp_path: Path, feature: int) -> cluster.ClusterFile:
-    """Return the cluster, at ports that are free here."""
-    path = release.unpack_cluster(storage, tmp_path, feature)
-    made = cluster.load(path)
-    text, base = path.read_text(), free_base_port(len(made.nodes))
-    for entry in made.nodes:
-        text = text.replace(entry.url, f"tcp://127.0.0.1:{base + entry.id}")
-    path.write_text(text)
-    return cluster.load(path)
+BOTH = pytest.mark.parametrize("feature", release.V0_2.features)
 
 
 @BOTH
@@ -71,7 +60,7 @@ def test_log_of_the_release_before_is_read_record_by_record(
 def test_cluster_of_the_release_before_has_all_that_was_acknowledged(
     storage: str, tmp_path: Path, feature: int
 ) -> None:
-    made = unpacked(storage, tmp_path, feature)
+    made = release.move_to_free_ports(release.unpack_cluster(storage, tmp_path, feature))
     assert made.feature == feature
 
     async def read_and_write() -> None:

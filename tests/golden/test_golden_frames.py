@@ -59,7 +59,7 @@ Echo = subprocess.Popen[str]
 
 @pytest.fixture(scope="module")
 def echo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Echo]:
-    unpacked = release.unpack_release(tmp_path_factory.mktemp("echo"))
+    unpacked = release.V0_2.unpack(tmp_path_factory.mktemp("echo"))
     with subprocess.Popen(
         [sys.executable, "-c", ECHO],
         env=release.environment(unpacked),
