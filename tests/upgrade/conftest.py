@@ -1,8 +1,10 @@
-"""The release before, unpacked once: a process that starts from it finds it compiled."""
+"""The recorded releases, each unpacked and compiled once for all tests."""
 
 from __future__ import annotations
 
 import compileall
+from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -11,8 +13,19 @@ from tests.golden import release
 
 
 @pytest.fixture(scope="session")
-def release_before(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return what belongs in front of the module path of the release before."""
-    unpacked = release.unpack_release(tmp_path_factory.mktemp("release"))
-    assert compileall.compile_dir(unpacked, quiet=2)
-    return unpacked
+def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Callable[[release.Release], Path]:
+    """Return a function that gives the module path entry of a release."""
+
+    @cache
+    def unpack(recorded: release.Release) -> Path:
+        directory = recorded.unpack(tmp_path_factory.mktemp("release"))
+        assert compileall.compile_dir(directory, quiet=2)
+        return directory
+
+    return unpack
+
+
+@pytest.fixture(scope="session")
+def release_before(unpacked: Callable[[release.Release], Path]) -> Path:
+    """Return the module path entry of 0.2.0, the oldest release that can be upgraded."""
+    return unpacked(release.V0_2)

@@ -17,13 +17,17 @@ from paxos import service
 from statemachines.edge_config import EdgeConfig
 from tests.golden import release
 from tests.mutation.command import mutants_command
-from tests.upgrade import surface
+from tests.upgrade import public_api, surface
+
+
+def report_of(module, environment):
+    """Run a module as a program and return the JSON that it prints."""
+    return json.loads(subprocess.check_output([sys.executable, module.__file__], env=environment))
 
 
 @pytest.fixture(scope="module")
 def released(release_before):
-    program = [sys.executable, surface.__file__]
-    return json.loads(subprocess.check_output(program, env=release.environment(release_before)))
+    return report_of(surface, release.environment(release_before))
 
 
 def takes(name, before):
@@ -31,6 +35,11 @@ def takes(name, before):
         now = surface.arguments(resolve_name(name))
     except AttributeError:
         return False
+    return accepts(now, before)
+
+
+def accepts(now, before):
+    """Return whether every call that was valid for one signature is valid for the other."""
     return (
         now["by place"][: len(before["by place"])] == before["by place"]
         and set(now["all"]) >= set(before["all"])
@@ -45,7 +54,26 @@ def test_functions_of_the_release_take_what_they_took(released):
 
 
 @pytest.mark.processes
-def test_commands_of_the_release_have_the_flags_that_they_had(released):
+def test_public_api_of_0_3_0_has_its_names_and_takes_what_it_took(unpacked):
+    before = report_of(public_api, release.environment(unpacked(release.V0_3)))
+    now = report_of(public_api, None)
+    assert {
+        "paxos.edge.site:open_edge",
+        "paxos:typed.BlockingClient.submit",
+        "blocking client.config.put",
+        "trio client.config.get().changed",
+        "asyncio client.queue().take",
+        "paxos:RequestForbidden is a paxos:PaxosError",
+    } <= before.keys()
+    assert sorted(before.keys() - now.keys()) == []
+    signatures = {name: had for name, had in before.items() if had is not None}
+    assert [n for n, had in signatures.items() if not (now[n] and accepts(now[n], had))] == []
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("recorded", release.RELEASES, ids=lambda each: each.version)
+def test_commands_of_the_release_have_the_flags_that_they_had(unpacked, recorded):
+    released = report_of(surface, release.environment(unpacked(recorded)))
     assert "paxos config put --if-value" in released["commands"]
     handed_on = surface.words("jepsen_like mutants", mutants_command)
     assert sorted(set(released["commands"]) - {*surface.commands(), *handed_on}) == []

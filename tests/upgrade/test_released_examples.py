@@ -1,28 +1,37 @@
-"""The examples of the release run on this tree as they were written."""
+"""The examples of each release run on this tree as they were written."""
 
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import tarfile
 
 import pytest
 
+import paxos
+from paxos import cluster
 from paxos.testing.processes import free_base_port
 from tests.cli.test_cli_service_example import directory_with_paxos
+from tests.client import test_web_applications as web
 from tests.golden import release
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
-with tarfile.open(release.EXAMPLES) as archive:
-    EXAMPLES = [each.name for each in archive if each.isfile()]
+
+def programs():
+    """Yield the examples that run to an end. Web applications have their own test below."""
+    for recorded in release.RELEASES:
+        with tarfile.open(recorded.examples) as archive:
+            for name in archive.getnames():
+                if re.fullmatch(r"examples/(?!web_)\w+\.(py|sh)", name):
+                    yield pytest.param(recorded, name, id=f"{recorded.version}-{name}")
 
 
-@pytest.mark.parametrize("example", EXAMPLES)
-def test_example_of_the_release_ends_well_unchanged(example, tmp_path):
-    with tarfile.open(release.EXAMPLES) as packed:
-        packed.extractall(tmp_path, filter="data")
+@pytest.mark.parametrize(("recorded", "example"), list(programs()))
+def test_example_of_the_release_ends_well_unchanged(recorded, example, tmp_path):
+    release.extract(recorded.examples, tmp_path)
     if example.endswith(".sh"):
         command = ["bash", example, "tcp", str(free_base_port(3))]
     elif "/test_" in example:
@@ -40,3 +49,28 @@ def test_example_of_the_release_ends_well_unchanged(example, tmp_path):
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.fixture
+def released_web_examples(tmp_path, monkeypatch):
+    """Point the tests of the web applications at the examples of 0.3.0."""
+    release.extract(release.V0_3.examples, tmp_path)
+    monkeypatch.setattr(web, "EXAMPLES", tmp_path / "examples")
+
+
+@pytest.mark.usefixtures("released_web_examples")
+@pytest.mark.parametrize("framework", ["fastapi", "flask"])
+def test_web_application_of_the_release_serves_unchanged(framework, tmp_path, monkeypatch):
+    machines = {"config": "statemachines.edge_config:EdgeConfig"}
+    made = cluster.found(
+        tmp_path / "cluster", replicas=1, machines=machines, base_port=free_base_port(1)
+    )
+    with paxos.blocking.open_node(made, 1):
+        web.test_web_application_reads_and_writes_settings_and_sees_who_was_faster(
+            framework, getattr(web, f"{framework}_served"), made.path, monkeypatch
+        )
+
+
+@pytest.mark.usefixtures("released_web_examples")
+def test_web_application_of_the_release_embeds_a_replica_unchanged(tmp_path, monkeypatch):
+    web.test_web_applications_with_replicas_inside_need_nothing_else(tmp_path, monkeypatch)
