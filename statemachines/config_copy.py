@@ -97,6 +97,8 @@ class ConfigCopy(EdgeConfig):
             return self._pack(self._copying[kind](fields))
         if kind not in self._writing:
             raise CommandFailed("an edge cannot do this: ask the cluster that it follows")
+        # Log replay must reproduce the marks of uploads in flight, so this formula is frozen. The
+        # sender adds the write's number to distinguish equal commands in one batch.
         self._mark = blake2b(b"%d %d " % (at.slot, at.time) + command, digest_size=16).digest()
         return self._pack(self._writing[kind](fields, at))
 

@@ -30,7 +30,8 @@ class Write:
 
     Attributes:
         number: Rises, and is never used again.
-        mark: Tells it from every other write, of a copy of this site too.
+        mark: Hash of its slot, time and command. Equal writes in one batch share it; together with
+            ``number`` it is unique, also among copies of this site's directory.
         time: When it was made, microseconds since the Unix epoch.
         changes: What it changes.
         is_plain: Whether it only writes. One that also asks or reads stands or falls with that.

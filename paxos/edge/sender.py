@@ -7,6 +7,8 @@ was judged. Where keys were changed meanwhile, a rule of the user's decides, and
 transaction on the same mark carries that out: it sets them as the rule says, or files what the site
 wanted under the site's conflicts.
 
+The value of the mark is the write's idempotency key, followed by one byte for the outcome.
+
 It knows no link: whoever runs it does so while there is one.
 """
 
@@ -46,6 +48,15 @@ class Head(NamedTuple):
     is_plain: bool
     bases: tuple[tuple[str, int | None], ...]
     before: bytes | None
+
+    @property
+    def idempotency_key(self) -> bytes:
+        """Identifies this write in the cluster.
+
+        Equal writes in one batch have the same ``mark``, and copies of a directory reuse numbers.
+        Only the pair is unique.
+        """
+        return self.mark + self.number.to_bytes(8)
 
     def operations(self) -> list[Put | Delete]:
         """Return what it does."""
@@ -149,7 +160,10 @@ class Sender:
         Raises:
             _Refused: It will never do that.
         """
-        mark = head.mark + how
+        # After an equal write of 0.3.0, the condition on the mark cannot detect a repeated upload.
+        if _key_in(head.before) == head.mark and await self._look(head):
+            return True
+        mark = head.idempotency_key + how
         conditions = [Condition(self._mark, "value", "==", head.before), *there]
         try:
             result = await self._config.transaction(conditions, [*then, Put(self._mark, mark)])
@@ -164,12 +178,15 @@ class Sender:
 
     async def _look(self, head: Head) -> bool:
         """Say whether a write was judged already, or the mark changed: its history tells."""
-        now = None
-        for event in await self._history(self._mark):
-            now = event.value
-            if now is not None and now[:-1] == head.mark:
-                await self._judge(head, now, event.revision)
-                return True
+        events = await self._history(self._mark)
+        own = [event for event in events if _key_in(event.value) == head.idempotency_key]
+        if not own and await self._was_uploaded_by_0_3_0(head, events):
+            own = events[-1:]
+        if own:
+            assert own[0].value is not None
+            await self._judge(head, own[0].value, own[0].revision)
+            return True
+        now = events[-1].value if events else None
         if now == head.before:
             return False  # it is the keys that have changed
         self._log.warning(
@@ -177,6 +194,25 @@ class Sender:
         )
         await self._note(0, None, now)
         return True
+
+    async def _was_uploaded_by_0_3_0(self, head: Head, events: Sequence[Event]) -> bool:
+        """Return whether the last change of the mark is an upload of ``head`` by release 0.3.0.
+
+        That release used ``head.mark`` alone as the idempotency key, so a match may belong to an
+        equal earlier write. It had one write in flight at most, so only the last event can count.
+        If the evidence is ambiguous, the result is False: the write then meets the conflict rules
+        and is not dropped.
+        """
+        seen = max((base or 0 for _, base in head.bases), default=0)
+        matches = [e for e in events if e.revision > seen and _key_in(e.value) == head.mark]
+        if not matches or matches[-1] is not events[-1]:
+            return False
+        last = matches[-1]
+        if last.value == head.mark + ASIDE:  # the name of a saved conflict has the write's number
+            return (await self._config.get(self._file(head))).item is not None
+        # Each upload changes the mark once, so its version is the number of the last upload. It is
+        # lower if writes were skipped earlier; a single new match is unambiguous even then.
+        return last.version == head.number or (len(matches) == 1 and last.value != head.before)
 
     async def _history(self, key: str) -> list[Event]:
         events: list[Event] = []
@@ -225,6 +261,11 @@ class Sender:
             if value is not None
         ]
         return [Put(at, json_value(names), JSON), *values]
+
+
+def _key_in(mark: bytes | None) -> bytes | None:
+    """Return the idempotency key in a value of the site's mark."""
+    return None if mark is None else mark[:-1]
 
 
 def _plain(item: KeyValue | None) -> Any:

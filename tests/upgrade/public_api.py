@@ -31,6 +31,7 @@ DOCUMENTED = {
         "client.access": "Access",
         "cluster": "ClusterFile found load",
         "core.rights": "Grant",
+        "doorbell": "Doorbell",
         "edge.judging": "Conflict Judged",
         "edge.site": "open_edge",
         "fleet.checked_store": "ValueRefused",
