@@ -102,7 +102,10 @@ def transport_for(
         TransportError: No transport has its scheme; the text lists those there are. Or it is an
             encrypted one, and there are no credentials. Or the proxy's URL makes no sense.
     """
-    scheme = urlsplit(url).scheme
+    try:
+        scheme = urlsplit(url).scheme
+    except ValueError as error:
+        raise TransportError(f"{url!r} is not a url: {error}") from error
     make = _makers.get(scheme)
     if make is not None:
         return make()

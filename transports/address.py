@@ -112,6 +112,8 @@ async def dial(url: str, where: Address, timeout_s: float) -> trio.SocketStream:
         raise TransportError(f"{url}: no answer within {timeout_s:g} s") from None
     except OSError as error:
         raise TransportError(f"{url}: cannot connect: {_first_cause(error)}") from error
+    except ValueError as error:  # from IDNA encoding, before any lookup
+        raise TransportError(f"{url}: {where.host!r} is not a valid host name") from error
 
 
 async def bind(url: str, address: Address, backlog: int) -> socket.socket:
@@ -126,6 +128,8 @@ async def bind(url: str, address: Address, backlog: int) -> socket.socket:
         )
     except OSError as error:
         raise TransportError(f"{url}: cannot find {address.host!r}: {error.strerror}") from error
+    except ValueError as error:
+        raise TransportError(f"{url}: {address.host!r} is not a valid host name") from error
     family, kind, protocol, _, bound = found[0]
     sock = socket.socket(family, kind, protocol)
     try:

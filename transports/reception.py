@@ -22,6 +22,7 @@ from paxos.places import Places, host_of
 from paxos.transport import Unproven
 from transports import address
 from transports.framing import SPEAKS_TLS
+from transports.isolation import isolated
 from transports.refusals import note_refusal
 from transports.tcp import Accepting
 from transports.tls_session import FIRST_BYTE, HANDSHAKE_TIMEOUT_S, NOT_TLS, Session
@@ -116,7 +117,7 @@ class Reception:
     async def _receive(
         self, stream: trio.SocketStream, remote: str, scope: trio.CancelScope
     ) -> None:
-        with stream.socket, scope:
+        with stream.socket, scope, isolated(remote):
             leave = partial(self._places.leave, scope)
             try:
                 await self._welcome(stream, await self._greet(stream, remote), leave)

@@ -336,7 +336,7 @@ class WebSocketTransport:
         channel = self._channel(plain, doorbell, session)
         host = address.host_header(url, where)
         upgrade = partial(_dial, host, path, message_bytes_max(self._frame_bytes_max))
-        fault: str = await nursery.start(_carry, channel, stream, upgrade)
+        fault: str = await nursery.start(_carry, channel, stream, upgrade, trio.CancelScope())
         if fault:
             raise TransportError(f"{url}: cannot connect: {fault}")
         return channel
@@ -363,9 +363,11 @@ class WebSocketTransport:
             stream = plain if session is None else TlsStream(plain, session)
             async with trio.open_nursery() as nursery:
                 channel = self._channel(plain, doorbell, session)
-                counted = _Counted(stream, channel.gather)
+                # The library keeps waiting for the request of a client that has disconnected.
+                upgrading = trio.CancelScope()
+                counted = _Counted(stream, channel.gather, upgrading.cancel)
                 upgrade = partial(self._accept_upgrade, channel)
-                fault = await nursery.start(_carry, channel, counted, upgrade)
+                fault = await nursery.start(_carry, channel, counted, upgrade, upgrading)
                 leave()
                 if not fault:
                     accept(channel)
@@ -394,16 +396,22 @@ class _Counted(trio.abc.Stream):
     Args:
         stream: The socket's.
         note: Called with each number of bytes.
+        on_eof: Called when the other side has stopped sending.
     """
 
-    def __init__(self, stream: trio.abc.Stream, note: Callable[[int], None]) -> None:
+    def __init__(
+        self, stream: trio.abc.Stream, note: Callable[[int], None], on_eof: Callable[[], None]
+    ) -> None:
         self._stream = stream
+        self._on_eof = on_eof
         self._note = note
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         """See trio."""
         data = await self._stream.receive_some(max_bytes)
         self._note(len(data))
+        if not data:
+            self._on_eof()
         return data
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
@@ -428,12 +436,12 @@ async def _carry(
     channel: WebSocketChannel,
     stream: trio.abc.Stream,
     upgrade: _Upgrade,
+    upgrading: trio.CancelScope,
     *,
     task_status: trio.TaskStatus[str],
 ) -> None:
     """Upgrade a connection, run its channel, close it. Started with why it cannot, or ""."""
     faults: list[str] = []
-    upgrading = trio.CancelScope()
     try:
         async with trio.open_nursery() as nursery:
             library: trio.Nursery = await nursery.start(_contain, faults, upgrading)

@@ -17,6 +17,7 @@ import trio
 from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
+from transports.isolation import serve_isolated
 
 COPY = Address("copy.invalid", 1)
 """What the copy of the edge itself is asked for as: no host is called so."""
@@ -60,19 +61,14 @@ class Passage:
             TransportError: It cannot be listened on.
         """
         sock = await address.bind(url, address.parse(url, "tcp"), CONNECTIONS_MAX)
-        listener = trio.SocketListener(trio.socket.from_stdlib_socket(sock))
-        async with listener, trio.open_nursery() as nursery:
-            task_status.started(address.bound_url("tcp", sock))
-            await trio.serve_listeners(self._serve, [listener], handler_nursery=nursery)
+        task_status.started(address.bound_url("tcp", sock))
+        await serve_isolated(sock, self._serve)
 
     async def _serve(self, near: trio.SocketStream) -> None:
         self._connections += 1
         try:
-            async with near:
-                if self._connections <= CONNECTIONS_MAX:
-                    await self._carry(near)
-        except trio.BrokenResourceError:
-            pass  # it has left before it was led anywhere
+            if self._connections <= CONNECTIONS_MAX:
+                await self._carry(near)
         finally:
             self._connections -= 1
 
@@ -84,9 +80,12 @@ class Passage:
                 target = await _target(near, http)
             except h11.RemoteProtocolError:
                 return
-        if waiting.cancelled_caught:
+        if waiting.cancelled_caught or target is None:
             return
-        far = await self._beyond(target)
+        try:
+            far = await self._beyond(target)
+        except TransportError:
+            far = "Not reached"
         if isinstance(far, str):
             refusal = h11.Response(status_code=502, headers=[("Content-Length", "0")], reason=far)
             await near.send_all(http.send(refusal) or b"")
@@ -99,22 +98,26 @@ class Passage:
                 both.start_soon(_copy, far, near, both.cancel_scope)
 
     async def _beyond(self, target: str) -> trio.SocketStream | str:
-        """Return a connection to what was asked for, or why there is none."""
+        """Return a connection to what was asked for, or why there is none.
+
+        Raises:
+            TransportError: The target is known, and cannot be reached.
+        """
         if target == str(COPY):
             return await address.dial(target, self._copy, TIMEOUT_S)
         for url in self._replicas():
             scheme = urlsplit(url).scheme
-            where = address.parse(url, scheme)
+            try:
+                where = address.parse(url, scheme)
+            except TransportError:
+                continue  # a Unix socket, for example: CONNECT can name only a host and a port
             if target == str(where):
-                try:
-                    return await self._dial_for(scheme)(url, where, TIMEOUT_S)
-                except TransportError:
-                    return "Not reached"
+                return await self._dial_for(scheme)(url, where, TIMEOUT_S)
         return "No replica that this edge knows"
 
 
-async def _target(stream: trio.SocketStream, http: h11.Connection) -> str:
-    """Return where a connection is to lead; empty if it is none that is to lead anywhere."""
+async def _target(stream: trio.SocketStream, http: h11.Connection) -> str | None:
+    """Return the target of a CONNECT; empty for another request, None if the client sent none."""
     while True:
         event = http.next_event()
         if event is h11.NEED_DATA:
@@ -122,7 +125,7 @@ async def _target(stream: trio.SocketStream, http: h11.Connection) -> str:
         elif isinstance(event, h11.Request) and event.method == b"CONNECT":
             return event.target.decode("ascii", "replace")
         else:
-            return ""
+            return "" if isinstance(event, h11.Request) else None
 
 
 async def _copy(

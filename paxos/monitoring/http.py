@@ -15,6 +15,7 @@ import trio
 
 from paxos.runtime.observe import NodeLog
 from transports.address import Address, bind, bound_url
+from transports.isolation import serve_isolated
 
 CONNECTIONS_MAX = 16
 """Open at once; one more is closed unheard. A few monitors ask every few seconds."""
@@ -62,22 +63,17 @@ class HttpServer:
             TransportError: It cannot be listened on.
         """
         sock = await bind(f"http://{where}", where, CONNECTIONS_MAX)
-        url = bound_url("http", sock)
-        listener = trio.SocketListener(trio.socket.from_stdlib_socket(sock))
-        async with listener, trio.open_nursery() as nursery:
-            task_status.started(url)
-            await trio.serve_listeners(self._serve, [listener], handler_nursery=nursery)
+        task_status.started(bound_url("http", sock))
+        await serve_isolated(sock, self._serve)
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         if self._connections >= CONNECTIONS_MAX:
-            await trio.aclose_forcefully(stream)
             return
         self._connections += 1
         try:
             with trio.move_on_after(TIMEOUT_S):
-                async with stream:
-                    await self._answer(stream)
-        except (trio.BrokenResourceError, h11.ProtocolError):
+                await self._answer(stream)
+        except h11.ProtocolError:
             pass  # it went before it had its answer, or listens to none
         finally:
             self._connections -= 1

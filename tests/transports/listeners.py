@@ -1,0 +1,182 @@
+"""Every kind of listener, started on loopback, for ``test_listener_conformance``.
+
+To add one, write a context manager that yields a ``Listener`` and put it in ``LISTENERS``.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import struct
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import httpx
+import pytest
+import trio
+
+import paxos
+import transports
+from paxos import cluster as cluster_file
+from paxos import codec, service
+from paxos.cluster import ClusterFile
+from paxos.core.messages import Level, Read
+from paxos.edge.passage import COPY
+from paxos.edge.site import open_edge
+from paxos.runtime import handshake
+from paxos.security.credentials import credentials_of
+from paxos.testing.processes import free_base_port
+from transports import address
+from transports.framing import wrap
+from transports.tunnels import Proxy, dial_by
+
+MACHINES = {"config": "statemachines.edge_config:EdgeConfig", "sized": "tests.runtime.sized:Sized"}
+ANY_PORT = "tcp://127.0.0.1:0"
+UPGRADE = (
+    b"GET / HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+)
+
+
+@dataclass(frozen=True)
+class Listener:
+    """A running listener, and how to talk to it.
+
+    Attributes:
+        url: Where it listens.
+        serves: Acts as a well-behaved client, and asserts that it is served.
+        request: Returns valid bytes that ask for answers of the given sizes.
+        tls: The context of a client that it accepts; None if it is plaintext.
+        preamble: The HTTP request that it must answer before ``request``, if there is one.
+    """
+
+    url: str
+    serves: Callable[[], Awaitable[None]]
+    request: Callable[..., bytes]
+    tls: ssl.SSLContext | None = None
+    preamble: bytes = b""
+
+    async def connect(self) -> trio.SocketStream:
+        """Return a connection on which nothing was sent yet."""
+        if self.url.startswith("unix://"):
+            return await trio.open_unix_socket(self.url.removeprefix("unix://"))
+        parts = urlsplit(self.url)
+        return await trio.open_tcp_stream(parts.hostname, parts.port)
+
+
+def reset(stream: trio.SocketStream) -> None:
+    """Close a connection with a TCP reset."""
+    stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    stream.socket.close()
+
+
+def _frames(*sizes: int) -> bytes:
+    hello = handshake.encode(handshake.Hello("", handshake.Kind.CLIENT))
+    reads = [Read(n, Level.LOCAL, "sized", b"%d" % size, 0) for n, size in enumerate(sizes, 1)]
+    return wrap([hello, *map(codec.encode, reads)])
+
+
+def _websocket_message(*sizes: int) -> bytes:
+    payload = _frames(*sizes)
+    length = bytes([0x80 | len(payload)]) if len(payload) < 126 else b""
+    return b"\x82" + (length or struct.pack(">BH", 0xFE, len(payload))) + bytes(4) + payload
+
+
+async def _serves_clients(target: service.Target, **options: object) -> None:
+    async with paxos.open_client(target, **options) as client:
+        await client.config.put("s/key", 1)
+        assert (await client.read("sized", b"3")).data == bytes(3)
+
+
+@asynccontextmanager
+async def _cluster(
+    directory: Path, url: str = "", **options: object
+) -> AsyncIterator[tuple[ClusterFile, paxos.Node]]:
+    file = cluster_file.found(
+        directory / "c", replicas=1, machines=MACHINES, base_port=free_base_port(1), **options
+    )
+    if url:
+        file = replace(file, nodes=(replace(file.nodes[0], url=url),))
+    async with service.open_node(file, 1) as node:
+        await node.wait_leader()
+        yield file, node
+
+
+@asynccontextmanager
+async def replica(transport: str, directory: Path, secure: bool = False) -> AsyncIterator[Listener]:
+    if secure:
+        pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
+    async with _cluster(directory, transport=transport, secure=secure) as (file, node):
+        yield Listener(
+            node.url,
+            partial(_serves_clients, file),
+            _websocket_message if transport == "ws" else _frames,
+            credentials_of(file)().context(listening=False) if secure else None,
+            UPGRADE if transport == "ws" else b"",
+        )
+
+
+@asynccontextmanager
+async def unix_socket(directory: Path) -> AsyncIterator[Listener]:
+    async with _cluster(directory, f"unix://{directory}/socket") as (file, node):
+        yield Listener(node.url, partial(_serves_clients, file), _frames)
+
+
+@asynccontextmanager
+async def monitoring(directory: Path) -> AsyncIterator[Listener]:
+    where = f"127.0.0.1:{free_base_port(1)}"
+
+    async def serves() -> None:
+        async with httpx.AsyncClient(trust_env=False, verify=False) as client:
+            assert (await client.get(f"http://{where}/readyz")).text == "ready\n"
+
+    def request(*sizes: int) -> bytes:
+        return b"GET /status.json HTTP/1.1\r\nHost: here\r\n\r\n" * len(sizes)
+
+    async with _cluster(directory, ANY_PORT, http=where):
+        yield Listener(f"http://{where}", serves, request)
+
+
+@asynccontextmanager
+async def _edge(directory: Path, pass_on: str = "") -> AsyncIterator[paxos.Node]:
+    async with (
+        _cluster(directory, ANY_PORT) as (_, node),
+        open_edge([node.url], directory / "e", scope=["s/"], listen=ANY_PORT, pass_on=pass_on) as e,
+    ):
+        yield e
+
+
+@asynccontextmanager
+async def edge(directory: Path) -> AsyncIterator[Listener]:
+    async with _edge(directory) as node:
+        yield Listener(node.url, partial(_serves_clients, [node.url]), _frames)
+
+
+@asynccontextmanager
+async def relay(directory: Path) -> AsyncIterator[Listener]:
+    url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    dial = partial(dial_by, Proxy(address.parse(url, "tcp")))
+    through = partial(transports.transport_for, dial=dial)
+    async with _edge(directory, url):
+        yield Listener(
+            url,
+            partial(_serves_clients, [f"tcp://{COPY}"], transport_for=through),
+            _frames,
+            preamble=f"CONNECT {COPY} HTTP/1.1\r\nHost: {COPY}\r\n\r\n".encode(),
+        )
+
+
+LISTENERS: dict[str, Callable[[Path], AbstractAsyncContextManager[Listener]]] = {
+    "tcp": partial(replica, "tcp"),
+    "tls": partial(replica, "tcp", secure=True),
+    "ws": partial(replica, "ws"),
+    "wss": partial(replica, "ws", secure=True),
+    "unix": unix_socket,
+    "monitoring": monitoring,
+    "edge": edge,
+    "relay": relay,
+}

@@ -1,0 +1,45 @@
+"""Fault isolation for listeners that run one task per connection.
+
+An exception in such a task would cancel the listener's nursery and so end the process. The tasks
+parse untrusted bytes with libraries that raise many types of exception, and they hold no
+replicated state, so it is always safe to end just the connection.
+"""
+
+from __future__ import annotations
+
+import socket
+import traceback
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import NoReturn
+
+import trio
+
+from transports.address import remote_of
+
+
+@contextmanager
+def isolated(remote: str) -> Iterator[None]:
+    """Stop exceptions of the connection from ``remote``. Log all but an ordinary disconnect."""
+    try:
+        yield
+    except* trio.BrokenResourceError:
+        pass  # the client has disconnected
+    except* Exception as errors:  # noqa: BLE001 - see the module's docstring
+        from paxos.runtime.observe import logger  # clients import the transports, and never log
+
+        trace = "".join(traceback.format_exception(errors)).rstrip()
+        logger().error("connection failed", remote=remote, exception=trace)
+
+
+async def serve_isolated(
+    sock: socket.socket, handle: Callable[[trio.SocketStream], Awaitable[None]]
+) -> NoReturn:
+    """Run ``handle`` for each connection to a listening socket until cancelled, then close it."""
+
+    async def serve(stream: trio.SocketStream) -> None:
+        with stream.socket, isolated(remote_of(stream.socket)):
+            await handle(stream)
+
+    async with trio.SocketListener(trio.socket.from_stdlib_socket(sock)) as listener:
+        await trio.serve_listeners(serve, [listener])
