@@ -276,6 +276,7 @@ class Client(CallsBack):
     transfer_leader = _there(TrioClient.transfer_leader)
     take_snapshot = _there(TrioClient.take_snapshot)
     backup = _there(TrioClient.backup)
+    wait_for_cleanup = _there(TrioClient.wait_for_cleanup)
 
     def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """As ``submit``: the slot and the result."""

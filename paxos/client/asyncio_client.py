@@ -135,6 +135,7 @@ class AsyncioClient(CallsBack, OffersRecipes):
     transfer_leader = _there(Client.transfer_leader)
     take_snapshot = _there(Client.take_snapshot)
     backup = _there(Client.backup)
+    wait_for_cleanup = _there(Client.wait_for_cleanup)
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """As ``submit``, for a state machine's own client: the slot and the result."""

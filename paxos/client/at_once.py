@@ -19,7 +19,7 @@ from paxos.core.ids import Slot
 if TYPE_CHECKING:
     from paxos.blocking import Client
     from paxos.client.leases import Leases
-    from statemachines.recipes.port import KeptLease, RecipeClient
+    from statemachines.recipes.port import Cleanup, KeptLease, RecipeClient
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -57,6 +57,10 @@ class Port:
     def leases(self) -> Leases:
         """What renews the leases of this process's client, in its thread."""
         return self._client.leases
+
+    async def wait_for_cleanup(self, cleanup: Cleanup) -> None:
+        """Do what ``Client.wait_for_cleanup`` does."""
+        self._client.wait_for_cleanup(cleanup)
 
     def cancelled_with(self, _lease: KeptLease) -> AbstractContextManager[object]:
         """Return a context that does nothing: nobody can cancel a thread."""

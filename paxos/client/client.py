@@ -84,7 +84,7 @@ if TYPE_CHECKING:
     import random
 
     from paxos.client.leases import Leases
-    from statemachines.recipes.port import KeptLease
+    from statemachines.recipes.port import Cleanup, KeptLease
 
 DEFAULT_OPTIONS = ClientOptions()
 
@@ -131,12 +131,25 @@ async def running(
         )
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(client.run, nursery)
-                yield client
-                await client.end_leases()
-                nursery.cancel_scope.cancel()
+                # Shielded: when the caller is cancelled, its recipes still need the connection
+                # to release locks and restore queue items.
+                serving = trio.CancelScope(shield=True)
+                nursery.start_soon(_run_in, serving, client)
+                try:
+                    yield client
+                finally:
+                    try:
+                        await client.end_leases()
+                    finally:
+                        serving.cancel()
         finally:
             client.close()
+
+
+async def _run_in(scope: trio.CancelScope, client: Client) -> None:
+    with scope:
+        async with trio.open_nursery() as nursery:
+            await client.run(nursery)
 
 
 class Client(OffersRecipes, Administers):
@@ -504,8 +517,16 @@ class Client(OffersRecipes, Administers):
 
     async def end_leases(self) -> None:
         """End the leases that are left, before the client is closed."""
-        if self._leases is not None:
-            await self._leases.end_all()
+        if self._leases is not None and not self._closed:
+            with trio.CancelScope(shield=True):  # ``end_all`` has its own time limits
+                await self._leases.end_all()
+
+    async def wait_for_cleanup(self, cleanup: Cleanup) -> None:
+        """Wait briefly for the cleanup of a cancelled recipe; see ``RecipeClient``."""
+        from paxos.client.leases import wait_for_cleanup
+
+        if not self._closed:
+            await wait_for_cleanup(cleanup)
 
     def _begin_task(self, task: Callable[[], Awaitable[None]]) -> None:
         if self._beside is not None:

@@ -8,6 +8,7 @@ stays lost, whatever is answered later.
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import threading
@@ -21,8 +22,8 @@ from paxos.core.errors import PaxosError
 from paxos.runtime.clocks import read_elapsed_s
 from statemachines.edge_config_client import EdgeConfigClient, LeaseEnded
 from statemachines.machine_client import MachineClient
+from statemachines.recipes.port import Cleanup, Renewed
 from statemachines.recipes.port import KeptLease as KeptLeasePort
-from statemachines.recipes.port import Renewed
 
 Soon = Callable[[Callable[[], object]], None]
 
@@ -40,6 +41,15 @@ LOOK_S = 1.0
 
 FAREWELL_S = 1.0
 """How long a client that is closed waits for the end of its leases; those left lapse."""
+
+CLEANUP_S = 1.0
+"""How long a cancelled call waits for its cleanup, which then continues in the background."""
+
+UNDO_FAREWELL_S = 4.0
+"""How long a closing client waits for an undo. It covers a failover, because data is at stake."""
+
+UNDO_PAUSE_S_MAX = 2.0
+"""Upper limit of the backoff between two attempts of an undo."""
 
 
 class KeptLease:
@@ -77,6 +87,7 @@ class KeptLease:
         self._released = False  # nobody holds anything under it any more
         self._ended = 0  # the one that needs no further end
         self._woken = trio.Event()
+        self._finished = trio.Event()
 
     @property
     def lost(self) -> bool:
@@ -99,9 +110,10 @@ class KeptLease:
         """Renew it no more: ``ended``, its number, is over."""
         self._release(ended)
 
-    def drop(self) -> None:
+    def drop(self) -> trio.Event:
         """Renew it no more, and end it as soon as the cluster can be reached."""
         self._release(0)
+        return self._finished
 
     def _release(self, ended: int) -> None:
         if self._process == os.getpid():
@@ -133,6 +145,7 @@ class KeptLease:
                 await self._end()
         finally:
             self._lose()  # also if the client is closed: then nobody renews it any more
+            self._finished.set()
 
     async def _renew(self) -> None:
         sent = read_elapsed_s()
@@ -179,7 +192,7 @@ class KeptLease:
 
 
 class Leases:
-    """The leases of one client. ``now`` and ``keep`` are safe in any thread.
+    """The leases of one client. ``now``, ``keep`` and ``undo`` are safe in any thread.
 
     Args:
         client: The connection.
@@ -197,6 +210,7 @@ class Leases:
         self._soon = soon
         self._begin = begin
         self._kept: set[KeptLease] = set()
+        self._undoing: set[trio.Event] = set()
         self._none_left = trio.Event()
 
     def now(self) -> float:
@@ -229,14 +243,54 @@ class Leases:
             if not self._kept:
                 self._none_left.set()
 
+    def undo(
+        self, machine: str, attempt: Callable[[EdgeConfigClient], Awaitable[None]], what: str
+    ) -> trio.Event:
+        """Retry ``attempt`` until it succeeds; see ``LeaseKeeper.undo``."""
+        finished = trio.Event()
+        store = EdgeConfigClient(self._client, machine)
+
+        async def retry() -> None:
+            pause_s, reason = AGAIN_S, "no answer"
+            try:
+                while True:
+                    try:
+                        return await attempt(store)
+                    except PaxosError as error:
+                        reason = str(error)
+                    await trio.sleep(pause_s)
+                    pause_s = min(2 * pause_s, UNDO_PAUSE_S_MAX)
+            except trio.Cancelled:
+                logging.getLogger("paxos").warning(
+                    "the client was closed before it could %s (%s); check that key", what, reason
+                )
+                raise
+            finally:
+                self._undoing.discard(finished)
+                finished.set()
+
+        self._undoing.add(finished)
+        self._soon(partial(self._begin, retry))
+        return finished
+
     async def end_all(self) -> None:
         """End what is left, before the client is closed: others need not wait for it to lapse."""
+        if self._undoing:
+            with trio.move_on_after(UNDO_FAREWELL_S):
+                for finished in self._undoing.copy():
+                    await finished.wait()
         if self._kept:
             self._none_left = trio.Event()
             for kept in self._kept:
                 kept.drop()
             with trio.move_on_after(FAREWELL_S):
                 await self._none_left.wait()
+
+
+async def wait_for_cleanup(cleanup: Cleanup) -> None:
+    """Wait up to CLEANUP_S for ``cleanup``, shielded from cancellation."""
+    with trio.move_on_after(CLEANUP_S, shield=True):
+        await cleanup.wait()
 
 
 class CancelledBody:

@@ -50,7 +50,10 @@ async def running_near(
         with plain_errors():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_return, reader, near, transport_for, cluster)
-                yield client
+                try:
+                    yield client
+                finally:
+                    await client.end_leases()  # an undo reads, and the reader is closed first
                 nursery.cancel_scope.cancel()
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from types import TracebackType
 from typing import Self
 
@@ -18,7 +18,7 @@ from statemachines.edge_config_client import EdgeConfigClient, LeaseEnded
 from statemachines.machine_client import Level
 from statemachines.machine_requests import check_seconds
 from statemachines.recipes import SECONDS
-from statemachines.recipes.port import KeptLease, LeaseLost, RecipeClient, Renewed
+from statemachines.recipes.port import Cleanup, KeptLease, LeaseLost, RecipeClient, Renewed
 
 HASTY_MAX = 10
 """After so many leases in a row that were over within a second, no further one is tried."""
@@ -86,7 +86,7 @@ class Held(ABC):
         try:
             await self._attempts(waiting, until)
         except BaseException:
-            self._busy = False
+            await self.release()  # KeyboardInterrupt can arrive after it was taken
             raise
 
     async def _attempts(self, store: EdgeConfigClient, until: float) -> None:
@@ -110,20 +110,26 @@ class Held(ABC):
         kept = leases.keep(self._machine, lease, self._seconds, sent, self._renewed())
         try:
             await self._take(store, lease)
+            if kept.lost:
+                kept.drop()
+                return False
+            self._kept = kept
+            return True
         except (LeaseLost, LeaseEnded):
             kept.drop()
             return False
         except Exception:
             await self._end(kept)  # so that nobody sees a place of one who has given up
             raise
-        except BaseException:
-            kept.drop()  # cancelled or interrupted: there is no time to wait
+        except BaseException as error:
+            await self._wait_for(kept.drop(), error)
             raise
-        if kept.lost:
-            kept.drop()
-            return False
-        self._kept = kept
-        return True
+
+    async def _wait_for(self, cleanup: Cleanup, error: BaseException) -> None:
+        """Wait briefly for the cleanup after ``error``, so that the next call sees its effect."""
+        if not isinstance(error, GeneratorExit):  # a coroutine that is being closed cannot await
+            with suppress(PaxosError):  # the client is closed; the caller raises ``error``
+                await self._client.wait_for_cleanup(cleanup)
 
     async def release(self) -> None:
         """Give it back; no error if it is not held. If the cluster is away, it lapses by itself."""
@@ -140,8 +146,8 @@ class Held(ABC):
             await self._store.end(lease)
         except PaxosError:
             kept.drop()  # goes on in the background
-        except BaseException:
-            kept.drop()
+        except BaseException as error:
+            await self._wait_for(kept.drop(), error)
             raise
         else:
             kept.stop(lease)
@@ -174,9 +180,13 @@ class Held(ABC):
     async def __aenter__(self) -> Self:
         await self.acquire()
         assert self._kept is not None
-        self._body = self._client.cancelled_with(self._kept)
-        self._body.__enter__()
-        return self
+        try:
+            self._body = self._client.cancelled_with(self._kept)
+            self._body.__enter__()
+            return self
+        except BaseException:
+            await self.release()  # KeyboardInterrupt: ``__aexit__`` will not be called
+            raise
 
     async def __aexit__(
         self,

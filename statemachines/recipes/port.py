@@ -23,6 +23,13 @@ class LeaseLost(PaxosError):
     """What was held is held no more: its lease was not renewed in time. It never comes back."""
 
 
+class Cleanup(Protocol):
+    """Work in the client's own task, for ``RecipeClient.wait_for_cleanup``."""
+
+    async def wait(self) -> None:
+        """Wait until it has ended. Only for the client's own event loop."""
+
+
 class KeptLease(Protocol):
     """A lease that the client renews until it is told otherwise. Safe in any thread."""
 
@@ -40,7 +47,7 @@ class KeptLease(Protocol):
     def stop(self, ended: int) -> None:
         """Renew it no more: ``ended``, its number, is over."""
 
-    def drop(self) -> None:
+    def drop(self) -> Cleanup:
         """Renew it no more, and end it as soon as the cluster can be reached."""
 
 
@@ -69,6 +76,17 @@ class LeaseKeeper(Protocol):
                 a lease is lost only if the client is closed.
         """
 
+    def undo(
+        self, machine: str, attempt: Callable[[EdgeConfigClient], Awaitable[None]], what: str
+    ) -> Cleanup:
+        """Retry ``attempt`` in the client's own task until it succeeds or the client is closed.
+
+        Args:
+            machine: The state machine.
+            attempt: Undoes a call that was cancelled, or whose outcome is unknown. Idempotent.
+            what: What it does, for the warning if the client is closed first.
+        """
+
 
 class RecipeClient(MachineClient, Protocol):
     """A connection to a cluster with leases."""
@@ -81,6 +99,9 @@ class RecipeClient(MachineClient, Protocol):
     @property
     def leases(self) -> LeaseKeeper:
         """What renews its leases."""
+
+    async def wait_for_cleanup(self, cleanup: Cleanup) -> None:
+        """Wait briefly for ``cleanup``, even in a cancelled task. It continues afterwards."""
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
         """Return a context whose body is cancelled when the lease is lost.

@@ -6,6 +6,7 @@ first of those who wait looks for a free item; all others wait for the one befor
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from statemachines.config_store import plain, stored
@@ -113,6 +114,50 @@ class Taken(Fenced):
         if not done.succeeded:
             raise LeaseLost(f"{self._what} was lost before it was done: another one gets it")
 
+    async def _pop(self) -> Any:
+        """Take the next item, delete it and return its value. If this raises, the item stays."""
+        kept = None
+        try:
+            await self.acquire()
+            kept, value = self._kept, self.value
+            assert kept is not None
+            await self._finish(None)
+            # No await may follow the delete. It has removed the last key of the lease.
+            kept.drop()
+            return value
+        except BaseException as error:
+            if kept is None:
+                await self.release()
+                raise
+            assert self._item is not None
+            restore = partial(_restore, self._item, self._taken(), kept.lease)
+            cleanup = self._client.leases.undo(self._machine, restore, f"restore {self._item.key}")
+            kept.drop()
+            await self._wait_for(cleanup, error)
+            raise
+
+
+async def _restore(item: KeyValue, marker: Place, lease: int, store: EdgeConfigClient) -> None:
+    """Write an item back under its key if the consumer that wrote ``marker`` deleted it.
+
+    Idempotent. It uses the history, because an outage can outlast every key of the lease.
+    """
+    # This deletes the marker, so a delete that is still in flight fails its condition. It is also
+    # applied after the write of an earlier attempt, which the history then shows.
+    await store.end(lease)
+    changes = (await store.history(item.key, marker.revision)).events
+    if any(change.type == "put" for change in changes):
+        return  # already restored
+    if changes:
+        released = (await store.history(marker.key, marker.revision, limit=1)).events
+        if released and released[0].revision != changes[0].revision:
+            return  # the marker went first: another consumer deleted the item
+    # With no changes the item is untouched, or the history was compacted. In the second case a
+    # duplicate is better than a loss.
+    await store.transaction(
+        [Condition(item.key, "revision", "==", 0)], [Put(item.key, item.value, item.content_type)]
+    )
+
 
 class Queue:
     """A queue of values, first in, first out.
@@ -146,8 +191,10 @@ class Queue:
     async def get(self, *, wait: float | None = None) -> Any:
         """Take the next value out. If this process dies with it, it is gone: see ``take``.
 
+        If the call is cancelled or raises, the item keeps its position in the queue: the client
+        undoes a delete that was already sent.
+
         Raises:
             TimeoutError: There was none for ``wait`` seconds.
         """
-        async with self.take(wait=wait) as taken:
-            return taken.value
+        return await self.take(wait=wait)._pop()
