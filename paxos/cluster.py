@@ -53,6 +53,7 @@ from paxos.storage.disk import rename_durably, sync_written
 from paxos.transport import FRAME_BYTES_MAX
 from transports.address import WEB_PORTS
 from transports.forwarding import Forwarders
+from transports.tls_only import encrypted, is_encrypted
 from transports.tunnels import parse_proxy
 
 FILE_NAME = "cluster.toml"
@@ -213,22 +214,43 @@ class ClusterFile:
         return (*self.nodes, *self.joined)
 
     @property
+    def requires_tls(self) -> bool:
+        """Whether every connection must use TLS: there is a ``[tls]``, without ``plain = true``."""
+        return self.tls is not None and not self.tls.plain
+
+    @property
     def urls(self) -> dict[NodeId, str]:
         """Where each node listened when the file was written, as clients dial it."""
-        if self.tls is None or self.tls.plain:
+        if not self.requires_tls:
             return {entry.id: entry.url for entry in self.entries}
-        return {entry.id: self.listens(entry.id) for entry in self.entries}
+        return {entry.id: encrypted(entry.url) for entry in self.entries}
 
-    def listens(self, node: NodeId) -> str:
-        """Return the URL on which ``node`` listens.
+    def listens(self, node: NodeId, url: str | None = None) -> str:
+        """Return the URL on which ``node`` listens: ``url`` if one is given, else the file's.
 
-        One of a cluster that was founded without encryption keeps its URL in the file for ever.
-        With certificates it listens there encrypted.
+        A secure cluster listens with TLS even if that URL is ``tcp://`` or ``ws://``.
+
+        Raises:
+            ClusterFileInvalid: The cluster requires TLS, and the URL is a Unix socket.
         """
-        scheme, separator, rest = self.node(node).url.partition("://")
-        if self.tls is not None:
-            scheme = transports.ENCRYPTED_AS.get(scheme, scheme)
-        return f"{scheme}{separator}{rest}"
+        own = self.node(node).url
+        chosen = self.member_url(url or own)
+        return encrypted(chosen) if self.tls is not None or is_encrypted(own) else chosen
+
+    def member_url(self, url: str) -> str:
+        """Return ``url`` as a member of this cluster may have it: with TLS, if that is required.
+
+        Raises:
+            ClusterFileInvalid: TLS is required, and the URL is a Unix socket.
+        """
+        if not self.requires_tls:
+            return url
+        if url.strip().lower().startswith("unix:"):
+            raise ClusterFileInvalid(
+                f"{url}: a Unix socket checks no certificates, and {self.path} requires them:"
+                " use a tls:// or wss:// URL"
+            )
+        return encrypted(url)
 
     def node(self, node: NodeId) -> NodeEntry:
         """Return the entry of ``node``.

@@ -35,6 +35,7 @@ from paxos.core.state_machine import StateMachine
 from paxos.monitoring.service_manager import tell_service_manager
 from paxos.transport import Transport, TransportError
 from statemachines.machine_requests import check_seconds
+from transports.tls_only import is_encrypted, tls_only
 
 if TYPE_CHECKING:
     from paxos.client.thread import Opening
@@ -183,7 +184,7 @@ async def open_node(
         rng: The only source of chance; drawn from the operating system if None.
         wall_clock_us: The time of day, in microseconds since 1970; this machine's if None.
         url: Where the node listens instead of what the file says: a founding node's address stays
-            in the file for ever.
+            in the file for ever. On a secure cluster, ``tcp://`` and ``ws://`` use TLS too.
         prepare: Called with the node before it listens.
 
     Raises:
@@ -199,6 +200,7 @@ async def open_node(
     if not isinstance(cluster, ClusterFile):
         cluster = cluster_file.load(cluster)
     part = Part[cluster.node(node).part.upper()]
+    url = cluster.listens(node, url)
     if machines is None:
         # A witness runs none, and their code need not be installed where it runs.
         machines = {} if part is Part.WITNESS else load_machines(cluster.machines)
@@ -209,7 +211,7 @@ async def open_node(
     transport_for = transports_for(cluster, transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
-    members[node] = members[node]._replace(url=url or cluster.listens(node))
+    members[node] = members[node]._replace(url=url)
     setup = node_shell.NodeSetup(
         identity=cluster.identity(node),
         members=members,
@@ -370,21 +372,29 @@ def transports_for(
 ) -> TransportFor:
     """Return what finds transports as a cluster file says: with its certificate and its proxy.
 
+    If the file requires TLS, or all URLs use it, the transports never fall back to plaintext.
+
     Args:
-        target: The file, or URLs, which say nothing.
+        target: The file, or URLs.
         given: What the caller said. Unless that is the default, it stands; and so does a
             certificate that ``transports.show`` was told.
         node: Which node shows its certificate; None for a client.
     """
-    if given is not transports.transport_for or not isinstance(target, ClusterFile):
-        return given
+    is_default = given is transports.transport_for
+    if not isinstance(target, ClusterFile):
+        return tls_only(given) if is_default and all(map(is_encrypted, target)) else given
+    found = _transports_of_file(target, node) if is_default else given
+    return tls_only(found) if target.requires_tls else found
+
+
+def _transports_of_file(target: ClusterFile, node: NodeId | None) -> TransportFor:
     credentials = None
     if target.tls is not None and not transports.shows():
         from paxos.security.credentials import credentials_of  # plain clients start sooner without
 
         credentials = credentials_of(target, node)
     return partial(
-        given,
+        transports.transport_for,
         origins=target.serving.origins,
         credentials=credentials,
         forwarders=target.serving.forwarded_by,

@@ -10,6 +10,7 @@
 #   kubectl delete secret paxos-founding
 #
 # The last line matters: a pod whose volume was lost must not begin again from its archive.
+# For mutual TLS add --secure to `paxos init`; the --url below then listens with TLS.
 apiVersion: v1
 kind: Service
 metadata:

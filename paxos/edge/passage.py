@@ -2,7 +2,10 @@
 
 It is an HTTP proxy (CONNECT) that leads nowhere else. So an edge behind another one has connections
 of its own to the cluster, encrypted end to end where the cluster is, and what it is told there
-nobody on the way can alter. It never looks into what it carries.
+nobody on the way can alter. It never looks into what it carries to a replica.
+
+The port has no authentication, and the edge uploads writes with its own certificate. So a tunnel to
+the copy carries only what a following edge needs: reads and watches of the configuration.
 """
 
 from __future__ import annotations
@@ -14,9 +17,12 @@ from urllib.parse import urlsplit
 import h11
 import trio
 
+from paxos import codec
+from paxos.core.messages import CancelWatch, Read, Watch
 from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
+from transports.framing import FrameCutter, wrap
 from transports.isolation import serve_isolated
 
 COPY = Address("copy.invalid", 1)
@@ -30,6 +36,12 @@ TIMEOUT_S = 5.0
 """For the request, and again for the connection onwards."""
 
 READ_BYTES = 64 * 1024
+
+QUERY_BYTES_MAX = 2 * 1024 * 1024
+"""One request to the copy. The largest names all prefixes of a scope."""
+
+_READABLE = ("config", "")
+"""The state machine of the copy, and the name that clients use for a liveness check."""
 
 
 class Passage:
@@ -94,7 +106,8 @@ class Passage:
             address.tune(far.socket)
             await near.send_all(http.send(h11.Response(status_code=200, headers=[])) or b"")
             async with trio.open_nursery() as both:
-                both.start_soon(_copy, near, far, both.cancel_scope)
+                upstream = _copy_reads if target == str(COPY) else _copy
+                both.start_soon(upstream, near, far, both.cancel_scope)
                 both.start_soon(_copy, far, near, both.cancel_scope)
 
     async def _beyond(self, target: str) -> trio.SocketStream | str:
@@ -137,3 +150,28 @@ async def _copy(
     except (trio.BrokenResourceError, trio.ClosedResourceError):
         pass  # one of the two has left
     ended.cancel()
+
+
+async def _copy_reads(
+    source: trio.SocketStream, sink: trio.SocketStream, ended: trio.CancelScope
+) -> None:
+    """Forward a handshake and then reads and watches. Anything else ends the tunnel."""
+    cutter, handshakes = FrameCutter(QUERY_BYTES_MAX, READ_BYTES), 1
+    while data := await source.receive_some(READ_BYTES):
+        frames = cutter.cut(data)
+        if cutter.fault or not all(map(_is_read, frames[handshakes:])):
+            break
+        if frames:
+            handshakes = 0
+            await sink.send_all(wrap(frames))
+    ended.cancel()
+
+
+def _is_read(frame: bytes) -> bool:
+    try:
+        message = codec.decode_client(frame)
+    except codec.ProtocolError:
+        return False
+    if isinstance(message, Read | Watch):
+        return message.machine in _READABLE
+    return isinstance(message, CancelWatch)

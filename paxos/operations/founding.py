@@ -36,7 +36,6 @@ from paxos.core.state_machine import Numbered, StateMachine
 from paxos.operations.plans import DirectoryTaken
 from paxos.security.authority import ADMINISTRATOR, DIRECTORY, FIRST_SETTINGS, Authority
 from paxos.snapshot_format import encode, read
-from transports import ENCRYPTED_AS
 
 SESSION_IDS_SKIPPED = 2**32
 """More sessions than the old cluster can have opened since the state was taken."""
@@ -226,9 +225,3 @@ def _fill(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
 def urls_from(transport: str, base_port: int, replicas: int) -> list[str]:
     """Return URLs on this machine, as ``paxos init`` gives them."""
     return [f"{transport}://127.0.0.1:{base_port + node}" for node in range(replicas)]
-
-
-def encrypted(url: str) -> str:
-    """Return the URL for encrypted connections to the same place."""
-    scheme, _, where = url.partition("://")
-    return f"{ENCRYPTED_AS.get(scheme, scheme)}://{where}"

@@ -48,7 +48,7 @@ class LiveCluster:
         self._endpoints = tuple(endpoints)
         self._cluster = cluster
         self._timeout_s = timeout_s
-        self._transport_for = transport_for
+        self._transport_for = service.transports_for(self._endpoints, transport_for)
 
     async def survey(self) -> Survey:
         """Ask all members about themselves.

@@ -25,6 +25,7 @@ from paxos.security.identity import Identity, Role, identify
 from paxos.security.revoked import read_revoked
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
 from paxos.security.tokens import ENVIRONMENT, shown_in
+from transports.tls_only import tls_only
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile
@@ -232,13 +233,14 @@ def transports_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[
         cluster: The cluster file.
         node: Which node shows its certificate; None for a client.
     """
-    return partial(
+    found = partial(
         transports.transport_for,
         origins=cluster.serving.origins,
         credentials=credentials_of(cluster, node),
         forwarders=cluster.serving.forwarded_by,
         proxy=cluster.serving.connect_proxy,
     )
+    return tls_only(found) if cluster.requires_tls else found
 
 
 def day(moment: float) -> str:

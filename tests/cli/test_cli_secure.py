@@ -10,7 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
+from paxos.cli.cluster.edge import _warn_of_open_ports
 from paxos.cli.options import ENVIRONMENT
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas, objects, paxos, replicas, wait_until
@@ -159,3 +161,30 @@ def test_node_that_a_network_reaches_without_encryption_warns_once(
         cluster.wait_ready(1)
         cluster.end(1)
         assert cluster.log(1).count("NOT ENCRYPTED") == warned
+
+
+def test_plaintext_urls_of_restore_and_member_commands_become_tls(
+    secure: Replicas, tmp_path: Path
+) -> None:
+    backup, where = str(tmp_path / "b"), f"127.0.0.1:{free_base_port(1)}"
+    assert secure("backup", backup).exit_code == 0
+    restored = paxos("restore", backup, str(tmp_path / "new"), "--url", f"tcp://{where}")
+    assert f"tls://{where}" in restored.output
+    url = secure.url(3)
+    plain = url.replace("tls:", "tcp:").replace("wss:", "ws:")
+    secure("member", "update", "3", "--url", plain, "--priority", "1")
+    listed = secure("member", "list", "--json").stdout
+    assert url in listed
+    assert plain not in listed
+    assert secure("member", "update", "3", "--priority", "0").exit_code == 0
+    refused = secure("member", "add", "--url", "unix:///run/node", str(tmp_path / "node"))
+    assert "a Unix socket checks no certificates" in refused.output
+    assert not (tmp_path / "node").exists()
+
+
+def test_edge_warns_of_each_port_that_a_network_reaches() -> None:
+    with capture_logs() as logs:
+        _warn_of_open_ports("tcp://127.0.0.1:7101", "")
+        assert not logs
+        _warn_of_open_ports("ws://0.0.0.0:7101", "tcp://0.0.0.0:7102")
+    assert [line["url"] for line in logs] == ["ws://0.0.0.0:7101", "tcp://0.0.0.0:7102"]

@@ -31,11 +31,12 @@ def environment(directory: Path, **more: str) -> dict[str, str]:
     return os.environ | {"PATH": f"{directory_with_paxos(directory)}:{os.environ['PATH']}"} | more
 
 
-def found(directory: Path, *hosts: str, port: int, http: str) -> list[Path]:
+def found(directory: Path, *hosts: str, port: int, http: str, secure: bool = False) -> list[Path]:
     """Found a cluster and pack archives as the pages say; return these."""
     named = [option for host in hosts for option in ("--host", host)]
     paxos = environment(directory.parent / "bin")
     founding = ["paxos", "init", directory, *named, "--base-port", str(port), "--http", http]
+    founding += ["--secure"] * secure
     subprocess.run(founding, env=paxos, stdout=subprocess.PIPE, timeout=60, check=True)
     machines = [directory / f"machine-{number}" for number, _ in enumerate(hosts, 1)]
     for machine in machines:

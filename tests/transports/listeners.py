@@ -52,6 +52,7 @@ class Listener:
         request: Returns valid bytes that ask for answers of the given sizes.
         tls: The context of a client that it accepts; None if it is plaintext.
         preamble: The HTTP request that it must answer before ``request``, if there is one.
+        has_sized_answers: False if its answers are small, whatever sizes ``request`` is given.
     """
 
     url: str
@@ -59,6 +60,7 @@ class Listener:
     request: Callable[..., bytes]
     tls: ssl.SSLContext | None = None
     preamble: bytes = b""
+    has_sized_answers: bool = True
 
     async def connect(self) -> trio.SocketStream:
         """Return a connection on which nothing was sent yet."""
@@ -74,9 +76,9 @@ def reset(stream: trio.SocketStream) -> None:
     stream.socket.close()
 
 
-def _frames(*sizes: int) -> bytes:
+def _frames(*sizes: int, machine: str = "sized") -> bytes:
     hello = handshake.encode(handshake.Hello("", handshake.Kind.CLIENT))
-    reads = [Read(n, Level.LOCAL, "sized", b"%d" % size, 0) for n, size in enumerate(sizes, 1)]
+    reads = [Read(n, Level.LOCAL, machine, b"%d" % size, 0) for n, size in enumerate(sizes, 1)]
     return wrap([hello, *map(codec.encode, reads)])
 
 
@@ -138,36 +140,41 @@ async def monitoring(directory: Path) -> AsyncIterator[Listener]:
         return b"GET /status.json HTTP/1.1\r\nHost: here\r\n\r\n" * len(sizes)
 
     async with _cluster(directory, ANY_PORT, http=where):
-        yield Listener(f"http://{where}", serves, request)
+        yield Listener(f"http://{where}", serves, request, has_sized_answers=False)
 
 
 @asynccontextmanager
-async def _edge(directory: Path, pass_on: str = "") -> AsyncIterator[paxos.Node]:
+async def _edge(directory: Path, pass_on: str = "") -> AsyncIterator[tuple[str, str]]:
+    """Run a replica and an edge; yield the URL of each."""
     async with (
         _cluster(directory, ANY_PORT) as (_, node),
         open_edge([node.url], directory / "e", scope=["s/"], listen=ANY_PORT, pass_on=pass_on) as e,
     ):
-        yield e
+        yield node.url, e.url
 
 
 @asynccontextmanager
 async def edge(directory: Path) -> AsyncIterator[Listener]:
-    async with _edge(directory) as node:
-        yield Listener(node.url, partial(_serves_clients, [node.url]), _frames)
+    async with _edge(directory) as (_, url):
+        yield Listener(url, partial(_serves_clients, [url]), _frames)
 
 
 @asynccontextmanager
-async def relay(directory: Path) -> AsyncIterator[Listener]:
+async def relay(directory: Path, to_copy: bool = False) -> AsyncIterator[Listener]:
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     dial = partial(dial_by, Proxy(address.parse(url, "tcp")))
     through = partial(transports.transport_for, dial=dial)
-    async with _edge(directory, url):
-        yield Listener(
-            url,
-            partial(_serves_clients, [f"tcp://{COPY}"], transport_for=through),
-            _frames,
-            preamble=f"CONNECT {COPY} HTTP/1.1\r\nHost: {COPY}\r\n\r\n".encode(),
-        )
+
+    async def serves() -> None:
+        await _serves_clients([upstream], transport_for=through)
+        async with paxos.open_client([f"tcp://{COPY}"], transport_for=through) as client:
+            await client.config.list("s/")
+
+    async with _edge(directory, url) as (upstream, _):
+        target = COPY if to_copy else address.parse(upstream, "tcp")
+        preamble = f"CONNECT {target} HTTP/1.1\r\nHost: here\r\n\r\n".encode()
+        request = partial(_frames, machine="config") if to_copy else _frames
+        yield Listener(url, serves, request, preamble=preamble, has_sized_answers=not to_copy)
 
 
 LISTENERS: dict[str, Callable[[Path], AbstractAsyncContextManager[Listener]]] = {
@@ -179,4 +186,5 @@ LISTENERS: dict[str, Callable[[Path], AbstractAsyncContextManager[Listener]]] = 
     "monitoring": monitoring,
     "edge": edge,
     "relay": relay,
+    "relay to the copy": partial(relay, to_copy=True),
 }

@@ -112,7 +112,7 @@ async def oversized_answer(listener: Listener, connect: Connect) -> None:
     connection = await connect()
     await connection.send(listener.request(9 * MB))
     received = b""
-    while b"result too large" not in received and not received.startswith(b"HTTP/1.1 200"):
+    while not received or (listener.has_sized_answers and b"result too large" not in received):
         data = await connection.stream.receive_some()
         assert data, "the connection ended without an answer"
         received += data

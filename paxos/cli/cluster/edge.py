@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 import trio
 
-from paxos.cli.cluster.serve import exit_statuses, log_options, stop_when_told, warn_if_open
+from paxos.cli.cluster.serve import exit_statuses, is_open, log_options, stop_when_told
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import read_cluster, show_certificate, show_certificate_for
 from paxos.cli.output import print_json
@@ -79,7 +79,8 @@ EXAMPLES = [
     default=site.LISTEN,
     show_default=True,
     metavar="URL",
-    help="Where clients connect: tcp://, ws://, or unix:///path/of/a/socket.",
+    help="Where clients connect: tcp://, ws://, or unix:///path/of/a/socket. It has no TLS and no"
+    " authentication, even if the cluster is secure.",
 )
 @click.option(
     "--pass-on",
@@ -159,7 +160,7 @@ def edge(
             rate=rate,
             rules=_named(rules),
         )
-        trio.run(_run_until_told, opening, scopes)
+        trio.run(_run_until_told, opening, scopes, pass_on)
 
 
 def _named(rules: tuple[str, ...]) -> dict[str, str]:
@@ -172,13 +173,27 @@ def _named(rules: tuple[str, ...]) -> dict[str, str]:
     return {prefix: rule for prefix, _, rule in (each.rpartition("=") for each in rules)}
 
 
+def _warn_of_open_ports(listen: str, pass_on: str) -> None:
+    """An edge has no TLS listener, even if its cluster is secure."""
+    for url, may in (
+        (listen, "read and write with this edge's permissions"),
+        (pass_on, "read this edge's copy"),
+    ):
+        if is_open(url):
+            observe.logger().warning(
+                f"NOT ENCRYPTED: any client that reaches this port can {may}",
+                url=url,
+                advice="listen on loopback, or restrict the port with a firewall or a VPN",
+            )
+
+
 async def _run_until_told(
-    opening: Callable[[], AbstractAsyncContextManager[Node]], scopes: tuple[str, ...]
+    opening: Callable[[], AbstractAsyncContextManager[Node]], scopes: tuple[str, ...], pass_on: str
 ) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stop_when_told, signals, nursery.cancel_scope)
             async with opening() as node:
-                warn_if_open(node.url)
+                _warn_of_open_ports(node.url, pass_on)
                 print_json({"event": "ready", "listen": node.url, "scope": list(scopes)})
                 await trio.sleep_forever()

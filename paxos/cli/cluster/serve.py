@@ -77,7 +77,8 @@ def log_options(command: F) -> F:
 @click.option(
     "--url",
     metavar="URL",
-    help="Listen here, not where the file says: after `paxos member update N --url URL`.",
+    help="Listen here, not where the file says: after `paxos member update N --url URL`."
+    " On a secure cluster, tcp:// and ws:// use TLS too.",
 )
 @log_options
 def serve(
@@ -149,16 +150,20 @@ def _end_now(*_: object) -> None:
     os._exit(Exit.DONE)
 
 
-def warn_if_open(url: str) -> None:
-    """Say it where a network can reach a node that lets in everybody."""
+def is_open(url: str) -> bool:
+    """Whether ``url`` is a plaintext port that other machines can reach."""
     parts = urlsplit(url)
     if parts.scheme not in ENCRYPTED_AS or not parts.hostname:
-        return
+        return False
     try:
-        is_loopback = ipaddress.ip_address(parts.hostname).is_loopback
+        return not ipaddress.ip_address(parts.hostname).is_loopback
     except ValueError:
-        is_loopback = False
-    if not is_loopback:
+        return True
+
+
+def warn_if_open(url: str) -> None:
+    """Say it where a network can reach a node that lets in everybody."""
+    if is_open(url):
         observe.logger().warning(
             "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
             " a node",

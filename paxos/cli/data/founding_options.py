@@ -29,21 +29,20 @@ class Wanted:
         directory: Where it will be.
         urls: Where its nodes listen.
         storage: What keeps the logs.
-        named: Whether a person named the URLs.
     """
 
     directory: Path
     urls: tuple[str, ...]
     storage: str
-    named: bool
 
     def founding(self, like: ClusterFile) -> Founding:
         """Return it as what ``paxos.operations.founding`` takes."""
-        from paxos.operations.founding import Founding, encrypted
+        from paxos.operations.founding import Founding
+        from transports.tls_only import encrypted
 
         storage: StorageKind = "sqlite" if self.storage == "sqlite" else "segments"
         urls = self.urls
-        if like.tls is not None and not self.named:
+        if like.tls is not None:
             urls = tuple(encrypted(url) for url in urls)
         return Founding(self.directory, urls, like, storage)
 
@@ -80,7 +79,7 @@ def founding_options(command: Callable[..., Any]) -> Callable[..., Any]:
         if (replicas is None) == (not urls):
             raise click.UsageError("give --replicas N, or one --url for each node")
         given = urls or tuple(urls_from(transport, base_port, replicas or 0))
-        return command(Wanted(directory, given, storage, bool(urls)), *args, **kwargs)
+        return command(Wanted(directory, given, storage), *args, **kwargs)
 
     return with_wanted
 

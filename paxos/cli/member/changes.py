@@ -15,6 +15,7 @@ from paxos.cli.member.options import (
     NODES,
     PARTS,
     PRIORITY,
+    member_urls,
     node_ids,
     pairs,
     part_option,
@@ -128,7 +129,7 @@ def add(
     file = the_file(target)
     joinings = [
         Joining(url, directory, Part[part.upper()], priority or 0)
-        for url, directory in pairs(urls, directories)
+        for url, directory in pairs(member_urls(target, urls), directories)
     ]
     what = "is a learner" if part == "learner" else f"is a {part} now"
     change(
@@ -233,7 +234,7 @@ def replace(
     if you like; it can never come back under its old id.
     """
     file = the_file(target)
-    new = pairs(urls, directories)
+    new = pairs(member_urls(target, urls), directories)
     if len(olds) != len(new):
         raise click.UsageError(f"{len(olds)} nodes are to be replaced by {len(new)}")
     joinings = {old: Joining(*each) for old, each in zip(olds, new, strict=True)}
@@ -283,6 +284,8 @@ def update(
         raise click.UsageError("say what is to change: --url, --priority or --as learner")
     if url is not None and len(nodes) > 1:
         raise click.UsageError("--url is of one node")
+    if url is not None:
+        (url,) = member_urls(target, [url])
 
     def updated(member: Member) -> Member:
         return member._replace(

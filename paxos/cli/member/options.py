@@ -136,6 +136,20 @@ def the_file(target: Target) -> ClusterFile:
     return target.file
 
 
+def member_urls(target: Target, urls: Sequence[str]) -> list[str]:
+    """Return the URLs to store for members: with TLS, if the cluster file requires it.
+
+    Raises:
+        CommandError: TLS is required, and a URL cannot use it.
+    """
+    from paxos.cluster import ClusterFileInvalid
+
+    try:
+        return [url if target.file is None else target.file.member_url(url) for url in urls]
+    except ClusterFileInvalid as error:
+        raise CommandError(Exit.USAGE, str(error)) from error
+
+
 def pairs(urls: Sequence[str], directories: Sequence[Path]) -> list[tuple[str, Path]]:
     """Return each new node's URL with its directory.
 
