@@ -193,9 +193,8 @@ class Rolling:
         """Return how a node is started, by the release that it runs."""
         if node in self.new:
             return serve_command(self.config)(node)
-        path = [f"PYTHONPATH={self.old}", "PYTHONSAFEPATH=1"]
         arguments = ["serve", "--config", str(self.config), "--node", str(node)]
-        return ["/usr/bin/env", *path, *release.command(*arguments)]
+        return in_release(self.old, release.command(*arguments))
 
     async def upgrade(self, node: int) -> None:
         """Stop a node, and start it again with this release."""
@@ -278,6 +277,11 @@ class Rolling:
         assert not [node for node in NODES if "bad frame" in self.log(node)]
 
 
+def in_release(old: Path, command: Sequence[str]) -> list[str]:
+    """Return a command line that runs ``command`` in an unpacked release."""
+    return ["/usr/bin/env", f"PYTHONPATH={old}", "PYTHONSAFEPATH=1", *command]
+
+
 async def pause(seconds: float) -> None:
     """Leave the machine to the processes of the cluster for a while: nothing here waits for it."""
     with trio.move_on_after(seconds):
@@ -300,7 +304,13 @@ def compacted(seen: dict[int, Fields]) -> bool:
 
 
 def found_by_release_before(
-    tmp_path: Path, old: Path, storage: str, *, feature: int = 2, entries: int = FEW_ENTRIES
+    tmp_path: Path,
+    old: Path,
+    storage: str,
+    *,
+    feature: int = 2,
+    entries: int = FEW_ENTRIES,
+    secure: bool = False,
 ) -> Rolling:
     """Have the release before found a cluster of three.
 
@@ -310,14 +320,16 @@ def found_by_release_before(
         storage: What keeps the logs.
         feature: That of the cluster; the first is that of a file that names none.
         entries: How often a snapshot is taken.
+        secure: Whether it uses mutual TLS.
     """
     directory = tmp_path / "cluster"
     arguments = ["init", str(directory), "--replicas", "3", "--storage", storage]
+    arguments += ["--secure"] if secure else []
     made = release.run(old, [*arguments, "--base-port", str(free_base_port(3))])
     assert made.returncode == 0, made.stderr.decode()
     rolling = Rolling(old, directory / "cluster.toml", tmp_path)
     text = rolling.config.read_text()
-    assert "\nfeature = 2\n" in text
+    assert f"\nfeature = {max(feature, 2)}\n" in text
     if feature == 1:
         text = text.replace("\nfeature = 2\n", "\n")
     for key, value in {"snapshot_entries": entries, "kept_entries": 5}.items():
