@@ -69,6 +69,8 @@ class ConfigCopy(EdgeConfig):
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         super().__init__(limits)
+        # An edge has no peers to agree with, so it limits its history at any feature level.
+        self._enforces_quota = True
         self._life = ""  # until the first state has come
         self._scope: tuple[str, ...] = ()
         self._parts: list[Fields] = []  # items that are kept aside
@@ -124,6 +126,9 @@ class ConfigCopy(EdgeConfig):
     def stirs(self) -> bool:
         """Always: what waits here to be sent up is watched, too."""
         return True
+
+    def quota_usage(self) -> None:
+        """Return None: the cluster's quota limits the state of a copy."""
 
     def _decode_watch(self, query: bytes) -> tuple[str | tuple[str, ...], bool, int]:
         pattern, exact, after = super()._decode_watch(query)

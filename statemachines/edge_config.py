@@ -15,16 +15,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
+from itertools import chain
 from typing import Any
 
 from msgpack import Packer
 
-from paxos.core.state_machine import CommandFailed, Need, Stamp
+from paxos.core.config import FEATURE_QUOTAS
+from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
 from statemachines import edge_config_format as form
 from statemachines import edge_config_needs as needs
 from statemachines.command_fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.edge_config_format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
 from statemachines.edge_config_leases import Leases
+from statemachines.quota import QUOTA, Quota, Usage
 from statemachines.snapshot_records import SnapshotDamaged, cut_records, read_records
 from statemachines.versioned_store import (
     CREATED,
@@ -35,6 +38,8 @@ from statemachines.versioned_store import (
     Capture,
     Version,
     VersionedStore,
+    entry_bytes,
+    version_bytes,
 )
 from statemachines.watch_index import WatchIndex
 
@@ -64,6 +69,8 @@ class EdgeConfig:
         self._limits = limits
         self._store = VersionedStore(limits.keep_revisions)
         self._leases = Leases()
+        self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
+        self._enforces_quota = False  # follows the feature level of the slot that is being applied
         self._watches = WatchIndex()
         self._stirred_at = 0  # the revision at which all watches were asked last
         self._pack: Callable[[object], bytes] = Packer().pack
@@ -81,6 +88,7 @@ class EdgeConfig:
             form.RENEW: self._renew,
             form.END: self._end,
             form.ADD: self._add,
+            QUOTA: self._set_quota,
         }
         self._queries: dict[int, Callable[[Fields], Fields]] = {
             form.GET: self._get,
@@ -91,6 +99,7 @@ class EdgeConfig:
             form.SINCE: self._since,
             form.NAMES: self._names,
             form.DIGEST: self._digest,
+            QUOTA: self._usage,
         }
 
     # --- the port --------------------------------------------------------------------------------
@@ -98,6 +107,7 @@ class EdgeConfig:
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Run a command of ``edge_config_format``; see ``StateMachine.apply``."""
         fields = unpack_fields(command, FORMAT)
+        self._enforces_quota = at.feature >= FEATURE_QUOTAS
         handler = self._commands.get(fields[1])
         if handler is None and at.has_calendar:
             handler = self._later_commands.get(fields[1])
@@ -109,23 +119,29 @@ class EdgeConfig:
         """Do as ``apply`` does, for half of what puts cost one by one; see ``Batched``."""
         given: list[bytes | Exception] = []
         pack, store, calendar = self._pack, self._store, at.calendar
+        self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        trimmed_at = store.revision  # as in ``apply``, only a write that succeeds trims history
         for position, command in enumerate(commands, at.position):
             try:
                 if command.startswith(_PUT):
                     _, _, key, value, content_type = unpack_fields(command, FORMAT)
                     content_type = self._check_put(key, value, content_type)
+                    if store.state_bytes >= self._quota.state_bytes:
+                        self._check_growth([(key, value)])
                     if self._leases.lease_of:
                         self._leases.untie(key)
                     revision = store.put(key, value, content_type, calendar)
                     given.append(pack((FORMAT, revision)))
                 else:
-                    self._trim(store.revision)
+                    if store.revision > trimmed_at:
+                        trimmed_at = self._trim(store.revision)
                     given.append(self.apply(command, at.moved_to(position)))
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - the result, as of ``apply``
                 given.append(error)
-        self._trim(store.revision)
+        if store.revision > trimmed_at:
+            self._trim(store.revision)
         return given
 
     def due(self) -> int | None:
@@ -134,6 +150,7 @@ class EdgeConfig:
 
     def pass_time(self, at: Stamp) -> None:
         """End the leases that are over, each with its keys at a revision of its own."""
+        self._enforces_quota = at.feature >= FEATURE_QUOTAS
         while (lease := self._leases.over(at.time)) is not None:
             self._end_lease(lease, at)
 
@@ -172,18 +189,22 @@ class EdgeConfig:
         """
         store, watches = self._store, self._watches
         watches.advance(store.keys_at, store.revision)
-        if not watches.stirred and store.revision - self._stirred_at < store.keep // 4:
+        if not watches.stirred and store.revision - self._stirred_at < self._window() // 4:
             return False
         watches.stirred, self._stirred_at = False, store.revision
         return True
 
-    def command_needs(self, command: bytes) -> Iterator[Need]:
+    def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
         """Return what a command could touch; see ``Guarded``."""
         return needs.command_needs(command, self._leases, self._limits)
 
     def query_needs(self, query: bytes) -> Iterator[Need]:
         """Return what the answer to a query or watch could show; see ``Guarded``."""
         return needs.query_needs(query, self._leases, self._limits)
+
+    def quota_usage(self) -> Usage | None:
+        """Return the size of the state and of its history; see ``HasQuota``."""
+        return Usage(*self._usage((FORMAT, QUOTA))[1:])
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as chunks: the base at the oldest revision in key order, then the log.
@@ -202,10 +223,12 @@ class EdgeConfig:
         self._take_records(read_records(chunks))
 
     def _records(self) -> Iterator[Fields]:
-        return _snapshot_records(self._store.capture(), self._leases.records())
+        tables = chain(self._quota.records(self._default_quota), self._leases.records())
+        return _snapshot_records(self._store.capture(), tables)
 
     def _take_records(self, records: Iterator[Fields], *, gaps: bool = False) -> None:
-        self._store, self._leases = _state_from(records, gaps)
+        self._store, self._leases, quota = _state_from(records, gaps)
+        self._quota = quota or self._default_quota
         self._watches = WatchIndex()
 
     def skip_numbers(self, least: int) -> None:
@@ -221,6 +244,8 @@ class EdgeConfig:
             expect_fields(fields, 5)
         _, _, key, value, content_type = fields
         content_type = self._check_put(key, value, content_type)
+        if self._store.state_bytes >= self._quota.state_bytes:
+            self._check_growth([(key, value)])
         if self._leases.lease_of:
             self._leases.untie(key)
         return FORMAT, self._trim(self._store.put(key, value, content_type, at.calendar))
@@ -243,6 +268,7 @@ class EdgeConfig:
         present = self._store.live(key)
         if not holds(present, field, form.EQUAL, expected):
             return FORMAT, False, self._store.revision, present
+        self._check_growth([(key, value)])
         self._leases.untie(key)
         self._store.stage(key, value, content_type, at.calendar)
         return FORMAT, True, self._commit(), None
@@ -261,8 +287,10 @@ class EdgeConfig:
         operations = then if succeeded else otherwise
         self._check_answer_bytes(operations)
         self._check_leases(operations)
-        time = at.calendar
-        results = [self._operate(operation, time) for operation in operations]
+        self._check_growth(
+            (key, rest[0] if rest else None) for kind, key, *rest in operations if kind != form.GET
+        )
+        results = [self._operate(operation, at) for operation in operations]
         return FORMAT, succeeded, self._commit(), results
 
     def _add(self, fields: Fields, at: Stamp) -> Fields:
@@ -291,6 +319,13 @@ class EdgeConfig:
         self._commit()
         return FORMAT, self._store.oldest
 
+    def _set_quota(self, fields: Fields, _at: Stamp) -> Fields:
+        if not self._enforces_quota:
+            raise CommandFailed(form.UNKNOWN_COMMAND)
+        self._quota = self._quota.changed_by(fields)
+        self._commit()
+        return self._usage(fields[:2])
+
     def _grant(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         length = fields[2]
@@ -300,7 +335,7 @@ class EdgeConfig:
             raise CommandFailed(f"lease too long: the limit is {seconds} seconds")
         if len(self._leases) >= self._limits.leases_max:
             raise CommandFailed(f"too many leases: the limit is {self._limits.leases_max}")
-        return FORMAT, self._store.revision, self._leases.grant(length, at.time)
+        return FORMAT, self._store.revision, self._leases.grant(length, at.time, at.caller)
 
     def _renew(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
@@ -340,6 +375,14 @@ class EdgeConfig:
                 return common
         return form.check_content_type(content_type, self._limits)
 
+    def _check_growth(self, changes: Iterable[tuple[str, bytes | None]]) -> None:
+        """Refuse changes that would make a full state larger. A value of None deletes its key."""
+        store = self._store
+        if store.state_bytes >= self._quota.state_bytes and self._enforces_quota:
+            growth = (entry_bytes(k, value) - version_bytes(store.live(k)) for k, value in changes)
+            if sum(growth) > 0:
+                raise self._quota.exceeded()
+
     def _check_answer_bytes(self, operations: Fields) -> None:
         """Refuse operations whose gets return too much, before the first of them is run."""
         sizes: dict[str, int] = {}
@@ -374,11 +417,12 @@ class EdgeConfig:
         if any(self._leases.count(lease) + count > bound for lease, count in more.items()):
             raise CommandFailed(f"too many keys on one lease: the limit is {bound}")
 
-    def _operate(self, operation: Fields, time: int) -> object:
+    def _operate(self, operation: Fields, at: Stamp) -> object:
         kind, key = operation[:2]
+        time = at.calendar
         if kind == form.PUT:
             if len(operation) == 5:
-                self._leases.tie(key, operation[4])
+                self._leases.tie(key, operation[4], at.caller)
             elif self._leases.lease_of:
                 self._leases.untie(key)
             content_type = form.check_content_type(operation[3], self._limits)
@@ -400,6 +444,8 @@ class EdgeConfig:
         """Forget what is not kept any more at the present revision; return that."""
         store = self._store
         oldest = revision - store.keep
+        if store.history_bytes > self._quota.history_bytes and self._enforces_quota:
+            oldest = max(oldest, store.oldest_within(self._quota.history_bytes))
         if oldest > store.oldest:
             if oldest > self._watches.through:
                 self._forget_before(oldest)
@@ -467,6 +513,10 @@ class EdgeConfig:
         store = self._store
         counts = (store.keys_count, store.versions_count, store.keep)
         return (FORMAT, store.revision, store.oldest, *counts)
+
+    def _usage(self, fields: Fields) -> Fields:
+        expect_fields(fields, 2)
+        return FORMAT, self._store.state_bytes, self._store.history_bytes, *self._quota
 
     def _lease(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
@@ -585,9 +635,17 @@ class EdgeConfig:
         """Move a quiet watch on when half of what is kept has passed since its revision."""
         store = self._store
         passed = store.revision - after
-        if after < store.oldest or passed >= max(1, store.keep // 2):
+        if after < store.oldest or passed >= max(1, self._window() // 2):
             return self._pack((FORMAT, store.revision, ()))
         return None
+
+    def _window(self) -> int:
+        """Estimate how many revisions history will hold, by count and by bytes."""
+        store, history_bytes_max = self._store, self._quota.history_bytes
+        if 2 * store.history_bytes <= history_bytes_max:
+            return store.keep
+        kept = store.revision - store.oldest
+        return min(store.keep, kept * history_bytes_max // store.history_bytes)
 
 
 class _Room:
@@ -645,20 +703,22 @@ def holds(version: Version | None, field: int, comparison: int, operand: Any) ->
 # --- snapshots -----------------------------------------------------------------------------------
 
 
-def _snapshot_records(capture: Capture, leases: Iterator[Fields]) -> Iterator[Fields]:
+def _snapshot_records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fields]:
     retention = (capture.revision, capture.oldest, capture.keep_revisions)
     begins = (capture.begins,) if capture.begins else ()
     yield (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *retention, *begins)
-    yield from leases
+    yield from tables
     yield from capture.base()
     for key, value, content_type, _, revision, _, time in capture.log():
         # What a change left beside these follows from the changes before it.
         yield revision, key, value, content_type, time
 
 
-def _state_from(records: Iterator[Fields], gaps: bool) -> tuple[VersionedStore, Leases]:
+def _state_from(
+    records: Iterator[Fields], gaps: bool
+) -> tuple[VersionedStore, Leases, Quota | None]:
     """Return what ``_snapshot_records`` was given. With gaps, some revisions changed nothing."""
-    leases = Leases()
+    leases, quota = Leases(), None
     try:
         name, number, revision, oldest, keep, *begins = next(records, ())
         if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
@@ -670,7 +730,10 @@ def _state_from(records: Iterator[Fields], gaps: bool) -> tuple[VersionedStore, 
                 change = record
                 break
             if leases.is_record(record):
-                leases.restore(record)
+                if (found := Quota.from_record(record)) is None:
+                    leases.restore(record)
+                else:
+                    quota = found
                 continue
             key, value, content_type, created, written, version, time = record
             base.append((key, value, content_type, created, written, version, time))
@@ -692,7 +755,7 @@ def _state_from(records: Iterator[Fields], gaps: bool) -> tuple[VersionedStore, 
         raise SnapshotDamaged(f"the snapshot ends at {store.revision} instead of {revision}")
     if any(store.live(key) is None for key in leases.lease_of):
         raise SnapshotDamaged("the snapshot holds a lease on a key that is not there")
-    return store, leases
+    return store, leases, quota
 
 
 def _replay(store: VersionedStore, change: Fields) -> None:

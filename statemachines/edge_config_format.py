@@ -27,6 +27,8 @@ Everything is one msgpack array that begins with FORMAT. A command or query name
     NAMES, prefix, start, limit, revision                         -> revision, names, next key
     DIGEST, prefix, start, stop, revision                         -> revision, digest, next key
 
+``statemachines.quota`` defines one more command and query, QUOTA.
+
 SINCE says: after one revision and through the other, these are all changes of keys that begin with
 one of the prefixes. As a query it is answered at once, as a watch when there are some. A name is
 (key, revision, size). DIGEST is of all that RANGE would answer. At an edge, these three tell only
@@ -128,6 +130,8 @@ class EdgeConfigLimits:
         leases_max: Leases at a time.
         lease_keys_max: Keys that hang on one lease: they are deleted in one step.
         lease_length_max: The longest lease, in microseconds: 366 days.
+        state_bytes_max: The quota for all current keys and values, until a command changes it.
+        history_bytes_max: The quota for overwritten and deleted values, likewise.
     """
 
     key_bytes_max: int = 1024
@@ -141,6 +145,8 @@ class EdgeConfigLimits:
     leases_max: int = 100_000
     lease_keys_max: int = 1000
     lease_length_max: int = 366 * 86_400 * 1_000_000
+    state_bytes_max: int = 2 * 1024**3
+    history_bytes_max: int = 64 * 1024**2
 
 
 DEFAULT_LIMITS: Final = EdgeConfigLimits()

@@ -16,14 +16,22 @@ from typing import NamedTuple
 
 from statemachines.command_fields import Fields
 
-_HEAD_FIELDS, _LEASE_FIELDS, _TIE_FIELDS = 1, 3, 2
+_RECORD_FIELDS_MAX = 4
 
 
 class Lease(NamedTuple):
-    """One lease: how long it lives after each renewal, and until when, in microseconds."""
+    """One lease.
+
+    Attributes:
+        length: Its time to live after each renewal, in microseconds.
+        ends: When it expires.
+        owner: The name of the client that created it. Empty if the cluster had no ACLs then, or
+            was below ``FEATURE_OWNERS``.
+    """
 
     length: int
     ends: int
+    owner: str = ""
 
 
 class Leases:
@@ -41,6 +49,7 @@ class Leases:
         self.lease_of: dict[str, int] = {}
         self._leases: dict[int, Lease] = {}
         self._keys: dict[int, set[str]] = {}
+        self._guests: set[str] = set()  # keys that an administrator attached to another's lease
         self.ends: list[tuple[int, int]] = []
 
     def __len__(self) -> int:
@@ -53,9 +62,18 @@ class Leases:
         """Return a lease, or None if it has ended or never was."""
         return self._leases.get(lease)
 
+    def owner(self, lease: int) -> str:
+        """Return the owner of a lease; empty if it has none, or has ended."""
+        found = self._leases.get(lease)
+        return "" if found is None else found.owner
+
     def keys(self, lease: int) -> list[str]:
         """Return the keys that hang on a lease, in order."""
         return sorted(self._keys.get(lease, ()))
+
+    def own_keys(self, lease: int) -> list[str]:
+        """Return ``keys`` without those that an administrator attached to another user's lease."""
+        return [key for key in self.keys(lease) if key not in self._guests]
 
     def count(self, lease: int) -> int:
         """Return how many keys hang on a lease."""
@@ -80,26 +98,29 @@ class Leases:
         due = self.due()
         return None if due is None or due > now else self.ends[0][1]
 
-    def grant(self, length: int, now: int) -> int:
+    def grant(self, length: int, now: int, owner: str = "") -> int:
         """Begin a lease; return its number."""
         self.given += 1
-        self._begin(self.given, Lease(length, now + length))
+        self._begin(self.given, Lease(length, now + length, owner))
         return self.given
 
     def renew(self, lease: int, now: int) -> None:
         """Let a lease live on, for its length from now."""
-        length = self._leases[lease].length
-        self._leases[lease] = Lease(length, now + length)
+        length, _, owner = self._leases[lease]
+        self._leases[lease] = Lease(length, now + length, owner)
 
     def end(self, lease: int) -> None:
         """Forget a lease and what hung on it."""
         del self._leases[lease]
         for key in self._keys.pop(lease, ()):
             del self.lease_of[key]
+            self._guests.discard(key)
 
-    def tie(self, key: str, lease: int) -> None:
-        """Let a key hang on a lease, and on no other."""
+    def tie(self, key: str, lease: int, caller: str = "") -> None:
+        """Attach a key to a lease on behalf of ``caller``, and detach it from any other."""
         self.untie(key)
+        if caller and self._leases[lease].owner not in ("", caller):
+            self._guests.add(key)
         self.lease_of[key] = lease
         self._keys.setdefault(lease, set()).add(key)
 
@@ -108,40 +129,47 @@ class Leases:
         lease = self.lease_of.pop(key, None)
         if lease is not None:
             self._keys[lease].remove(key)
+            self._guests.discard(key)
 
     # --- snapshots --------------------------------------------------------------------------------
 
     def records(self) -> Iterator[Fields]:
         """Return the table as records, as it is at this call; none if there never was a lease."""
-        return _records(self.given, dict(self._leases), dict(self.lease_of))
+        return _records(self.given, dict(self._leases), dict(self.lease_of), set(self._guests))
 
     @staticmethod
     def is_record(record: Fields) -> bool:
         """Whether a record is one of ``records``, by its length."""
-        return len(record) <= _LEASE_FIELDS
+        return len(record) <= _RECORD_FIELDS_MAX
 
     def restore(self, record: Fields) -> None:
         """Take the next record of ``records``. Raises ValueError or TypeError on any other."""
-        if len(record) == _HEAD_FIELDS:
-            (self.given,) = record
-        elif len(record) == _LEASE_FIELDS:
-            lease, length, ends = record
-            self._begin(lease, Lease(length, ends))
+        first, *rest = record
+        if not rest:
+            self.given = first
+        elif type(first) is int:
+            self._begin(first, Lease(*rest))
         else:
-            key, lease = record
+            lease, *is_guest = rest
             if lease not in self._leases:
-                raise ValueError(f"a key hangs on lease {lease}, which there is not")
-            self.tie(key, lease)
+                raise ValueError(f"a key is attached to lease {lease}, which does not exist")
+            self.tie(first, lease)
+            if is_guest:
+                self._guests.add(first)
 
     def _begin(self, number: int, lease: Lease) -> None:
         self._leases[number] = lease
         heapq.heappush(self.ends, (lease.ends, number))
 
 
-def _records(given: int, leases: dict[int, Lease], lease_of: dict[str, int]) -> Iterator[Fields]:
+def _records(
+    given: int, leases: dict[int, Lease], lease_of: dict[str, int], guests: set[str]
+) -> Iterator[Fields]:
+    # Owners and guests are written only where they exist: older releases must write equal bytes.
     if given:
         yield (given,)
     for number, lease in leases.items():
-        yield (number, *lease)
+        yield (number, *lease) if lease.owner else (number, lease.length, lease.ends)
     # In order of the keys: two tables that are equal may have come by them in another order.
-    yield from sorted(lease_of.items())
+    for key, number in sorted(lease_of.items()):
+        yield (key, number, True) if key in guests else (key, number)

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import CommandFailed, Need
+from paxos.core.state_machine import CommandFailed, Need, Ownership
 from statemachines import edge_config_format as form
 from statemachines.command_fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.edge_config_format import EdgeConfigLimits
 from statemachines.edge_config_leases import Leases
+from statemachines.quota import MAY_SET_QUOTA, QUOTA
 
 
-def command_needs(command: bytes, leases: Leases, limits: EdgeConfigLimits) -> Iterator[Need]:
+def command_needs(
+    command: bytes, leases: Leases, limits: EdgeConfigLimits
+) -> Iterator[Need | Ownership]:
     """Yield what a command could touch; ``leases`` are the present ones."""
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
@@ -26,18 +29,26 @@ def command_needs(command: bytes, leases: Leases, limits: EdgeConfigLimits) -> I
         yield Need("write", key)
     elif kind == form.TRANSACTION:
         expect_fields(fields, 5)
-        yield from _transaction_needs(fields, limits)
+        yield from _transaction_needs(fields, leases, limits)
     elif kind in (form.COMPACT, form.RETAIN):
         yield Need("administer")
     elif kind in (form.GRANT, form.RENEW, form.END):
         yield Need("lease", None)
-        hanging = _keys(fields, leases) if kind != form.GRANT else ()
-        yield from (Need("lease" if kind == form.RENEW else "write", key) for key in hanging)
+        if kind != form.GRANT:
+            lease = _lease(fields)
+            if owner := leases.owner(lease):
+                yield Ownership(owner, f"lease {lease}")
+            right = "lease" if kind == form.RENEW else "write"
+            yield from (Need(right, key) for key in leases.own_keys(lease))
+    elif kind == QUOTA:
+        yield MAY_SET_QUOTA
     else:
         raise CommandFailed(form.UNKNOWN_COMMAND)
 
 
-def _transaction_needs(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Need]:
+def _transaction_needs(
+    fields: Fields, leases: Leases, limits: EdgeConfigLimits
+) -> Iterator[Need | Ownership]:
     _, _, conditions, then, otherwise = fields
     form.check_conditions(conditions, limits)
     form.check_operations(then, limits)
@@ -47,6 +58,11 @@ def _transaction_needs(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Nee
         yield Need("read" if operation[0] == form.GET else "write", operation[1])
         if len(operation) == 5:
             yield Need("lease", operation[1])
+    for lease in dict.fromkeys(each[4] for each in (*then, *otherwise) if len(each) == 5):
+        owner = leases.owner(lease)
+        # A lease without an owner may be used by every client that is allowed to renew it.
+        renewal = () if owner else tuple(Need("lease", key) for key in leases.keys(lease))
+        yield Ownership(owner, f"lease {lease}", renewal)
 
 
 def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Iterator[Need]:
@@ -55,11 +71,11 @@ def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Itera
     kind = fields[1]
     if kind in (form.GET, form.HISTORY):
         yield Need("read", _key(fields, limits))
-    elif kind == form.STATS:
+    elif kind in (form.STATS, QUOTA):
         yield Need("read", None)
     elif kind == form.LEASE:
         yield Need("lease", None)
-        yield from (Need("read", key) for key in _keys(fields, leases))
+        yield from (Need("read", key) for key in leases.keys(_lease(fields)))
     elif kind == form.SINCE:
         expect_fields(fields, 4)
         form.check_prefixes(fields[2], limits)
@@ -84,11 +100,12 @@ def _key(fields: Fields, limits: EdgeConfigLimits) -> str:
     return key
 
 
-def _keys(fields: Fields, leases: Leases) -> list[str]:
-    """Return the keys that hang on the lease which ``fields`` name."""
+def _lease(fields: Fields) -> int:
+    """Return the number of the lease that a request names."""
     expect_fields(fields, 3)
-    form.check_count(fields[2], "the lease", least=1)
-    return leases.keys(fields[2])
+    lease: int = fields[2]
+    form.check_count(lease, "the lease", least=1)
+    return lease
 
 
 def _whole(prefix: str) -> str:

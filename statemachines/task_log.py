@@ -17,12 +17,14 @@ from typing import NoReturn
 
 from msgpack import Packer
 
-from paxos.core.state_machine import CommandFailed, Need, Stamp
+from paxos.core.config import FEATURE_QUOTAS
+from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
 from statemachines import placement
 from statemachines import task_log_checks as checks
 from statemachines import task_log_format as form
 from statemachines import task_log_needs as needs
 from statemachines.command_fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.quota import QUOTA, Quota, Usage
 from statemachines.snapshot_records import cut_records, read_records
 from statemachines.task_clock import TaskClock
 from statemachines.task_log_format import (
@@ -58,6 +60,9 @@ class TaskLog:
         ValueError: A limit is more than a snapshot can hold.
     """
 
+    is_task_log = True
+    """In this machine the permissions ``submit`` and ``claim`` include ``read``."""
+
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
         if max(limits.depends_on_max, limits.labels_max) > _RECORD_ITEMS_MAX:
             raise ValueError(f"a task can have at most {_RECORD_ITEMS_MAX} dependencies and labels")
@@ -81,13 +86,15 @@ class TaskLog:
             form.REPLAN: self._replan,
             form.TICK: self._tick,
             form.RETAIN: self._retain,
+            QUOTA: self._set_quota,
         }
 
     def _begin_anew(self) -> None:
         limits = self._limits
         self._clock = TaskClock()
         self._nodes = NodeTable()
-        self._store = TaskStore(self._nodes, limits.keep_changes, limits.keep_finished)
+        quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
+        self._store = TaskStore(self._nodes, limits.keep_changes, limits.keep_finished, quota)
         self._rules = TaskRules(self._store, self._nodes, self._clock, limits)
         self._queries = TaskQueries(self._store, self._nodes, self._rules, self._clock, limits)
 
@@ -101,8 +108,11 @@ class TaskLog:
         fields = unpack_fields(command, FORMAT)
         kind = fields[1]
         handler = self._commands.get(kind)
-        if handler is None or (
-            kind == form.GIVE_BACK and not (self._clock.dated or at.has_calendar)
+        self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
+        if (
+            handler is None
+            or (kind == form.GIVE_BACK and not (self._clock.dated or at.has_calendar))
+            or (kind == QUOTA and not self._rules.enforces_quota)
         ):
             fail_malformed("unknown command")
         steps, before = self._limits.steps_max, self._clock.read(at)
@@ -122,7 +132,10 @@ class TaskLog:
 
     def query(self, query: bytes) -> bytes:
         """Answer a query of ``task_log_format``; see ``StateMachine.query``."""
-        return self._pack(self._queries.answer(unpack_fields(query, FORMAT)))
+        fields = unpack_fields(query, FORMAT)
+        if fields[1] == QUOTA:
+            return self._pack((FORMAT, *self.quota_usage()))
+        return self._pack(self._queries.answer(fields))
 
     def watch(self, query: bytes) -> bytes | None:
         """Return the changes after the query's revision, or None while there are none.
@@ -133,13 +146,18 @@ class TaskLog:
         answer = self._queries.watch(query)
         return None if answer is None else self._pack(answer)
 
-    def command_needs(self, command: bytes) -> Iterator[Need]:
+    def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
         """Return what a command could touch; see ``Guarded``."""
         return needs.command_needs(command, self._store, self._limits)
 
     def query_needs(self, query: bytes) -> Iterator[Need]:
         """Return what the answer to a query or watch could show; see ``Guarded``."""
         return needs.query_needs(query, self._store)
+
+    def quota_usage(self) -> Usage:
+        """Return the size of the unfinished and of the finished tasks; see ``HasQuota``."""
+        store = self._store
+        return Usage(store.state_bytes, store.history_bytes, *store.quota)
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as chunks: nodes, changes, then tasks in the order of submission.
@@ -187,6 +205,9 @@ class TaskLog:
                 raise CommandFailed(f"task {spec.id} exists with other content")
         if len(self._store) + len(new) > self._limits.tasks_max:
             raise CommandFailed(f"the task log is full: the limit is {self._limits.tasks_max}")
+        quota = self._store.quota
+        if new and self._store.state_bytes >= quota.state_bytes and self._rules.enforces_quota:
+            raise quota.exceeded()
         able: dict[str, placement.Node] = {}
         for spec in new.values():
             self._check_new(spec, new, able)
@@ -481,6 +502,10 @@ class TaskLog:
         checks.check_count(age, "the age")
         self._store.keep_finished, self._store.keep_age = count, age
         return FORMAT, self._store.revision, count, age
+
+    def _set_quota(self, fields: Fields) -> Fields:
+        self._store.quota = self._store.quota.changed_by(fields)
+        return FORMAT, *self.quota_usage()
 
 
 def _refuse_token(task: Task, token: int) -> NoReturn:

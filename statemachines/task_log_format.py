@@ -369,6 +369,8 @@ class TaskLogLimits:
         keep_finished: How many finished tasks are kept until a command says otherwise.
         steps_max: Due timers and other follow-ups of one command; a tick does half as many more.
         evaluations_max: Nodes that placement looks at in one command, for all tasks together.
+        state_bytes_max: The quota for unfinished tasks, until a command changes it.
+        history_bytes_max: The quota for finished tasks with their results, likewise.
     """
 
     payload_bytes_max: int = 64 * 1024
@@ -390,6 +392,8 @@ class TaskLogLimits:
     keep_finished: int = 100_000
     steps_max: int = 48
     evaluations_max: int = 512
+    state_bytes_max: int = 2 * 1024**3
+    history_bytes_max: int = 512 * 1024**2
 
 
 DEFAULT_LIMITS: Final = TaskLogLimits()

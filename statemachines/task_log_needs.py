@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import Need
+from paxos.core.state_machine import Need, Ownership
 from statemachines import task_log_checks as checks
 from statemachines import task_log_format as form
 from statemachines.command_fields import Fields, fail_malformed, unpack_fields
+from statemachines.quota import MAY_SET_QUOTA, QUOTA
 from statemachines.task_log_format import TaskLogLimits
 from statemachines.task_store import TaskStore
 
@@ -28,7 +29,9 @@ _WORK = (
 )
 
 
-def command_needs(command: bytes, store: TaskStore, limits: TaskLogLimits) -> Iterator[Need]:
+def command_needs(
+    command: bytes, store: TaskStore, limits: TaskLogLimits
+) -> Iterator[Need | Ownership]:
     """Yield what a command could touch; ``store`` holds the present tasks."""
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
@@ -46,6 +49,8 @@ def command_needs(command: bytes, store: TaskStore, limits: TaskLogLimits) -> It
         yield Need("read", None)
     elif kind in (form.DRAIN, form.REPLAN, form.RETAIN):
         yield Need("administer")
+    elif kind == QUOTA:
+        yield MAY_SET_QUOTA
     else:
         fail_malformed("unknown command")
 
@@ -58,7 +63,7 @@ def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
         yield Need("read", next(_kind(store, _id(fields)), None))
     elif kind == form.LIST:
         yield Need("read", fields[3] if len(fields) > 3 and type(fields[3]) is str else "")
-    elif kind in (form.NODES, form.STATS):
+    elif kind in (form.NODES, form.STATS, QUOTA):
         yield Need("read", None)
     elif kind == form.WATCH:
         scope, name = fields[2:4] if len(fields) > 3 else (None, None)

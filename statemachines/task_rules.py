@@ -64,6 +64,7 @@ class TaskRules:
 
     Attributes:
         sweep: From where on unplaced tasks may find a node; None: none of them can. Replicated.
+        enforces_quota: Whether the present command's feature level has quotas.
     """
 
     def __init__(
@@ -76,6 +77,7 @@ class TaskRules:
         self._steps = 0  # follow-ups that the present command may still do
         self._evaluations = 0  # nodes that it may still look at
         self.sweep: tuple[int, int] | None = None
+        self.enforces_quota = False
         # Each does one follow-up of its kind and says so, or finds none.
         self._follow_ups: tuple[Callable[[], bool], ...] = (
             self._vacate_one,
@@ -214,14 +216,15 @@ class TaskRules:
         return True
 
     def _forget_one(self) -> bool:
-        """Forget the task that is finished for longest if there are too many, or it is too old."""
+        """Discard the oldest finished task if a limit of count, bytes or age is exceeded."""
         store = self._store
         first = store.forgettable.first()
         if first is None:
             return False
         task = store.at(first[1])
         too_old = 0 < store.keep_age <= self._clock.now - task.changed
-        if store.finished_count <= store.keep_finished and not too_old:
+        too_large = self.enforces_quota and store.history_bytes > store.quota.history_bytes
+        if store.finished_count <= store.keep_finished and not (too_old or too_large):
             return False
         store.forget(task)
         return True

@@ -8,9 +8,11 @@ revision, tasks by the order of submission, and nothing that follows from them i
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 
 from statemachines import task_log_format as form
 from statemachines.command_fields import Fields
+from statemachines.quota import Quota
 from statemachines.snapshot_records import SnapshotDamaged
 from statemachines.task_clock import Reading, TaskClock
 from statemachines.task_log_format import (
@@ -51,7 +53,7 @@ def snapshot_records(
         *((clock.lead, len(jumps)) if clock.dated else ()),
         *((store.begins,) if store.begins else ()),
     )
-    return _records(head, jumps, records, capture)
+    return chain(_records(head, jumps, records, capture), store.quota.records(store.default_quota))
 
 
 def _records(
@@ -102,8 +104,11 @@ def load_state(
         for change in _take(records, changes_count):
             of_task = change[2] == form.TASK
             store.changes[change[0]] = TaskChange(*change) if of_task else NodeChange(*change)
-        for task in records:
-            store.add(Task(TaskSpec(*task[0]), *task[1:]))
+        for record in records:
+            if (quota := Quota.from_record(record)) is None:
+                store.add(Task(TaskSpec(*record[0]), *record[1:]))
+            else:
+                store.quota = quota
     except SnapshotDamaged:
         raise
     except (ValueError, TypeError, IndexError, KeyError, AttributeError) as error:

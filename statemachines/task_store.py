@@ -18,9 +18,15 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from statemachines import task_log_format as form
 from statemachines.key_index import KeyIndex
+from statemachines.quota import ENTRY_BYTES, Quota
 from statemachines.task_clock import date_of, timer_of
 from statemachines.task_log_format import NodeChange, Task, TaskChange
 from statemachines.task_nodes import NodeTable, queue_key
+
+
+def task_bytes(task: Task) -> int:
+    """Return what a task counts for in a quota."""
+    return ENTRY_BYTES + len(task.spec.payload) + len(task.result or b"")
 
 
 class TaskStore:
@@ -30,6 +36,7 @@ class TaskStore:
         nodes: Told which tasks are on which seat.
         keep_changes: How many changes are kept.
         keep_finished: How many finished tasks are kept.
+        quota: The limits for ``state_bytes`` and ``history_bytes``.
 
     Attributes:
         revision: The present one.
@@ -43,15 +50,24 @@ class TaskStore:
         forgettable: Finished tasks that no unfinished one depends on, by (revision, created).
         keep_finished: See above; assigned by commands.
         keep_age: For how long a finished task is kept, microseconds; 0: no limit. As above.
+        quota: See above; assigned by commands.
+        default_quota: The quota that the store began with.
+        state_bytes: The ``task_bytes`` of all unfinished tasks.
+        history_bytes: The ``task_bytes`` of all finished tasks.
 
     These are read with every command and so are plain attributes.
     """
 
-    def __init__(self, nodes: NodeTable, keep_changes: int, keep_finished: int) -> None:
+    def __init__(
+        self, nodes: NodeTable, keep_changes: int, keep_finished: int, quota: Quota
+    ) -> None:
         self._nodes = nodes
         self._keep_changes = keep_changes
         self.keep_finished = keep_finished
         self.keep_age = 0
+        self.quota = self.default_quota = quota
+        self.state_bytes = 0
+        self.history_bytes = 0
         self.revision = 0
         self.oldest = 0
         self.begins = 0
@@ -211,7 +227,10 @@ class TaskStore:
             self._nodes.sit(task)
         elif state == form.READY:
             self.unplaced.add(queue_key(task))
-        if state >= form.DONE:
+        if state < form.DONE:
+            self.state_bytes += task_bytes(task)
+        else:
+            self.history_bytes += task_bytes(task)
             if task.spec.id in self._waiting:
                 self.settled.add((task.revision, created))
             if task.spec.id not in self._needed:
@@ -228,7 +247,10 @@ class TaskStore:
             self._nodes.rise(task)
         elif state == form.READY:
             self.unplaced.remove(queue_key(task))
-        if state >= form.DONE:
+        if state < form.DONE:
+            self.state_bytes -= task_bytes(task)
+        else:
+            self.history_bytes -= task_bytes(task)
             if task.spec.id in self._waiting:
                 self.settled.remove((task.revision, created))
             if task.spec.id not in self._needed:

@@ -25,6 +25,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from statemachines.key_index import KeyIndex
+from statemachines.quota import ENTRY_BYTES
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
 """One key as one change left it, as answers and snapshots have it too. The places are below.
@@ -51,6 +52,16 @@ Change = tuple[Version, Version | None]
 """What a change made of a key, and what was there before: nothing, or a deletion, if it was new."""
 
 
+def entry_bytes(key: str, value: bytes | None) -> int:
+    """Return what a key with this value counts for in a quota; 0 for a deletion."""
+    return 0 if value is None else ENTRY_BYTES + len(key) + len(value)
+
+
+def version_bytes(version: Version | None) -> int:
+    """Return ``entry_bytes`` of a version; 0 for an absent key."""
+    return 0 if version is None else entry_bytes(version[KEY], version[VALUE])
+
+
 class VersionedStore:
     """A map with history.
 
@@ -69,6 +80,8 @@ class VersionedStore:
         latest: The newest version of every key of which anything is kept, a deletion too.
         begins: The revision with which the cluster began from a backup, or 0. Revisions below it
             are those of the cluster before.
+        state_bytes: The ``version_bytes`` of all current keys.
+        history_bytes: The ``version_bytes`` of all overwritten and deleted versions in the log.
 
     These are read with every command and so are plain attributes; only ``keep`` may be assigned.
     """
@@ -81,6 +94,8 @@ class VersionedStore:
         self.revision = oldest
         self.oldest = oldest
         self.latest = {version[KEY]: version for version in base}
+        self.state_bytes = sum(map(version_bytes, self.latest.values()))
+        self.history_bytes = 0
         self._index = KeyIndex(list(self.latest))
         self.log: dict[int, tuple[Change, ...]] = {}
         self._staged: tuple[Change, ...] = ()  # written at revision + 1, not yet committed
@@ -112,6 +127,9 @@ class VersionedStore:
         """
         latest = self.latest
         before = latest.get(key)
+        replaced = version_bytes(before)
+        self.state_bytes += entry_bytes(key, value) - replaced
+        self.history_bytes += replaced
         if value is None:
             version: Version = (key, None, "", 0, self.revision + 1, 0, time)
             latest[key] = version
@@ -124,10 +142,12 @@ class VersionedStore:
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
         """Write a key at a revision of its own, as ``stage`` and ``commit`` would; return that."""
         before = self.latest.get(key)
-        if before is None or before[VALUE] is None:
+        if before is None or (replaced := before[VALUE]) is None:
             self.stage(key, value, content_type, time)
             return self.commit()
         key, _, _, created, _, count, _ = before
+        self.state_bytes += len(value) - len(replaced)
+        self.history_bytes += ENTRY_BYTES + len(key) + len(replaced)
         self.revision = revision = self.revision + 1
         self.latest[key] = version = key, value, content_type, created, revision, count + 1, time
         self.log[revision] = ((version, before),)
@@ -180,9 +200,11 @@ class VersionedStore:
         if self._captures:
             for revision in forgotten:
                 self._hand_over(revision, self.log[revision])
-        deque(
-            map(self.log.pop, forgotten), maxlen=0
-        )  # with every write: the quickest loop there is
+        for changes in map(self.log.pop, forgotten):
+            for _, before in changes:
+                # ``version_bytes``, inlined: this runs for every write.
+                if before is not None and (value := before[VALUE]) is not None:
+                    self.history_bytes -= ENTRY_BYTES + len(before[KEY]) + len(value)
         self.oldest = oldest
         while self._deletions and self._deletions[0][REVISION] <= oldest:
             # This is now the base of its key: nothing.
@@ -191,6 +213,17 @@ class VersionedStore:
                 del self.latest[deletion[KEY]]
                 self._index.remove(deletion[KEY])
                 self._deleted -= 1
+
+    def oldest_within(self, history_bytes_max: int) -> int:
+        """Return the revision to compact to so that history fits into ``history_bytes_max``.
+
+        The latest revision is always kept, so that a watch that is up to date does not miss it.
+        """
+        oldest, size = self.oldest, self.history_bytes
+        while size > history_bytes_max and oldest < self.revision - 1:
+            oldest += 1
+            size -= sum(version_bytes(before) for _, before in self.log[oldest])
+        return oldest
 
     def begin_at(self, least: int) -> None:
         """Forget all history, and go on with a revision that is ``least`` or later, and new."""

@@ -48,6 +48,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day."
+      - alert: PaxosQuotaNearlyFull
+        expr: max by (job, machine) (paxos_state_bytes / paxos_state_quota_bytes) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.machine }} uses over 80 % of its quota. Delete data, or raise it with `paxos quota`."
+      - alert: PaxosQuotaExceeded
+        expr: max by (job, machine) (paxos_state_bytes / paxos_state_quota_bytes) >= 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.machine }} refuses new data. Delete data, or raise its quota with `paxos quota`."
       - alert: PaxosStatesDiffer
         expr: paxos_differing_nodes > 0
         labels: {severity: critical}

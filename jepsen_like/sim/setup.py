@@ -21,6 +21,7 @@ from paxos.core.state_machine import (
     Batched,
     Guarded,
     Need,
+    Ownership,
     Stamp,
     StateMachine,
     Timed,
@@ -114,7 +115,7 @@ class Observed:
         if self._timed is not None:
             self._timed.pass_time(at)
 
-    def command_needs(self, command: bytes) -> Iterable[Need]:
+    def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
         """Pass on."""
         return () if self._guarded is None else self._guarded.command_needs(command)
 

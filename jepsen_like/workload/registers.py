@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from paxos.core.state_machine import CommandFailed, Need, Stamp, StateMachine
+from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp, StateMachine
 from statemachines.edge_config import EdgeConfig
 from statemachines.edge_config_format import EdgeConfigLimits
 from statemachines.task_log import TaskLog
@@ -134,7 +134,7 @@ class NumberedEdgeConfig(EdgeConfig):
         """Run what follows the number."""
         return super().apply(command[NUMBER_BYTES:], at)
 
-    def command_needs(self, command: bytes) -> Iterator[Need]:
+    def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
         """Look at what follows the number."""
         return super().command_needs(command[NUMBER_BYTES:])
 

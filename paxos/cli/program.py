@@ -171,6 +171,10 @@ COMMANDS = {
         "paxos.cli.cluster.snapshot:snapshot",
         "Have nodes take a snapshot now, and free the log below it.",
     ),
+    "quota": (
+        "paxos.cli.cluster.quota:quota",
+        "Show or change the storage quota of the configuration store or the task log.",
+    ),
     "backup": ("paxos.cli.data.backup:backup", "Write the whole replicated state to one file."),
     "restore": (
         "paxos.cli.data.backup:restore",

@@ -37,7 +37,12 @@ FEATURE_RIGHTS = 3
 FEATURE_REQUESTS = 4
 """Replicas tell what became of one request, and each other which command gave other results."""
 FEATURE_RESULTS = 4
-FEATURE = FEATURE_REQUESTS
+FEATURE_OWNERS = 5
+"""Commands carry their caller's name, leases have owners, and the permissions ``submit`` and
+``claim`` imply ``read`` only in task logs."""
+FEATURE_QUOTAS = 5
+"""The built-in state machines limit their state and history in bytes."""
+FEATURE = FEATURE_QUOTAS
 """The highest feature version that this release understands."""
 
 NODES_MAX = 99

@@ -18,13 +18,13 @@ from itertools import chain, groupby, repeat
 from operator import attrgetter, itemgetter
 from typing import NoReturn, cast
 
-from paxos.core.config import Governing
+from paxos.core.config import FEATURE_FIRST, FEATURE_OWNERS, Governing
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, ensure
 from paxos.core.ids import RequestNumber, SessionId, Slot
 from paxos.core.judge import Judge
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit
 from paxos.core.recent_results import RecentResults
-from paxos.core.rights import ACCESS, Did, NotAllowed, no_rights
+from paxos.core.rights import ACCESS, Did, NotAllowed, no_rights, plain
 from paxos.core.sessions import Session, SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.stamps import Moment
@@ -142,6 +142,7 @@ class Executor:
         self._sessions = SessionTable(sessions_max)
         self._judge = Judge(self._machines, self._sessions)
         self.rights = self._judge.rights
+        self.rights.feature = FEATURE_FIRST
         self._applied_through: Slot = 0
         self._moment = Moment(0, 0)  # replicated time, which never goes back, and the calendar
         self._has_calendar = False  # a stamp of two parts was applied
@@ -220,11 +221,19 @@ class Executor:
         """Return what the commands of a slot gave, as ``chain_results`` puts it, if still known."""
         return self._recent.beginning_with(b"%d [" % slot)
 
-    def apply(self, slot: Slot, value: Value) -> Applied:
-        """Run one decided value. Slots must come in order, each once."""
+    def apply(self, slot: Slot, value: Value, feature: int = FEATURE_FIRST) -> Applied:
+        """Apply one decided value. Slots must come in order, each once.
+
+        Args:
+            slot: The next slot.
+            value: Its value.
+            feature: The feature level of the configuration that governs ``slot``. It selects the
+                rules, so that they change at the same slot on every replica and in every replay.
+        """
         if slot != self._applied_through + 1:
             raise InvariantBroken(f"slot {slot} after {self._applied_through}")
         self._applied_through = slot
+        self.rights.feature = feature
         self._log_bytes += value.size + SLOT_OVERHEAD_BYTES
         applied = NOTHING_APPLIED
         if value.stamp is not None:
@@ -266,16 +275,26 @@ class Executor:
 
     def _pass_time(self, slot: Slot) -> None:
         """Let happen what is due in the state machines, before the commands of ``slot``."""
-        time, calendar = self._moment
+        time = self._moment.time
         for name, machine in self._timed.items():
             try:
                 due = machine.due()
                 if due is not None and due <= time:
-                    machine.pass_time(Stamp(slot, 0, time, calendar))
+                    machine.pass_time(self._stamp(0))
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - its code is alike on every replica
                 self.note(name, slot, error)
+
+    def _stamp(self, position: int) -> Stamp:
+        """Return the stamp for a position in the slot that is being applied."""
+        time, calendar = self._moment
+        at = _new_stamp((self._applied_through, position, time))
+        if self._has_calendar:
+            at.calendar = calendar
+        if self.rights.feature >= FEATURE_OWNERS:
+            at.feature = self.rights.feature
+        return at
 
     def _apply_batch(self, slot: Slot, value: Value) -> Applied:
         applied = Applied()
@@ -402,6 +421,9 @@ class Executor:
         for name in missing:
             self._restore_nothing(name, head.through)
         self._applied_through = head.through
+        self.rights.feature = min(
+            (each.configuration.feature for each in head.governing), default=FEATURE_FIRST
+        )
         self._has_calendar = head.calendar is not None
         self._moment = Moment(head.time, head.time if head.calendar is None else head.calendar)
         self._log_bytes, self._results_digest = head.log_bytes, head.results_digest
@@ -501,7 +523,7 @@ class Executor:
                 out.extend(made)
                 return position + len(made)
         apply, (time, calendar) = self._apply_of(submit.machine, name), self._moment
-        has_calendar = self._has_calendar
+        has_calendar, feature = self._has_calendar, self.rights.feature
         for request, command in enumerate(submit.commands, submit.first):
             if request <= acked_through:
                 continue
@@ -517,6 +539,10 @@ class Executor:
                     at = _new_stamp((slot, position, time))
                     if has_calendar:
                         at.calendar = calendar
+                    if feature >= FEATURE_OWNERS:
+                        at.feature = feature
+                        if judge is not None:
+                            at.caller = plain(name)
                     given = apply(command, at)
                     data = given if isinstance(given, bytes) else refuse_result(given)
                     status = _DONE
@@ -545,11 +571,8 @@ class Executor:
             or not session.results.keys().isdisjoint(requests)
         ):
             return []
-        slot, (time, calendar) = self._applied_through, self._moment
-        at = _new_stamp((slot, position, time))
-        if self._has_calendar:
-            at.calendar = calendar
-        given = machine.apply_all(commands, at)
+        slot = self._applied_through
+        given = machine.apply_all(commands, self._stamp(position))
         try:
             if set(map(type, given)) == _BYTES_ONLY:
                 done = zip(requests, repeat(_DONE), repeat(slot), given)

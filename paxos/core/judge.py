@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from paxos.core.config import FEATURE_OWNERS
 from paxos.core.ids import SessionId
-from paxos.core.rights import ACCESS, Grant, Rights, refusal
+from paxos.core.rights import ACCESS, Grant, Rights, not_owner, plain, refusal
 from paxos.core.sessions import Session, SessionTable
-from paxos.core.state_machine import Guarded, Need, StateMachine
+from paxos.core.state_machine import Guarded, Need, Ownership, StateMachine
 
 _WHOLE_COMMAND = (Need("write"),)
 _WHOLE_QUERY = (Need("read"),)
@@ -32,6 +33,7 @@ class Judge:
 
     def __init__(self, machines: Mapping[str, StateMachine], sessions: SessionTable) -> None:
         self.rights = Rights()
+        self.rights.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
         self._sessions = sessions
         self._guarded = {n: m for n, m in machines.items() if isinstance(m, Guarded)}
 
@@ -69,9 +71,20 @@ class Judge:
         needs = _WHOLE_QUERY if guarded is None else guarded.query_needs(query)
         self._check(name, machine, needs)
 
-    def _check(self, name: str, machine: str, needs: Iterable[Need]) -> None:
+    def _check(self, name: str, machine: str, needs: Iterable[Need | Ownership]) -> None:
         if machine == ACCESS:
             return  # judged by what it says
         for need in needs:
-            if self.rights.why(name, machine, need) is None:
+            if isinstance(need, Ownership):
+                if not self._owns(name, machine, need):
+                    raise not_owner(name, need)
+            elif self.rights.why(name, machine, need) is None:
                 raise refusal(name, Grant(name, need.right, machine, need.path or ""))
+
+    def _owns(self, name: str, machine: str, ownership: Ownership) -> bool:
+        rights = self.rights
+        if ownership.owner:
+            return ownership.owner == plain(name) or rights.administers(name)
+        return rights.feature < FEATURE_OWNERS or all(
+            rights.why(name, machine, need) is not None for need in ownership.fallback
+        )

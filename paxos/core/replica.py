@@ -600,7 +600,7 @@ class Replica:
         if not self._executes:
             return
         for slot, value in ready:
-            applied = self.executor.apply(slot, value)
+            applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
             self.snapshots.applied(slot)
             for session, results in applied.results.items():
                 client = self._clients.sessions.owner(session)

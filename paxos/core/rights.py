@@ -16,12 +16,13 @@ Commands, answers and the section of a snapshot are lines of text, their fields 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from paxos.core.config import FEATURE, FEATURE_OWNERS
 from paxos.core.errors import ensure
 from paxos.core.ids import SessionId, Slot
-from paxos.core.state_machine import CommandFailed, Need, Stamp
+from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
 
 ACCESS = ".access"
 """Rights are changed and asked for as if they were a state machine of this name; none may have it.
@@ -43,7 +44,8 @@ PLAIN_RIGHTS = ("read", "write", "lease", "submit", "claim")
 """Those that count in state machines."""
 
 INCLUDED_IN = {"read": ("submit", "claim")}
-"""Who may submit or claim tasks may see them."""
+"""In a task log, permission to submit or claim tasks includes permission to read them. Below
+``FEATURE_OWNERS`` this holds in every state machine, so that old logs replay to the same state."""
 
 EVERYONE = "everyone"
 """Stands for all who have proved a name."""
@@ -121,12 +123,16 @@ class Rights:
         grants: All of them; while there is none, everything is allowed.
         did: Who changed what, the latest last.
         tokens: Whose each token is, by its hash.
+        task_logs: The names of the state machines in which ``INCLUDED_IN`` applies.
+        feature: The feature level whose rules apply.
     """
 
     def __init__(self) -> None:
         self.grants: dict[Grant, None] = {}
         self.did: deque[Did] = deque(maxlen=DID_MAX)
         self.tokens: dict[str, str] = {}
+        self.task_logs: Collection[str] = ("tasks",)
+        self.feature = FEATURE
         # What follows from the grants, for quick answers.
         self._groups: dict[str, tuple[str, ...]] = {}  # of each name
         # By who, right and machine: what was granted there, by path.
@@ -157,10 +163,12 @@ class Rights:
     def why(self, name: str, machine: str, need: Need) -> Grant | None:
         """Return a grant that allows what is needed, or None: it is not allowed."""
         right, path = need
+        includes = machine in self.task_logs or self.feature < FEATURE_OWNERS
+        sufficient = (right, *INCLUDED_IN.get(right, ())) if includes else (right,)
         for who in self.speaks_for(name):
             if (who, ADMINISTER, "") in self._paths:
                 return Grant(who, ADMINISTER)
-            for each in (right, *INCLUDED_IN.get(right, ())):
+            for each in sufficient:
                 for where in (machine, ""):
                     paths = self._paths.get((who, each, where))
                     found = None if paths is None else _covering(paths, path)
@@ -310,6 +318,12 @@ def refusal(name: str, lacking: Grant) -> NotAllowed:
         f"{NOT_ALLOWED}{name} may not {what}{where}; an administrator can allow it:"
         f" paxos access grant {lacking}"
     )
+
+
+def not_owner(name: str, ownership: Ownership) -> NotAllowed:
+    """Return the error for an unmet ``Ownership``. It reveals neither the owner nor any path."""
+    who = "its owner or an administrator" if ownership.owner else "an administrator"
+    return NotAllowed(f"{NOT_ALLOWED}{plain(name)} may not change {ownership.resource}; ask {who}")
 
 
 def read_answer(answer: bytes) -> tuple[str, Rights]:

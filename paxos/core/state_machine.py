@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
+from paxos.core.config import FEATURE_FIRST
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 
@@ -40,9 +41,14 @@ class Stamp(_Place):
             clocks: for leases, retries and all durations.
         calendar: The time of day in microseconds since the Unix epoch, as most voters' clocks show
             it. It jumps, back too, when they are put right.
+        feature: The cluster's feature level at this slot, from level 5 on; 1 below that.
+        caller: The authenticated name of the client, in a cluster with ACLs from feature level 5
+            on; otherwise empty.
     """
 
     calendar: int
+    feature: int = FEATURE_FIRST
+    caller: str = ""
 
     def __new__(cls, slot: Slot, position: int, time: int, calendar: int | None = None) -> Stamp:
         """Make one, for a test."""
@@ -171,6 +177,20 @@ class Need(NamedTuple):
     path: str | None = ""
 
 
+class Ownership(NamedTuple):
+    """A requirement that the caller is ``owner`` or an administrator, from feature level 5 on.
+
+    Attributes:
+        owner: The ``Stamp.caller`` of the command that created the resource; may be empty.
+        resource: Names the resource in the refusal, for example ``lease 7``.
+        fallback: The permissions that are required instead if the resource has no owner.
+    """
+
+    owner: str
+    resource: str
+    fallback: tuple[Need, ...] = ()
+
+
 @runtime_checkable
 class Guarded(Protocol):
     """Optional: a state machine in whose parts rights can be granted.
@@ -179,7 +199,7 @@ class Guarded(Protocol):
     to ``read`` it. Nothing is asked as long as a cluster has no rights.
     """
 
-    def command_needs(self, command: bytes) -> Iterable[Need]:
+    def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
         """Return all that ``command`` could touch if it were applied now, whatever comes of it.
 
         Conditions are reads, and all branches count. Must not change the state. Raise CommandFailed

@@ -53,6 +53,14 @@ GAUGES = {
 """Every gauge with its explanation. Slots are gauges because they may go back a little when a node
 starts again: Prometheus takes a counter that does so to have begun anew."""
 
+QUOTA_GAUGES = {
+    "paxos_state_bytes": "Size of a state machine's current data.",
+    "paxos_history_bytes": "Size of its history: old values, or finished tasks.",
+    "paxos_state_quota_bytes": "State size at which it refuses commands that add data.",
+    "paxos_history_quota_bytes": "History size above which it discards the oldest entries.",
+}
+"""Gauges with the label ``machine``, in the order of the fields of ``Usage``."""
+
 
 class StatusMetrics(Collector):
     """Makes the text.
@@ -94,6 +102,11 @@ class StatusMetrics(Collector):
             gauges["paxos_disk_free_bytes"] = disk.f_bavail * disk.f_frsize
         for name, value in gauges.items():
             yield GaugeMetricFamily(name, GAUGES[name], value)
+        for position, (name, text) in enumerate(QUOTA_GAUGES.items()):
+            gauge = GaugeMetricFamily(name, text, labels=["machine"])
+            for machine, usage in shell.quotas.items():
+                gauge.add_metric([machine], usage[position])
+            yield gauge
         yield CounterMetricFamily("paxos_syncs_total", "Durable writes.", shell.syncs)
         yield CounterMetricFamily("paxos_sync_seconds_total", "How long they took.", shell.sync_s)
         yield CounterMetricFamily(

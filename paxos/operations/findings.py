@@ -9,8 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS
 from paxos.operations.overview import NodeAnswer, differing
 from paxos.runtime.handshake import MUST_BE_THE_SAME, WENT_BACK
+
+QUOTA_WARNING = 0.8
+"""The share of a state quota above which the status warns."""
 
 
 class Finding(NamedTuple):
@@ -34,7 +38,7 @@ def findings(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> list
         document: Made by ``overview.cluster_document``.
         answers: What it was made of.
     """
-    found = [*_of_cluster(document, answers), *_of_nodes(answers)]
+    found = [*_of_cluster(document, answers), *_of_limits(document), *_of_nodes(answers)]
     return sorted(found, key=lambda each: not each.is_urgent)
 
 
@@ -68,6 +72,31 @@ def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> I
     for node, answer in silent.items():
         part = members.get(node, {}).get("part", "")
         yield _silent(answer, part)
+
+
+def _of_limits(document: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report a pending ``paxos upgrade``, and quotas that are full or nearly full."""
+    feature = (document["configuration"] or {}).get("feature")
+    nodes = [node for node in document["nodes"] if node["reachable"]]
+    if feature is None or any(node["is_edge"] for node in nodes):
+        return
+    if feature < FEATURE_OWNERS:
+        yield Finding(
+            f"the cluster is at feature level {feature}: leases have no owners, the permissions"
+            " `claim` and `submit` can read every state machine, and quotas are not enforced",
+            "upgrade every node, then run `paxos upgrade`",
+        )
+    latest = max(nodes, key=lambda node: (bool(node["quotas"]), node["applied_through"]))
+    for machine, usage in (latest["quotas"] or {}).items():
+        share = usage["state_bytes"] / usage["state_bytes_max"]
+        if share > QUOTA_WARNING:
+            is_full = share >= 1 and feature >= FEATURE_QUOTAS
+            yield Finding(
+                f"state machine {machine} uses {share:.0%} of its quota"
+                + (" and refuses new data" if is_full else ""),
+                f"delete data, or raise the quota: `paxos quota --machine {machine} --state SIZE`",
+                is_urgent=is_full,
+            )
 
 
 def _silent(answer: NodeAnswer, part: str) -> Finding:

@@ -40,6 +40,8 @@ FIELDS = (
     "syncs",
     "sync_s",
     "cpu_s",
+    "quotas",
+    "is_edge",
 )
 """What is shown of a node beside its id, its URL and whether it answered. Null where it does not
 say: a replica of an earlier release does not say all of it."""

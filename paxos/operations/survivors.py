@@ -264,10 +264,14 @@ def recovered_state(file: ClusterFile, remains: Remains) -> Snapshot:
         limits.sessions_max,
         limits.session_requests_max,
     )
+    configurations = file.configurations()
     if remains.base is not None:
         with opened_snapshot(remains.base) as snapshot:
             executor.restore(snapshot)
+            configurations.install(snapshot.head.governing)
     for slot, value in remains.values.items():
-        executor.apply(slot, value)
+        executor.apply(slot, value, configurations.at(slot).feature)
+        if value.change is not None:
+            configurations.decide(slot, value.change)
     governing = tuple(Governing(1, each) for each in remains.live[-1:])
     return executor.snapshot(governing)

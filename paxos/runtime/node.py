@@ -105,6 +105,7 @@ from paxos.security.identity import node_name
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.past import KnowsItsPast
 from paxos.transport import Channel, Proven, Transport
+from statemachines.quota import HasQuota
 
 if TYPE_CHECKING:
     import random
@@ -231,6 +232,7 @@ class Node(Passes):
         """What the node takes part in, as it was started."""
         # A witness runs none.
         machines = {} if self.part is Part.WITNESS else setup.machines
+        self._with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._links = self._make_links(machines)
         self._writer = Writer(self._storage, _disk_for(setup, doorbell))
         self._stage, self._write = self._writer.stage, self._writer.write
@@ -812,6 +814,12 @@ class Node(Passes):
             served_bytes=self._snapshots.served_bytes,
             troubles={peer.node: peer.trouble for peer in links.peers if peer.trouble},
             removal=self._departure.removal,
+            quotas={
+                name: usage
+                for name, machine in self._with_quota.items()
+                if (usage := machine.quota_usage()) is not None
+            },
+            is_edge=self._elsewhere is not None,
         )
 
 

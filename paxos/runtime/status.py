@@ -10,7 +10,7 @@ import json
 import platform
 import time
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from functools import cache
 from importlib import metadata
 from typing import TYPE_CHECKING, Any
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from paxos.core.replica import ReplicaStatus
     from paxos.runtime.departure import Removal
     from paxos.runtime.snapshots import Progress
+    from statemachines.quota import Usage
 
 DISTRIBUTION = "multipaxos"
 
@@ -69,6 +70,8 @@ class ShellStatus:
         served_bytes: Of snapshots, to peers and clients, since the node was opened.
         troubles: By node, why the last attempt to connect to it failed.
         removal: What is known of this node's removal, if it was removed.
+        quotas: The usage and limits of each state machine that has a quota.
+        is_edge: Whether the node is an edge, which follows another cluster.
     """
 
     cluster: str
@@ -92,6 +95,8 @@ class ShellStatus:
     served_bytes: int
     troubles: Mapping[NodeId, str]
     removal: Removal | None = None
+    quotas: Mapping[str, Usage] = field(default_factory=dict)
+    is_edge: bool = False
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, shell: ShellStatus) -> dict[str, Any]:
@@ -124,6 +129,8 @@ def status_fields(replica: ReplicaStatus, digest: bytes, shell: ShellStatus) -> 
         },
         **_membership_fields(replica, shell),
         **_snapshot_fields(replica, shell),
+        "quotas": {name: usage._asdict() for name, usage in shell.quotas.items()},
+        "is_edge": shell.is_edge,
         "certificate": _certificate_fields(shell.url),
         "cpu_s": time.process_time(),
         "clock": time.time(),

@@ -68,7 +68,13 @@ LINES = (
     ),
     Line(
         "statemachines",
-        ours=("paxos.core.errors", "paxos.core.state_machine", "paxos.input", "statemachines"),
+        ours=(
+            "paxos.core.config.FEATURE_QUOTAS",
+            "paxos.core.errors",
+            "paxos.core.state_machine",
+            "paxos.input",
+            "statemachines",
+        ),
         refused=REAL_WORLD | {"multiprocessing", "os", "random"},
         # The client's side of the task log: workers run beside a cluster, not in it.
         apart=(

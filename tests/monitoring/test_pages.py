@@ -25,6 +25,7 @@ from paxos.runtime.snapshots import Progress
 from paxos.security.credentials import listening
 from paxos.security.identity import Identity, Role
 from paxos.transport import TransportError
+from statemachines.edge_config import EdgeConfig
 from tests.docs.pages import ROOT
 from tests.runtime.conftest import Ledger
 
@@ -121,7 +122,7 @@ async def test_node_that_fetches_a_snapshot_or_was_removed_is_not_ready(
 async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
     """Return every metric of a node with a certificate whose log is on a disk."""
     async with paxos.open_node(
-        paxos.memory_cluster(1), 1, machines={"ledger": Ledger()}
+        paxos.memory_cluster(1), 1, machines={"config": EdgeConfig()}
     ) as running:
         shown = SimpleNamespace(own=Identity(Role.NODE, "1", ends=2e9))
         monkeypatch.setitem(listening, running.url, shown)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.state_machine import CommandFailed, Guarded, Need, Stamp
+from paxos.core.state_machine import CommandFailed, Guarded, Need, Ownership, Stamp
 from statemachines import edge_config_client as config
 from statemachines import edge_config_format as config_form
 from statemachines import edge_config_lease_requests as leases
@@ -51,6 +51,7 @@ BRANCHES = config.transaction_command(
             [
                 *(Need("read", CODEC), WRITE, Need("lease", FPS)),
                 *(Need("read", "a"), Need("write", "b")),
+                Ownership("", "lease 1", (Need("lease", FPS),)),
             ],
         ),
         (request(1, config_form.COMPACT, 1), [Need("administer")]),
@@ -170,5 +171,5 @@ def test_nonsense_is_refused_as_that_or_names_what_it_touches(
             needs = list(ask(request(1, kind, *rest)))
         except CommandFailed:
             continue
-        assert needs
+        assert needs or (kind, rest) == (config_form.TRANSACTION, [[], [], []])  # touches nothing
         assert all(each.path is None or type(each.path) is str for each in needs)

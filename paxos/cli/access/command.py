@@ -35,6 +35,8 @@ from paxos.security.tokens import hash_of, new_token
 
 T = TypeVar("T")
 
+_TASK_LOG = "statemachines.task_log:TaskLog"
+
 EXAMPLES = [
     ("the first right is your own", "paxos access grant admin administer"),
     (
@@ -246,14 +248,20 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
     """
     (asked,) = _meant(who, right, path, machine)
 
-    async def find(rights: Access) -> tuple[bool, Grant | None]:
-        told = await rights.mine()
-        if told.me != who or not told.rights.grants:
-            told = await rights.everything()
+    async def find() -> tuple[bool, Grant | None]:
+        async with open_client(target) as client:
+            with _names_needed():
+                told = await Access(client).mine()
+                if told.me != who or not told.rights.grants:
+                    told = await Access(client).everything()
+            told.rights.feature = (await client.governing()).configuration.feature
+        if target.file is not None:
+            machines = target.file.machines
+            told.rights.task_logs = [name for name in machines if machines[name] == _TASK_LOG]
         need = Need(asked.right, asked.path)
         return bool(told.rights.grants), told.rights.why(who, machine, need)
 
-    has_rights, found = _ask(target, find)
+    has_rights, found = run(find)
     allowed = found is not None or not has_rights
     if target.json:
         print_json(

@@ -54,7 +54,7 @@ EXAMPLES = [
 @click.option(
     "--check",
     is_flag=True,
-    help="End with status 1 without a leader, with a voter that does not answer, or a full disk.",
+    help="Exit with status 1 if there is no leader, a voter is down, or a disk or quota is full.",
 )
 def status(target: Target, check: bool) -> None:
     """Show every replica: role, progress, digest, disk.

@@ -1,0 +1,73 @@
+"""``paxos quota``: shows and changes the storage quota of a built-in state machine."""
+
+from __future__ import annotations
+
+import click
+
+from paxos.cli.connect import open_client, run
+from paxos.cli.exits import CommandError, Exit
+from paxos.cli.options import Target, client_options
+from paxos.cli.outcomes import changes
+from paxos.cli.output import bytes_text, print_json, print_table
+from paxos.cli.task.options import SIZE
+from paxos.cli.teaching import TaughtCommand
+from paxos.core.config import FEATURE_QUOTAS
+from paxos.core.state_machine import CommandFailed
+from statemachines.quota import Usage, decode_usage, quota_command, quota_query
+
+EXAMPLES = [
+    ("show the usage of the configuration store", "paxos quota"),
+    ("allow more keys and values", "paxos quota --state 4GiB"),
+    ("keep more finished tasks", "paxos quota --machine tasks --history 1GiB"),
+]
+
+
+@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.option(
+    "--machine",
+    default="config",
+    show_default=True,
+    metavar="NAME",
+    help="A configuration store or a task log.",
+)
+@click.option("--state", callback=SIZE, metavar="SIZE", help="Set the limit for current data.")
+@click.option("--history", callback=SIZE, metavar="SIZE", help="Set the limit for history.")
+@client_options
+def quota(target: Target, *, machine: str, state: int | None, history: int | None) -> None:
+    """Show or change how much data a state machine may hold.
+
+    The state is the current keys and values, or the unfinished tasks. At its limit, commands that
+    add data are refused; reads and deletes still work. History is overwritten and deleted values,
+    or finished tasks. Above its limit, the oldest entries are discarded. Every replica keeps both
+    in memory.
+    """
+    if 0 in (state, history):
+        raise click.UsageError("a limit must be at least 1 byte")
+
+    async def ask() -> Usage:
+        async with open_client(target) as client:
+            try:
+                if state is None and history is None:
+                    _, answer = await client.query(machine, quota_query())
+                else:
+                    _, answer = await client.execute(machine, quota_command(state, history))
+            except CommandFailed as error:
+                if not str(error).startswith("malformed: unknown"):
+                    raise
+                raise CommandError(
+                    Exit.REFUSED,
+                    f"quotas need a cluster at feature level {FEATURE_QUOTAS}",
+                    "Upgrade every node, then run `paxos upgrade`. Ask the cluster, not an edge.",
+                ) from error
+            return decode_usage(answer)
+
+    with changes(target):
+        usage = run(ask)
+    if target.json:
+        print_json({"machine": machine, **usage._asdict()})
+        return
+    rows = [
+        ["state", bytes_text(usage.state_bytes), bytes_text(usage.state_bytes_max)],
+        ["history", bytes_text(usage.history_bytes), bytes_text(usage.history_bytes_max)],
+    ]
+    print_table((machine, "used", "limit"), rows)

@@ -1,0 +1,46 @@
+"""Quotas and the feature level as an operator sees them, on real processes."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from paxos.core.config import FEATURE
+from tests.cli.replicas import objects, replicas
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
+
+
+def test_status_warns_until_the_upgrade_and_then_reports_a_full_quota(tmp_path):
+    with replicas(tmp_path / "c") as cluster:
+        text = cluster.config.read_text()
+        cluster.config.write_text(re.sub(rf"(?m)^feature = {FEATURE}", "feature = 4", text))
+        cluster.start(1, 2, 3)
+        cluster.leader()
+        pending = cluster("status", "--check")
+        assert pending.exit_code == 0
+        assert "paxos upgrade" in " ".join(pending.stderr.split())
+        refused = cluster("quota", "--state", "1KiB")
+        assert refused.exit_code == 1
+        assert "paxos upgrade" in refused.stderr
+
+        assert cluster("upgrade").exit_code == 0
+        assert "upgrade" not in cluster("status").stderr
+        assert objects(cluster("quota", "--state", "1KiB", "--json"))[0]["state_bytes_max"] == 1024
+        assert cluster("config", "put", "a", "x" * 1000).exit_code == 0
+        full = cluster("config", "put", "b", "1")
+        assert full.exit_code == 1
+        assert "quota exceeded" in full.stderr
+        checked = cluster("status", "--check")
+        assert checked.exit_code == 1
+        assert "paxos quota --machine config" in " ".join(checked.stderr.split())
+
+        # A replay must switch rules at the same slot as the first run did.
+        digest = cluster.wait_equal()
+        cluster.kill(1)
+        cluster.start(1)
+        assert cluster.wait_equal() == digest
+        assert cluster("config", "delete", "a").exit_code == 0
+        assert cluster("config", "put", "b", "1").exit_code == 0
+        assert cluster("status", "--check").exit_code == 0
