@@ -5,8 +5,12 @@ forgotten votes. It cannot tell; its peers can, because heartbeats name how far 
 reaches. What is kept here is told to each peer by the handshake, before anything else, and the peer
 judges itself. It guards invariant 2 (a promise is never forgotten) beyond what one disk can.
 
-What is kept goes to disk beside the next write that leaves anyway, and again after the log was
-compacted. It is about other nodes' disks, not about the replicated state: no snapshot has it.
+Every start of a node adds a batch to its log. A peer records the first position that it hears on a
+new connection with a write of its own, so even an idle peer detects any copy taken before that
+start. Later positions are only added to other writes, because each write moves this node's own
+position: idle nodes would otherwise record each other's writes for ever. All positions are written
+again after the log is compacted. This is about other nodes' disks, not about the replicated state:
+no snapshot has it.
 """
 
 from __future__ import annotations
@@ -26,12 +30,19 @@ class PeerLogs:
 
     Attributes:
         unwritten: Whether something is to be written with the next records.
+        urgent: Whether it needs a write of its own: a peer may have restarted.
     """
 
     def __init__(self, known: Mapping[Voter, LogEnd]) -> None:
         self._known = dict(known)
         self._due: dict[Voter, None] = {}
+        self._connected: set[Voter] = set()  # peers not heard to advance since they connected
         self.unwritten = False
+        self.urgent = False
+
+    def connected(self, peer: Voter) -> None:
+        """Note a new connection, which may come from a new start of the peer."""
+        self._connected.add(peer)
 
     def of(self, peer: Voter) -> LogEnd:
         """Return how far a peer's log reached, or NO_LOG_END if nobody said."""
@@ -43,6 +54,9 @@ class PeerLogs:
             self._known[peer] = end
             self._due[peer] = None
             self.unwritten = True
+            if peer in self._connected:
+                self._connected.remove(peer)
+                self.urgent = True
 
     def repeat(self, members: Iterable[Voter]) -> None:
         """What was written may leave the log: write it again, of whoever is a member still."""
@@ -55,5 +69,5 @@ class PeerLogs:
         """Return the records that are due: they are being written now."""
         records = tuple(PeerLogRecord(peer, self._known[peer]) for peer in self._due)
         self._due.clear()
-        self.unwritten = False
+        self.unwritten = self.urgent = False
         return records

@@ -380,8 +380,9 @@ class Replica:
             self._after_deciding(now, out)
 
     def _write_peer_logs(self, out: list[Effect]) -> None:
-        """Write what is known of others' logs beside what leaves anyway, never by itself."""
-        if not any(isinstance(effect, Persist) and effect.records for effect in out):
+        """Add the peers' log positions to another write, or write them alone if it is urgent."""
+        alone = self.peer_logs.urgent and not self.agreement.disk_full
+        if not alone and not any(isinstance(each, Persist) and each.records for each in out):
             return
         if self.acceptor.compacted_through > self._repeated_at:
             self._repeated_at = self.acceptor.compacted_through
@@ -1028,6 +1029,7 @@ class Replica:
 
     def _on_peer_connected(self, event: PeerConnected, now: Instant, out: list[Effect]) -> None:
         self.elector.handle_connected(now)
+        self.peer_logs.connected(event.peer)
         self.elector.runs(event.peer, event.python)
         self.administration.connected(event.peer, event.feature)
         out.extend(self.agreement.resend_to(event.peer))

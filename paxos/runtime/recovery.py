@@ -7,15 +7,25 @@ damaged only hides what can be had from peers again, and the node runs and says 
 
 from __future__ import annotations
 
+import secrets
 from typing import TYPE_CHECKING, NamedTuple
 
+from paxos.core.ballot import Ballot
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd, SnapshotName
-from paxos.core.records import Recovered, replay
+from paxos.core.records import Recovered, WatermarkRecord, replay
 from paxos.core.snapshot import Snapshot
 from paxos.runtime.snapshots import stored_snapshot
 from paxos.snapshot_format import SnapshotInvalid
-from paxos.storage.base import Damage, DataDamaged, Identity, Storage, StorageError, WrongIdentity
+from paxos.storage.base import (
+    Damage,
+    DataDamaged,
+    Identity,
+    Storage,
+    StorageError,
+    StorageFull,
+    WrongIdentity,
+)
 from paxos.storage.past import KnowsItsPast, WentBack
 
 if TYPE_CHECKING:
@@ -69,7 +79,23 @@ def recover(storage: Storage, identity: Identity) -> Recovery:
     told = recovered.peer_logs.get(Voter(identity.node, identity.incarnation))
     if told is not None and isinstance(storage, KnowsItsPast) and storage.lacks(told):
         raise older_copy(identity.node, told, "it was told when it ran last")
+    if isinstance(storage, KnowsItsPast):
+        _mark_start(storage, identity.node)
     return Recovery(recovered, findings)
+
+
+def _mark_start(storage: Storage, node: NodeId) -> None:
+    """Write a batch that no copy of this log has, and that no other start of a copy can write.
+
+    Peers record its position, and so detect every copy that was taken before this start. The batch
+    is a watermark through slot 0, which every release can read and ignores. Its ballot is random,
+    because a SQLite log identifies a batch by its checksum.
+    """
+    storage.append([WatermarkRecord(Ballot(secrets.randbits(62), node), 0)])
+    try:
+        storage.sync()
+    except StorageFull:
+        pass  # it stays staged: the node serves reads, and writes it with its first vote
 
 
 def older_copy(node: NodeId, end: LogEnd, source: str) -> WentBack:

@@ -35,7 +35,12 @@ def copy_and_write_on(cluster: Replicas, copy: Path) -> None:
 def known_of(cluster: Replicas) -> int:
     """Let node 1 write once more; return how far it has noted that the log of node 3 reached."""
     assert cluster("config", "put", "other", "value").exit_code == Exit.DONE
-    noted = replay(read_directory(cluster.data(1)).loaded.records).peer_logs
+    return recorded_by(cluster, 1)
+
+
+def recorded_by(cluster: Replicas, node: int) -> int:
+    """Return the last batch of node 3 that another node has recorded on its disk."""
+    noted = replay(read_directory(cluster.data(node)).loaded.records).peer_logs
     return max((end.batch for peer, end in noted.items() if peer.node == 3), default=0)
 
 
@@ -106,3 +111,34 @@ def test_copy_from_which_nothing_is_missing_runs_on(tmp_path: Path, storage: str
             assert cluster.end(3) == 0
             cluster.start(3)
             cluster.wait_equal()
+
+
+@pytest.mark.parametrize("storage", STORAGES)
+def test_copy_is_detected_by_an_idle_peer_that_only_saw_a_later_start(
+    tmp_path: Path, storage: str
+) -> None:
+    copy = tmp_path / "copy"
+    with replicas(tmp_path / "c", storage=storage) as cluster:
+        cluster.start(1, 2)
+        assert cluster("config", "put", "site", "old").exit_code == Exit.DONE
+        cluster.start(3)  # last, so that it does not lead: its restart causes no election
+        cluster.wait_equal()
+        assert cluster.end(3) == 0
+        shutil.copytree(cluster.data(3), copy)
+        cluster.start(3)
+        held = read_directory(copy).batches
+        wait_until(lambda: recorded_by(cluster, 2) > held, "node 2 records the start of node 3", 20)
+        cluster.kill(2)
+        assert cluster("config", "put", "site", "new").exit_code == Exit.DONE
+        cluster.kill(1, 3)
+        put_back(cluster, copy)
+        # Starts in isolation add batches to the copy, which must not pass for those it lacks.
+        for _ in range(2):
+            cluster.start(3)
+            assert cluster.end(3) == 0
+        cluster.start(2)
+        cluster.spawn(3)
+        assert cluster.wait_end(3) == Exit.DAMAGED
+        assert "went back" in cluster.log(3)
+        cluster.start(1)
+        assert value(cluster) == "new"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from paxos.core.ballot import BALLOT_ZERO
 from paxos.core.effects import Persist
-from paxos.core.events import Received
+from paxos.core.events import DiskFull, PeerConnected, Received
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import NO_LOG_END, Heartbeat, LogEnd, OpenSession
 from paxos.core.peer_logs import PeerLogs
@@ -47,13 +47,27 @@ def test_ends_of_members_alone_are_written_again() -> None:
 def test_end_of_a_peers_log_is_written_beside_the_next_record_and_found_again() -> None:
     cluster, leader = started()
     node, other = others(cluster, leader)
-    assert tell(cluster, node, other, FAR) == []  # never by itself
+    tell(cluster, node, other, NEAR)  # the first position on a connection is written at once
+    assert tell(cluster, node, other, FAR) == []
     cluster.submit(leader, 7, OpenSession(1))
     cluster.run(0.1)
     assert PeerLogRecord(cluster.identity[other], FAR) in cluster.log[node]
     assert replay(cluster.log[node]).peer_logs == {cluster.identity[other]: FAR}
     cluster.stop(node)
     assert cluster.start(node).peer_logs.of(cluster.identity[other]) == FAR
+
+
+def test_first_new_position_on_a_connection_gets_a_write_of_its_own_once_there_is_room() -> None:
+    cluster, leader = started()
+    node, other = others(cluster, leader)
+    peer = cluster.identity[other]
+    cluster.react(node, PeerConnected(peer))
+    assert tell(cluster, node, other, NEAR) == [Persist((PeerLogRecord(peer, NEAR),), ())]
+    cluster.react(node, PeerConnected(peer))
+    assert tell(cluster, node, other, NEAR) == []
+    cluster.react(node, DiskFull(True))
+    assert tell(cluster, node, other, FAR) == []
+    assert Persist((PeerLogRecord(peer, FAR),), ()) in cluster.react(node, DiskFull(False))
 
 
 def test_ends_of_logs_are_written_again_once_the_log_that_held_them_is_compacted() -> None:
