@@ -131,7 +131,8 @@ class EdgeConfigLimits:
         lease_keys_max: Keys that hang on one lease: they are deleted in one step.
         lease_length_max: The longest lease, in microseconds: 366 days.
         state_bytes_max: The quota for all current keys and values, until a command changes it.
-        history_bytes_max: The quota for overwritten and deleted values, likewise.
+        history_bytes_max: The quota for overwritten and deleted values, likewise. It is a little
+            below a power of two, because the distance between snapshots doubles at each of those.
     """
 
     key_bytes_max: int = 1024
@@ -146,7 +147,7 @@ class EdgeConfigLimits:
     lease_keys_max: int = 1000
     lease_length_max: int = 366 * 86_400 * 1_000_000
     state_bytes_max: int = 2 * 1024**3
-    history_bytes_max: int = 64 * 1024**2
+    history_bytes_max: int = 30 * 1024**2
 
 
 DEFAULT_LIMITS: Final = EdgeConfigLimits()

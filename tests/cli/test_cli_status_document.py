@@ -79,6 +79,8 @@ def test_status_has_the_fields_that_scripts_rely_on() -> None:
         "syncs": 40,
         "sync_s": 0.5,
         "cpu_s": 1.5,
+        "quotas": None,
+        "is_edge": None,
     }
 
 

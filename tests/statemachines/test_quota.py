@@ -49,7 +49,7 @@ def test_history_of_one_large_key_is_limited_in_bytes_by_default():
     store, put = EdgeConfig(), config.put_command("model", bytes(MIB))
     for _ in range(100):
         store.apply(put, at())
-    assert 60 * MIB < snapshot_bytes(store) < 66 * MIB
+    assert 28 * MIB < snapshot_bytes(store) < 32 * MIB
     with pytest.raises(CommandFailed, match="compacted"):
         store.query(config.get_query("model", 1))
 
