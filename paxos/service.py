@@ -139,6 +139,22 @@ def open_storage(cluster: ClusterFile, node: NodeId) -> Storage:
     return open_segments(directory, identity)
 
 
+def _open_checked(
+    cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
+) -> Storage:
+    """Open the log of ``node``, unless ``machines`` cannot replay it. Blocking."""
+    from paxos.runtime.replay_check import check_directory
+
+    storage = open_storage(cluster, node)
+    if cluster.storage != "memory" and cluster.node(node).part != "witness":
+        try:
+            check_directory(cluster.data_directory(node), machines)
+        except BaseException:
+            storage.close()
+            raise
+    return storage
+
+
 _memory_logs: dict[Identity, MemoryStorage] = {}
 """The logs of all clusters in memory: what a disk is to other clusters. A node that was opened anew
 with an empty log would have forgotten its votes, and could undo decisions."""
@@ -207,7 +223,7 @@ async def open_node(
     for name, machine in machines.items():
         check_machine(name, machine)
     if storage is None:
-        storage = await trio.to_thread.run_sync(open_storage, cluster, node)
+        storage = await trio.to_thread.run_sync(_open_checked, cluster, node, machines)
     transport_for = transports_for(cluster, transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}

@@ -29,6 +29,7 @@ from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.machine_client import Level, MachineClient
 from statemachines.machine_requests import AnswerInvalid, RequestInvalid
 from statemachines.snapshot_records import cut_records, read_records
+from statemachines.typed_schema import defaults_used, schema_of
 from statemachines.typed_values import (
     ITEMS_MAX,
     Form,
@@ -160,6 +161,7 @@ class Machine(Generic[S]):
         for each in named.values():  # now, not when the first one comes
             form_of(each)
             _result_form(each)
+        self._schema = {name: schema_of(each) for name, each in self._commands.items()}
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command; return its result as bytes."""
@@ -170,6 +172,35 @@ class Machine(Generic[S]):
         """Answer a query, as bytes."""
         request = _request_of(query, self._queries)
         return to_bytes(_result_form(type(request)).pack(request.answer(self.state)))
+
+    def command_schema(self) -> dict[str, Any]:
+        """Return a JSON description of the commands, which a node stores beside its log."""
+        return self._schema
+
+    def replay_error(self, command: bytes, previous: dict[str, Any] | None) -> str:
+        """Return why a logged command would not be replayed as it was applied, or ``""``.
+
+        Args:
+            command: The command, as it is in the log.
+            previous: The ``command_schema`` of the code that ran last. If it is None, every
+                well-formed request other than a query is assumed to have been applied.
+        """
+        try:
+            name, fields = from_bytes(command, ITEMS_MAX)
+            if type(name) is not str or type(fields) is not dict:
+                return ""
+            before = {} if previous is None else defaults_used(previous[name], fields, name)
+        except (KeyError, TypeError, ValueError):
+            return ""  # the previous code refused it too
+        if name not in self._schema:
+            is_query = previous is None and name in self._queries
+            return "" if is_query else f"there is no command named {name!r}"
+        try:
+            now = defaults_used(self._schema[name], fields, name)
+        except Mismatch as mismatch:
+            return str(mismatch)
+        changed = [path for path, default in before.items() if now.get(path, default) != default]
+        return f"the default of {changed[0]} has changed" if changed else ""
 
     def snapshot(self) -> Iterable[bytes]:
         """Return the state as it is now; its chunks may be read later."""

@@ -21,7 +21,7 @@ and does so again for each of up to 1,024 in each other: 80 MB at worst."""
 
 _BIG_INT = 1  # msgpack's own integers have 64 bits
 
-_SCALARS: dict[object, tuple[type, ...]] = {
+SCALARS: dict[type, tuple[type, ...]] = {
     NoneType: (NoneType,),
     bool: (bool,),
     int: (int, bool),  # as type checkers have it: and what was True stays True
@@ -57,8 +57,8 @@ def form_of(annotation: Any, within: tuple[type, ...] = ()) -> Form:
     Raises:
         TypeError: It allows values that are not among those of this module.
     """
-    if annotation in _SCALARS:
-        return _scalar(annotation.__name__, _SCALARS[annotation])
+    if annotation in SCALARS:
+        return _scalar(annotation.__name__, SCALARS[annotation])
     kind, inner = get_origin(annotation), get_args(annotation)
     if kind is tuple and inner:
         if inner[-1] is Ellipsis:
@@ -67,7 +67,7 @@ def form_of(annotation: Any, within: tuple[type, ...] = ()) -> Form:
     if kind in (Union, UnionType) and len(inner) == 2 and NoneType in inner:
         return _optional(form_of(inner[0] if inner[1] is NoneType else inner[1], within))
     if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
-        return _record(annotation, _fields_of(annotation, within))
+        return _record(annotation, fields_of(annotation, within))
     raise TypeError(f"{annotation} cannot be replicated; these can: {_ALLOWED}")
 
 
@@ -157,7 +157,8 @@ def _record(made: type, fields: Sequence[_Field]) -> Form:
     return Form(pack, unpack)
 
 
-def _fields_of(made: type, within: tuple[type, ...]) -> list[_Field]:
+def fields_of(made: type, within: tuple[type, ...] = ()) -> list[_Field]:
+    """Return the fields of a dataclass, or raise TypeError if it cannot be replicated."""
     name = made.__qualname__
     if made in within:
         raise TypeError(f"{name} holds others of its kind: there would be no end to its depth")

@@ -28,6 +28,7 @@ from paxos.core.records import Held, replay
 from paxos.core.snapshot import Snapshot
 from paxos.core.value import Value
 from paxos.operations.plans import PlanRefused
+from paxos.runtime.replay_check import SCHEMAS_NAME, check_values
 from paxos.snapshot_format import read
 from paxos.storage.base import Damage, Identity
 from paxos.storage.reading import read_directory, read_snapshot_file
@@ -255,11 +256,17 @@ def recovered_state(file: ClusterFile, remains: Remains) -> Snapshot:
 
     Raises:
         MachineInvalid: A state machine cannot be loaded.
+        ConfigurationInvalid: A state machine cannot decode a command that it once applied.
         SnapshotInvalid: The survivor's snapshot is damaged after all.
     """
     limits = file.limits
+    machines = service.load_machines(file.machines)
+    directories = [survivor.directory for survivor in remains.survivors]
+    # A witness records no schemas; neither did release 0.3.0.
+    for directory in [d for d in directories if (d / SCHEMAS_NAME).exists()] or directories[:1]:
+        check_values(directory, machines, remains.values)
     executor = Executor(
-        service.load_machines(file.machines),
+        machines,
         codec.unpack_batch,
         limits.sessions_max,
         limits.session_requests_max,

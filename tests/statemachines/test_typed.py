@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,6 +18,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.testing.state_machine_suite import Exercise, check_state_machine
 from statemachines.machine_requests import AnswerInvalid, RequestInvalid
 from statemachines.snapshot_records import SnapshotDamaged
+from statemachines.typed_schema import defaults_used, schema_of
 from statemachines.typed_values import Mismatch, form_of, from_bytes, to_bytes
 from tests.statemachines.typed_stock import Add, Find, Item, Place, Remove, Stock, machine
 
@@ -80,6 +82,21 @@ def test_value_that_was_written_is_read_as_it_was_type_and_all(pair: tuple[Any, 
     form = form_of(annotation)
     read = form.unpack(from_bytes(to_bytes(form.pack(value))))
     assert (read, repr(read)) == (value, repr(value))
+
+
+@given(values, values)
+def test_stored_schema_accepts_exactly_what_the_decoder_does(first, second) -> None:
+    (annotation, _), (other, value) = first, second
+    schema = json.loads(json.dumps(schema_of(annotation)))
+    plain = from_bytes(to_bytes(form_of(other).pack(value)))
+    defaults_used(schema_of(other), plain, "value")
+    try:
+        form_of(annotation).unpack(plain)
+    except Mismatch:
+        with pytest.raises(Mismatch):
+            defaults_used(schema, plain, "value")
+    else:
+        defaults_used(schema, plain, "value")
 
 
 @dataclass(frozen=True)

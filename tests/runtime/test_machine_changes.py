@@ -1,0 +1,165 @@
+"""A node refuses to start if changed code cannot replay the commands in its log."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, make_dataclass, replace
+
+import pytest
+
+import paxos
+from paxos import cluster as cluster_file
+from paxos import typed
+from paxos.operations import survivors
+from paxos.testing.processes import free_base_port
+
+pytestmark = pytest.mark.costly
+
+
+@dataclass
+class Stock:
+    count: int = 0
+
+
+@dataclass(frozen=True)
+class Count(typed.Query[Stock, int]):
+    def answer(self, state):
+        return state.count
+
+
+class Adds(typed.Command[Stock, int]):
+    def apply(self, state, at):
+        state.count += next(iter(vars(self).values())) * getattr(self, "packs", 1)
+        return state.count
+
+
+def command(name="Restock", *fields):
+    fields = fields or [("amount", int), ("packs", int, field(default=1))]
+    return make_dataclass(name, fields, bases=(Adds,), frozen=True)
+
+
+Restock = command()
+
+
+@pytest.fixture(params=["segments", "sqlite"])
+def file(request, tmp_path):
+    return cluster_file.found(
+        tmp_path / "c",
+        replicas=1,
+        machines={"stock": "unused:unused"},
+        storage=request.param,
+        base_port=free_base_port(1),
+    )
+
+
+def node_with(file, *commands, name="stock"):
+    machines = {name: typed.Machine(Stock, Count, *commands)}
+    return paxos.blocking.open_node(file, 1, machines=machines)
+
+
+def restock(file):
+    # The last command of a run is accepted on disk, but not yet marked as decided there.
+    with node_with(file, Restock) as node:
+        assert typed.BlockingClient(node.client, "stock").submit(Restock(100)) == 100
+
+
+def count(file, *commands):
+    with node_with(file, *commands) as node:
+        return typed.BlockingClient(node.client, "stock").read(Count())
+
+
+def contents(file):
+    paths = file.data_directory(1).iterdir()
+    return {path.name: path.read_bytes() for path in paths if path.name != "lock"}
+
+
+CHANGES = {
+    "class renamed": command("AddStock"),
+    "field renamed": command("Restock", ("n", int), ("packs", int, field(default=1))),
+    "type changed": command("Restock", ("amount", str), ("packs", int, field(default=1))),
+    "required field added": command("Restock", ("amount", int), ("shelf", int)),
+    "default changed": command("Restock", ("amount", int), ("packs", int, field(default=2))),
+}
+
+
+@pytest.mark.parametrize("changed", CHANGES.values(), ids=CHANGES)
+def test_node_refuses_to_start_names_the_command_and_leaves_its_data_alone(file, changed):
+    restock(file)
+    before = contents(file)
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"'stock'.*slot \d+.*Restock"):
+        count(file, changed)
+    assert contents(file) == before
+    assert count(file, Restock) == 100
+
+
+def test_renamed_state_machine_is_refused(file):
+    restock(file)
+    with (
+        pytest.raises(paxos.ConfigurationInvalid, match=r"'stock'.*does not run"),
+        node_with(file, Restock, name="inventory"),
+    ):
+        pass
+    assert count(file, Restock) == 100
+
+
+def test_new_commands_and_optional_fields_can_be_added_and_removed_while_unused(file):
+    restock(file)
+    wider = command(
+        "Restock", ("amount", int), ("packs", int, field(default=1)), ("by", str, field(default=""))
+    )
+    assert count(file, wider, command("Other")) == 100
+    assert count(file, Restock) == 100
+
+
+def refuse_unknown_requests(file):
+    with node_with(file, Restock) as node:
+        for data in (typed.request_bytes(command("Later")(1)), typed.request_bytes(Count()), b"?"):
+            with pytest.raises(paxos.CommandFailed):
+                node.client.submit("stock", data)
+        with pytest.raises(paxos.CommandFailed):
+            node.client.submit("misspelled", b"?")
+
+
+def test_commands_that_were_refused_as_unknown_never_block_a_start(file):
+    restock(file)
+    refuse_unknown_requests(file)
+    assert count(file, Restock) == 100
+    assert count(file, Restock, command("Other")) == 100
+
+
+def test_command_can_be_removed_once_a_snapshot_covers_it(file):
+    restock(file)
+    with node_with(file, Restock) as node:
+        assert typed.BlockingClient(node.client, "stock").read(Count()) == 100
+        node.client.take_snapshot(node.url)
+    assert count(file, command("AddStock")) == 100
+
+
+def test_directory_of_an_older_release_is_checked_without_a_schema_file(file):
+    restock(file)
+    (file.data_directory(1) / "machines.json").unlink()
+    with pytest.raises(paxos.ConfigurationInvalid, match="Restock"):
+        count(file, command("AddStock"))
+    assert count(file, Restock) == 100
+
+
+def test_operator_can_confirm_that_an_older_release_refused_the_command_too(file):
+    restock(file)
+    refuse_unknown_requests(file)
+    schemas = file.data_directory(1) / "machines.json"
+    schemas.unlink()
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"Later.*empty file .*machines\.json"):
+        count(file, Restock)
+    schemas.touch()
+    assert count(file, Restock) == 100
+
+
+def renamed():
+    return typed.Machine(Stock, Count, command("AddStock"))
+
+
+def test_disaster_recovery_refuses_code_that_cannot_replay_the_log(file):
+    restock(file)
+    file = replace(file, machines={"stock": f"{__name__}:renamed"})
+    remains = survivors.sum_up(file, survivors.read_survivors(file, [file.data_directory(1)]))
+    with pytest.raises(paxos.ConfigurationInvalid, match="Restock"):
+        survivors.recovered_state(file, remains)
