@@ -63,7 +63,7 @@ def _defaults(schema: Schema, plain: Any, path: str) -> Iterator[tuple[str, str]
         case {"tuple": inner} if type(plain) is tuple and len(plain) == len(inner):
             for position, item in enumerate(plain):
                 yield from _defaults(inner[position], item, f"{path}[{position}]")
-        case {"fields": fields} if type(plain) is dict:
+        case {"fields": dict(fields)} if type(plain) is dict:
             for name in plain:
                 if name not in fields:
                     raise Mismatch(f"{path} has no field {name!r}")
