@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import math
 import ssl
+import time
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from paxos.core.errors import ensure
 from paxos.security.credentials import Credentials, Expelled, trusting
-from paxos.security.identity import Identity, Role, identify
+from paxos.security.identity import Identity, Role
+from paxos.security.reloading import Reloading
 from paxos.security.revoked import read_revoked
 from paxos.security.settings import CredentialFiles
 from paxos.security.tokens import frame_of
@@ -34,17 +37,21 @@ class Bearer(Credentials):
     def __init__(self, files: CredentialFiles, token: str) -> None:
         self._files = files
         self._token = token
-        self._context = trusting(files, ssl.PROTOCOL_TLS_CLIENT)
-        self._revoked = read_revoked(files.revoked)
+        self._looked = time.monotonic()
+        trust = partial(trusting, files, ssl.PROTOCOL_TLS_CLIENT)
+        self._context = Reloading([files.authority], trust)
+        self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
         """Return what a new connection is encrypted with."""
         ensure(not listening, "a node shows its certificate, and no token")
-        return self._context
+        self._refresh()
+        return self._context.value
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
         """Return whom the other side's certificate speaks for."""
-        return identify(certificate, self._files.cluster, self._files.names, self._revoked)
+        self._refresh()
+        return self._identity(certificate)
 
     def watch(self, channel: Expelled) -> None:
         """Show the token on a new channel, whose other side has proved who it is."""
@@ -54,3 +61,8 @@ class Bearer(Credentials):
     def own(self) -> Identity:
         """Who this process is: the nodes know the name."""
         return Identity(Role.CLIENT, "with a token", math.inf)
+
+    def _refresh(self) -> None:
+        if self._is_due():
+            self._context.refresh()
+            self._revoked.refresh()

@@ -2,8 +2,8 @@
 
 Owns the files of certificates: they are read here, and read again once they change, so that a
 renewed certificate counts from the next connection on, without a restart. What cannot be used is
-refused at the start. Later it leaves what was there before in force, and the log says so. TLS 1.3
-only, and both sides must show a certificate, or a client a token, if the cluster knows any.
+refused at the start. Later it leaves what was there before in force, is logged, and is retried. TLS
+1.3 only, and both sides must show a certificate, or a client a token, if the cluster knows any.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from weakref import WeakSet
 import transports
 from paxos.runtime import handshake
 from paxos.security.identity import Identity, Role, identify
+from paxos.security.reloading import Reloading
 from paxos.security.revoked import read_revoked
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
 from paxos.security.tokens import ENVIRONMENT, shown_in
@@ -68,7 +69,6 @@ class _Loaded(NamedTuple):
     listening: ssl.SSLContext
     dialling: ssl.SSLContext
     own: Mapping[str, Any]
-    revoked: Mapping[str, str]
 
 
 class Credentials:
@@ -88,22 +88,24 @@ class Credentials:
 
     def __init__(self, files: CredentialFiles) -> None:
         self._files = files
-        self._marks = self._look()
         self._looked = time.monotonic()
-        self._loaded = _load(files)
+        paths = (files.certificate, files.key, files.authority)
+        self._tls = Reloading(paths, partial(_load, files))
+        self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
         self._channels: WeakSet[Expelled] = WeakSet()
-        self._judged = self._loaded.revoked, self.tokens
+        self._judged = self._revoked.value, self.tokens
         """The revoked ones, and the tokens, that all channels were held against."""
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
         """Return what a new connection is encrypted with."""
         self._refresh()
+        loaded = self._tls.value
         if not listening:
-            return self._loaded.dialling
+            return loaded.dialling
         # As long as there is no token, nobody gets further without a certificate.
         wanted = ssl.CERT_OPTIONAL if self.tokens else ssl.CERT_REQUIRED
-        self._loaded.listening.verify_mode = wanted
-        return self._loaded.listening
+        loaded.listening.verify_mode = wanted
+        return loaded.listening
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
         """Return whom the other side's certificate speaks for, as things stand now.
@@ -120,7 +122,7 @@ class Credentials:
                 return Identity(None, "somebody", math.inf, why)
             return Identity(Role.CLIENT, name, math.inf, token=token)
         self._refresh()
-        return identify(certificate, self._files.cluster, self._files.names, self._loaded.revoked)
+        return self._identity(certificate)
 
     def shown_token(self, frame: bytes) -> Mapping[str, Any]:
         """Return what stands for a certificate if the very first frame shows a token."""
@@ -145,7 +147,7 @@ class Credentials:
     def end_revoked(self) -> None:
         """End the channels whose other side's certificate or token was revoked meanwhile."""
         self._refresh()
-        present = self._loaded.revoked, self.tokens
+        present = self._revoked.value, self.tokens
         if present == self._judged:
             return
         self._judged = present
@@ -157,7 +159,8 @@ class Credentials:
     @property
     def own(self) -> Identity:
         """Whom this process' certificate speaks for."""
-        return self.identify(self._loaded.own)
+        self._refresh()
+        return self._identity(self._tls.value.own)
 
     @property
     def lets_in_plain(self) -> bool:
@@ -169,31 +172,26 @@ class Credentials:
         """Whether a proxy may stand in front of the nodes that this process dials."""
         return self.own.role is not Role.NODE
 
-    def _refresh(self) -> None:
+    def _is_due(self) -> bool:
+        """Whether to check the files now: at most once in ``LOOK_INTERVAL_S``."""
         now = time.monotonic()
         if now < self._looked + LOOK_INTERVAL_S:
-            return
+            return False
         self._looked = now
-        marks = self._look()
-        if marks == self._marks:
+        return True
+
+    def _refresh(self) -> None:
+        if not self._is_due():
             return
-        self._marks = marks
-        from paxos.runtime.observe import logger  # clients log nothing, and start sooner without
+        # Separately: a certificate that cannot be used must not delay a revocation, or the reverse.
+        if any([self._tls.refresh(), self._revoked.refresh()]):
+            from paxos.runtime.observe import logger  # clients start sooner without
 
-        try:
-            self._loaded = _load(self._files)
-        except CredentialsInvalid as error:
-            logger().error("new certificates cannot be used, the old ones stay", why=str(error))
-        else:
-            logger().info("certificates read again", own=str(self.own), ends=day(self.own.ends))
+            own = self._identity(self._tls.value.own)
+            logger().info("certificates read again", own=str(own), ends=day(own.ends))
 
-    def _look(self) -> list[tuple[int, int, int] | None]:
-        files = self._files
-        return [
-            _mark(path)
-            for path in (files.certificate, files.key, files.authority, files.revoked)
-            if path is not None
-        ]
+    def _identity(self, certificate: Mapping[str, Any]) -> Identity:
+        return identify(certificate, self._files.cluster, self._files.names, self._revoked.value)
 
 
 def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[[], Credentials]:
@@ -259,20 +257,12 @@ def warning(identity: Identity, now: float) -> str:
     return f"the certificate of {identity} {when}: renew it"
 
 
-def _mark(path: Path) -> tuple[int, int, int] | None:
-    try:
-        found = path.stat()
-    except OSError:
-        return None
-    return found.st_ino, found.st_size, found.st_mtime_ns
-
-
 def _load(files: CredentialFiles) -> _Loaded:
     listening = _context(files, ssl.PROTOCOL_TLS_SERVER)
     # Nobody resumes a session here, and a ticket for a client that has gone breaks its connection.
     listening.num_tickets = 0
     dialling = _context(files, ssl.PROTOCOL_TLS_CLIENT)
-    return _Loaded(listening, dialling, _own(files, listening), read_revoked(files.revoked))
+    return _Loaded(listening, dialling, _own(files, listening))
 
 
 def trusting(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
@@ -297,13 +287,17 @@ def trusting(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
 
 def _context(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
     context = trusting(files, protocol)
+    _load_certificate(context, files)
+    return context
+
+
+def _load_certificate(context: ssl.SSLContext, files: CredentialFiles) -> None:
     try:
         context.load_cert_chain(files.certificate, files.key, password=_refuse_password)
     except OSError as error:
         raise _unusable(
             files.key or files.certificate, error, "a certificate and its key"
         ) from error
-    return context
 
 
 def _unusable(path: Path, error: OSError, wanted: str) -> CredentialsInvalid:
@@ -330,7 +324,7 @@ def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]
     naive = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     naive.check_hostname = False
     naive.verify_mode = ssl.CERT_NONE
-    naive.load_cert_chain(files.certificate, files.key, password=_refuse_password)
+    _load_certificate(naive, files)
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     showing = naive.wrap_bio(back, there)
     judging = listening.wrap_bio(there, back, server_side=True)
@@ -344,5 +338,9 @@ def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]
         raise CredentialsInvalid(
             f"{files.certificate}: nobody would take this certificate: {error.verify_message};"
             f" the authorities are those of {files.authority}"
+        ) from error
+    except ssl.SSLError as error:
+        raise CredentialsInvalid(
+            f"{files.certificate}: a TLS 1.3 handshake with this certificate fails: {error.reason}"
         ) from error
     return judging.getpeercert() or {}

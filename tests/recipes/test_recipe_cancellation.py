@@ -1,7 +1,5 @@
 """Each recipe is cancelled at each of its requests, in trio, asyncio and a plain thread."""
 
-
-
 from __future__ import annotations
 
 import asyncio

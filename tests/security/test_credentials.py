@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import itertools
+import ssl
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from paxos.security import credentials as module
+from paxos.security.bearer import Bearer
 from paxos.security.credentials import ENDS_SOON_S, Credentials, warning
 from paxos.security.identity import Identity, Role
 from paxos.security.revoked import read_revoked
@@ -41,10 +45,72 @@ def test_renewed_certificate_that_cannot_be_used_leaves_the_old_one(
     assert credentials.context(listening=False) is not context
 
 
+@pytest.mark.parametrize("error", [PermissionError(13, "denied"), ssl.SSLError(1, "torn")])
+@pytest.mark.parametrize("failing_load", [0, 1, 2])
+def test_failed_reload_is_retried_although_no_file_changes_again(
+    certificates: Certificates, monkeypatch: pytest.MonkeyPatch, error: OSError, failing_load: int
+) -> None:
+    """As for a certificate that is not valid yet, or whose permissions are fixed later."""
+    path = certificates.issue(Role.NODE, "1", days=2)
+    credentials = Credentials(certificates.files(path))
+    ends, load, loads = credentials.own.ends, ssl.SSLContext.load_cert_chain, itertools.count()
+    error.reason = "TORN"
+
+    def load_or_fail(*arguments: object, **options: object) -> None:
+        if next(loads) == failing_load:
+            raise error
+        load(*arguments, **options)
+
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", load_or_fail)
+    certificates.issue(Role.NODE, "1", days=400).replace(path)
+    assert credentials.own.ends == ends
+    assert credentials.own.ends > ends
+
+
+def test_reload_that_keeps_failing_is_logged_once(certificates: Certificates) -> None:
+    path = certificates.issue(Role.NODE, "1")
+    credentials = Credentials(certificates.files(path))
+    path.write_text("no certificate")
+    with capture_logs() as logs:
+        for _ in range(3):
+            credentials.context(listening=True)
+    assert [line["log_level"] for line in logs] == ["error"]
+
+
+def test_revocations_load_while_the_certificate_file_is_broken(certificates: Certificates) -> None:
+    path = certificates.issue(Role.CLIENT, "alice")
+    credentials = Credentials(certificates.files(path))
+    path.write_text("no certificate")
+    certificates.revoked.write_text(f"{path.stem}\n")
+    assert credentials.own.fault == "its certificate was revoked"
+
+
+def test_certificate_loads_while_the_revocation_list_is_broken(certificates: Certificates) -> None:
+    path = certificates.issue(Role.NODE, "1", days=2)
+    credentials = Credentials(certificates.files(path))
+    ends = credentials.own.ends
+    certificates.revoked.write_text("not a serial number\n")
+    certificates.issue(Role.NODE, "1", days=400).replace(path)
+    assert credentials.own.ends > ends
+
+
+def test_token_client_reloads_authorities_and_revocations(
+    certificates: Certificates, tmp_path: Path
+) -> None:
+    path = certificates.issue(Role.NODE, "1")
+    bearer = Bearer(certificates.files(path), "token")
+    node = {"serialNumber": path.stem, "notAfter": "Jan  1 00:00:00 2100 GMT"}
+    certificates.revoked.write_text(f"{path.stem}\n")
+    assert bearer.identify(node).fault == "its certificate was revoked"
+    with certificates.authority_file.open("ab") as authorities:
+        authorities.write(Certificates(tmp_path).authority.certificate)
+    assert len(bearer.context(listening=False).get_ca_certs()) == 2
+
+
 def test_certificate_is_revoked_while_the_process_runs(certificates: Certificates) -> None:
     credentials = certificates.credentials(Role.CLIENT, "alice")
     assert str(credentials.own) == "client alice"
-    serial = credentials._loaded.own["serialNumber"]
+    serial = credentials._tls.value.own["serialNumber"]
     certificates.revoked.write_text(f"# who left\n{serial} client alice\n")
     assert credentials.own.fault == "its certificate was revoked"
     # That the list is gone must not let anybody in again.

@@ -502,7 +502,7 @@ def test_open_connection_ends_once_its_certificate_is_revoked(
             pairs = [
                 (await near.dial(scheme, who, far.url), await far.next()) for who in (alice, bob)
             ]
-            certificates.revoked.write_text(alice._loaded.own["serialNumber"])
+            certificates.revoked.write_text(alice._tls.value.own["serialNumber"])
             told = str(await far.end(pairs[0][1]))
             assert "client alice" in told or "revoked" in told
             await near.end(pairs[0][0])
