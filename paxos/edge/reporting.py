@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -16,6 +17,7 @@ from paxos.client.client import Client
 from paxos.client.outcomes import RequestForbidden
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.ages import CopyAges, elapsed
+from paxos.edge.quota import retry_while_full
 from paxos.edge.requests import about_query, decode_about, decode_names, names_query
 from paxos.fleet.holding import Holding, holding_of
 from paxos.fleet.places import report_key, site_of
@@ -105,7 +107,7 @@ class Reporter:
         report = EdgeReport(self._held, through, self._scope, now - self._held_since, age)
         self._next_at = now + PAUSE_S
         try:
-            await config.put(self._key, report.packed(), JSON)
+            await retry_while_full(partial(config.put, self._key, report.packed(), JSON), self._log)
         except RequestForbidden as error:
             self._log.warning("this site may not say what it runs", why=str(error))
             await trio.sleep_forever()

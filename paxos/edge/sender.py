@@ -15,10 +15,12 @@ It knows no link: whoever runs it does so while there is one.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.judging import Conflict, Judged, Rules, value_of
+from paxos.edge.quota import retry_while_full
 from paxos.edge.requests import Item, decode_head, head_query, judge_command
 from paxos.runtime.observe import NodeLog
 from statemachines.config_store import plain
@@ -165,8 +167,9 @@ class Sender:
             return True
         mark = head.idempotency_key + how
         conditions = [Condition(self._mark, "value", "==", head.before), *there]
+        upload = partial(self._config.transaction, conditions, [*then, Put(self._mark, mark)])
         try:
-            result = await self._config.transaction(conditions, [*then, Put(self._mark, mark)])
+            result = await retry_while_full(upload, self._log)
         except CommandFailed as refusal:
             if how == ASIDE:
                 raise
