@@ -44,7 +44,7 @@ from paxos.core.quorum import Quorums
 from paxos.input.quantities import QuantityInvalid, parse_seconds, parse_size
 from paxos.input.text import InputInvalid, read_text
 from paxos.input.toml_document import parse_toml
-from paxos.runtime.options import NodeOptions, SyncMode
+from paxos.runtime.options import HttpValues, NodeOptions, SyncMode
 from paxos.security import authority
 from paxos.security.settings import KEYS as TLS_KEYS
 from paxos.security.settings import TlsSettings, read_settings, said
@@ -132,6 +132,7 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         "http": '"host:port" of /metrics, /healthz, /readyz, like "127.0.0.1:9101"; default none',
         "forwarded_by": 'proxies whose X-Forwarded-For counts, like ["10.0.0.5"]; default none',
         "connect_proxy": '"http://user:password@host:port" to dial out through; default none',
+        "http_values": '"show" or "hide" stored values on the dashboard; "auto" hides if secure',
     },
     "machines": {},
 }
@@ -145,6 +146,7 @@ LATER_KEYS = frozenset(
         "http",
         "forwarded_by",
         "connect_proxy",
+        "http_values",
     }
 )
 """Keys that release 0.2.0 and its cluster files do not have. They are written as comments while
@@ -439,7 +441,7 @@ def _check_like(name: str, default: object) -> Callable[[Any], Any]:
     if name in special:
         return special[name]
     if isinstance(default, str):
-        return partial(_one_of, SyncMode)
+        return partial(_one_of, HttpValues if name == "http_values" else SyncMode)
     if isinstance(default, tuple):
         return _origins
     if isinstance(default, float):

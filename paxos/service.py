@@ -267,8 +267,11 @@ async def _monitored(
 
     directory = cluster.data_directory(running.id)
     is_on_disk = directory.is_dir()
+    values = cluster.serving.http_values
+    if values == "auto" and (cluster.tls is not None or is_encrypted(running.url)):
+        values = "hide"
     async with (
-        cluster_page.looking(running, machines, transport_for) as page,
+        cluster_page.looking(running, machines, transport_for, values) as page,
         pages.serving(where, running.figures, directory if is_on_disk else None, running.id, page),
     ):
         yield

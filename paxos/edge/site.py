@@ -224,6 +224,8 @@ async def _following(
         node.url = _INSIDE
 
     cluster = replace(cluster, timing=_TIMING)
+    if ways.is_secure and cluster.serving.http_values == "auto":
+        cluster = replace(cluster, serving=replace(cluster.serving, http_values="hide"))
     with plain_errors():
         async with (
             service.open_node(

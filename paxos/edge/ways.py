@@ -18,6 +18,7 @@ from paxos.client.client import Client
 from paxos.cluster import ClusterFile
 from paxos.edge.passage import COPY
 from transports import address
+from transports.tls_only import is_encrypted
 from transports.tunnels import Proxy, dial_by
 
 SILENCE_S = 20.0
@@ -36,12 +37,14 @@ class Ways:
         relay: Opens one of the edge that is followed; None if there is none.
         dial_for: Returns what opens connections to replicas, by the scheme of their URLs.
         source: What is followed, for people.
+        is_secure: Whether the cluster uses TLS.
     """
 
     cluster: Opening
     relay: Opening | None
     dial_for: Callable[[str], address.Dial]
     source: str
+    is_secure: bool = False
 
 
 def find_ways(upstream: service.Target, via: str, transport_for: service.TransportFor) -> Ways:
@@ -59,12 +62,14 @@ def find_ways(upstream: service.Target, via: str, transport_for: service.Transpo
     target = service.read_target(upstream)
     transport_for = service.transports_for(target, transport_for)
     urls = target.urls.values() if isinstance(target, ClusterFile) else target
+    is_secure = any(map(is_encrypted, urls))
     if not via:
         return Ways(
             partial(_open_cluster, target, transport_for),
             None,
             transports.dialler_for,
             ", ".join(urls),
+            is_secure,
         )
     dial: address.Dial = partial(dial_by, Proxy(address.parse(via, "tcp")))
     through = partial(cast(Any, transport_for), dial=dial)
@@ -78,6 +83,7 @@ def find_ways(upstream: service.Target, via: str, transport_for: service.Transpo
         ),
         lambda _: dial,
         via,
+        is_secure,
     )
 
 

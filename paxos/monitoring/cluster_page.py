@@ -2,6 +2,9 @@
 
 Owns what is asked for it, and that many who look cost no more than one. The page itself is a file
 beside this one; nothing that it shows can change anything.
+
+The node reads with its own permissions, and the port has no authentication. So unless the operator
+opts in, a cluster with TLS or ACLs has every stored value redacted here.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from paxos import service
-from paxos.client.outcomes import NoReplicaReachable, RequestForbidden, RequestRefused
+from paxos.client.outcomes import NoReplicaReachable, RequestFailed, RequestRefused
 from paxos.core.state_machine import StateMachine
 from paxos.fleet.sites import STATES as SITE_STATES
 from paxos.fleet.sites import Sites, site_fields
@@ -28,6 +31,8 @@ from paxos.monitoring.http import Page
 from paxos.operations.findings import Finding, different_states, findings
 from paxos.operations.live import LiveCluster
 from paxos.operations.overview import answers_of, cluster_document
+from paxos.runtime.options import HttpValues
+from paxos.runtime.redaction import HIDDEN, redacted_status
 from statemachines.edge_config import EdgeConfig
 from statemachines.edge_config_client import EdgeConfigClient
 from statemachines.task_log import TaskLog
@@ -62,6 +67,7 @@ class ClusterPage:
         machines: Its state machines.
         client: A client of the cluster that reads this node's own state.
         transport_for: Finds the transport for a URL.
+        values: Whether to show stored values; "auto" shows them until the cluster has ACLs.
     """
 
     def __init__(
@@ -70,7 +76,9 @@ class ClusterPage:
         machines: Mapping[str, StateMachine],
         client: Client,
         transport_for: service.TransportFor,
+        values: HttpValues = "auto",
     ) -> None:
+        self._values = values
         self._node = node
         self._machines = machines
         self._client = client
@@ -97,17 +105,32 @@ class ClusterPage:
     async def _look(self) -> dict[str, Any]:
         own = self._node.status()
         live = LiveCluster([self._node.url], own["cluster_id"], TIMEOUT_S, self._transport_for)
-        answers = answers_of(await live.ask_members(), {})
+        told = await live.ask_members()
+        machine_findings: list[Finding] = []
+        machines = await self._machines_document(machine_findings)
+        # Decided after all reads, so that nothing written after the first grant gets through.
+        hides = self._values == "hide" or (self._values == "auto" and self._node.has_acls)
+        if hides:
+            told = {
+                url: each if isinstance(each, str) else redacted_status(each)
+                for url, each in told.items()
+            }
+            machines["fleets"] = {
+                name: fleet | {"sites": [_redacted_site(site) for site in fleet["sites"]]}
+                for name, fleet in machines["fleets"].items()
+            }
+        answers = answers_of(told, {})
         document = cluster_document(own["cluster_id"], answers)
         found = findings(document, answers)
         different = different_states(document)
         if different:
             found.insert(0, different)
-        machines = await self._machines_document(found)
+        found += machine_findings
         return {
             **document,
             "asked": self._node.id,
             "time": time.time(),
+            "values_hidden": hides,
             "findings": [finding._asdict() for finding in found],
             **machines,
         }
@@ -130,7 +153,7 @@ class ClusterPage:
                         fleets[name] = sites
                 elif isinstance(machine, TaskLog):
                     tasks[name] = await _tasks(TaskLogClient(self._client, name))
-            except RequestForbidden as error:
+            except RequestFailed as error:  # no permission, or an edge that has only some keys
                 text, _, remedy = str(error).partition("; ")
                 found.append(Finding(f"{name} is not shown: {text}", remedy))
             except (NoReplicaReachable, RequestRefused):
@@ -164,6 +187,16 @@ class _Fleet:
             now = trio.current_time()
             self._until = now + max(SITES_EVERY_S, PAUSE * (now - began))
         return self._latest
+
+
+def _redacted_site(site: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a site with the names of its settings, but no values and no text of its programs."""
+    return {
+        **site,
+        "detail": site["detail"] and HIDDEN,
+        "drifts": [drift | {"wanted": HIDDEN, "runs": HIDDEN} for drift in site["drifts"]],
+        "runs": dict.fromkeys(site["runs"], HIDDEN),
+    }
 
 
 async def _tasks(log: TaskLogClient) -> dict[str, Any]:
@@ -201,11 +234,14 @@ def _policy(html: str) -> str:
 
 @asynccontextmanager
 async def looking(
-    node: Node, machines: Mapping[str, StateMachine], transport_for: service.TransportFor
+    node: Node,
+    machines: Mapping[str, StateMachine],
+    transport_for: service.TransportFor,
+    values: HttpValues = "auto",
 ) -> AsyncIterator[ClusterPage]:
     """Have what a node shows of its cluster inside the context."""
     cluster = node.status()["cluster_id"]
     async with service.open_client(
         [node.url], cluster=cluster, near=node.url, timeout=TIMEOUT_S, transport_for=transport_for
     ) as client:
-        yield ClusterPage(node, machines, client, transport_for)
+        yield ClusterPage(node, machines, client, transport_for, values)

@@ -88,6 +88,7 @@ from paxos.runtime.machine_troubles import MachineTroubles, difference_fields, d
 from paxos.runtime.membership import Membership, part_at_start
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.recovery import Recovery, older_copy, recover
+from paxos.runtime.redaction import redacted_status
 from paxos.runtime.request_search import find_request
 from paxos.runtime.room import RoomKeeper
 from paxos.runtime.sameness import settings_text
@@ -340,6 +341,11 @@ class Node(Passes):
     def applied_through(self) -> int:
         """The last slot that this node's state machines reflect."""
         return self._replica.executor.applied_through
+
+    @property
+    def has_acls(self) -> bool:
+        """Whether the cluster has any grants, as far as this node has applied the log."""
+        return bool(self._replica.executor.rights.grants)
 
     def status(self) -> dict[str, Any]:
         """Return what ``paxos status`` shows of this node.
@@ -709,8 +715,7 @@ class Node(Passes):
                 self._handle(WatchCancelled(client, message.number))
             elif isinstance(message, StatusRequest):
                 self._apply(False)  # else it would seem to lag behind itself
-                document = status_document(self.status())
-                self._answer(client, StatusAnswer(message.number, document))
+                self._answer(client, StatusAnswer(message.number, self._status_for(client)))
             elif isinstance(message, FindRequest):
                 request = RequestName(message.session, message.request)
                 document = status_document(find_request(self._replica, request, self._now))
@@ -781,6 +786,12 @@ class Node(Passes):
             self._leader = leader
             ballot = self._status().ballot
             self._log.info("leader changed", leader=leader, ballot=str(ballot))
+
+    def _status_for(self, client: ClientId) -> bytes:
+        """Return the status as JSON. With ACLs, only administrators see the data that it quotes."""
+        status = self.status()
+        is_trusted = self._replica.may_administer(client)
+        return status_document(status if is_trusted else redacted_status(status))
 
     def _status(self) -> ReplicaStatus:
         return self._replica.status(self._now)

@@ -11,6 +11,9 @@ from typing import Literal
 SyncMode = Literal["inline", "thread"]
 """Where ``Storage.sync`` runs: in the node's one task, or on a thread of its own."""
 
+HttpValues = Literal["auto", "show", "hide"]
+"""Whether the monitoring pages show stored values."""
+
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
@@ -42,6 +45,8 @@ class NodeOptions:
         forwarded_by: Addresses of reverse proxies. Only what these say in X-Forwarded-For counts.
         connect_proxy: URL of an HTTP proxy through which this side dials out; none if empty. It may
             hold a password, and is shown nowhere.
+        http_values: Whether the monitoring pages, which have no authentication, show stored values.
+            "auto" hides them if the cluster has TLS or ACLs.
         snapshot_unsent_bytes_max: While a peer or client has not taken so many bytes, no further
             piece of a snapshot is put before what else is for it.
     """
@@ -61,3 +66,4 @@ class NodeOptions:
     http: str = ""
     forwarded_by: tuple[str, ...] = ()
     connect_proxy: str = field(default="", repr=False)
+    http_values: HttpValues = "auto"

@@ -32,6 +32,7 @@ from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
 from paxos.core.snapshot import Snapshot
 from paxos.runtime.observe import logger
+from paxos.runtime.redaction import SNAPSHOT_FAILED
 from paxos.storage.base import DataDamaged, StorageFull
 
 if TYPE_CHECKING:
@@ -171,7 +172,7 @@ class SnapshotSaver:
                 # A state machine's own code: no reason to stop serving what it still can do.
                 # Its text is truncated, because every status answer repeats it.
                 raise _MachineFailed(
-                    f"a state machine's snapshot failed: {type(error).__name__}: {error!s:.1000}"
+                    f"{SNAPSHOT_FAILED}{type(error).__name__}: {error!s:.1000}"
                 ) from error
             if len(gathered) < PIECE_BYTES:
                 await trio.sleep(self._pause_s)

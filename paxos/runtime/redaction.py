@@ -1,0 +1,31 @@
+"""Redaction of stored data from a node's status, for readers that may not see it.
+
+A status quotes data in two places: the command and results at which replicas diverged, and the
+exception of a state machine whose snapshot failed. Every field stays present, with its type.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+HIDDEN = "(hidden)"
+"""Replaces a value that is not shown."""
+
+SNAPSHOT_FAILED = "a state machine's snapshot failed: "
+"""Starts a snapshot error that continues with the type and the text of an exception."""
+
+
+def redacted_status(status: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a status without stored data. It may be of a node of an earlier release."""
+    redacted = dict(status)
+    if status.get("differences"):
+        redacted["differences"] = {
+            node: found | {key: HIDDEN for key in ("command", "here", "there") if found[key]}
+            for node, found in status["differences"].items()
+        }
+    trouble = status.get("snapshot_trouble", "")
+    if trouble.startswith(SNAPSHOT_FAILED):
+        kind = trouble.removeprefix(SNAPSHOT_FAILED).partition(":")[0]
+        redacted["snapshot_trouble"] = f"{SNAPSHOT_FAILED}{kind}: {HIDDEN}"
+    return redacted
