@@ -1,7 +1,7 @@
 """Static search for the string literals that can end up in the error of a failed command.
 
 The search starts at each ``CommandFailed(...)``, and at each subclass that only passes its text on.
-It follows variables, constants, return values and parameters back to literals. For
+It follows variables, constants, return values, parameters and fields back to literals. For
 ``check_count(lease, "the lease")`` it finds both ``the lease`` and ``{} is not a number from {}``.
 The result holds no file names and no identifiers, so moves and renames do not change it.
 """
@@ -36,6 +36,7 @@ class _Search:
         self._functions: dict[str, list[ast.FunctionDef]] = defaultdict(list)
         self._returns: dict[ast.AST, list[ast.expr]] = defaultdict(list)
         self._assigned: dict[tuple[ast.AST | None, str], list[ast.expr]] = defaultdict(list)
+        self._fields: dict[str, list[str]] = defaultdict(list)
         self._errors = ["CommandFailed"]
         for source in sources:
             self._index(ast.parse(source), None)
@@ -46,6 +47,11 @@ class _Search:
     def _index(self, node: ast.AST, scope: ast.AST | None) -> None:
         if scope is not None:
             self._scope[node] = scope
+        if isinstance(node, ast.ClassDef):
+            fields = [each for each in node.body if isinstance(each, ast.AnnAssign)]
+            self._fields[node.name] = [
+                _name(each.target) if _name(each.annotation) == "str" else "" for each in fields
+            ]
         match node:
             case ast.FunctionDef():
                 self._functions[node.name].append(node)
@@ -83,6 +89,8 @@ class _Search:
                 yield from self._values(name, node)
             case ast.Attribute(attr=name) if name.isupper():
                 yield from self._assigned[None, name]
+            case ast.Attribute(value=ast.Name(id=parameter), attr=name):
+                yield from self._field_values(parameter, name, node)
             case ast.Call(func=ast.Attribute(value, "decode" | "encode" | "strip")):
                 yield value
             case ast.Call(func=ast.Attribute(attr="join"), args=values):
@@ -100,6 +108,20 @@ class _Search:
             case ast.BoolOp(values=values) | ast.Dict(values=values):
                 yield from values
 
+    def _passed(self, callee: str, names: list[str], name: str) -> Iterator[ast.AST]:
+        """Yield what the callers of a function or constructor pass for one of its parameters."""
+        for call in self._calls[callee]:
+            yield from call.args[names.index(name) :][:1]
+            yield from (each.value for each in call.keywords if each.arg == name)
+
+    def _field_values(self, parameter: str, name: str, use: ast.AST) -> Iterator[ast.AST]:
+        """Yield the values of a ``str`` field of a record that is passed as a parameter."""
+        scope = self._scope.get(use)
+        for each in scope.args.args if isinstance(scope, ast.FunctionDef) else ():
+            record = _name(each.annotation)
+            if each.arg == parameter and name in self._fields[record]:
+                yield from self._passed(record, self._fields[record], name)
+
     def _values(self, name: str, use: ast.AST) -> Iterator[ast.AST]:
         """Yield what is assigned to a variable, or passed for a ``str`` parameter."""
         scope = self._scope.get(use)
@@ -107,9 +129,8 @@ class _Search:
             yield from self._assigned[scope, name]
             names = [each.arg for each in scope.args.args if each.arg != "self"]
             is_text = any(a.arg == name and _name(a.annotation) == "str" for a in scope.args.args)
-            for call in self._calls[scope.name] if is_text else ():
-                yield from call.args[names.index(name) :][:1]
-                yield from (each.value for each in call.keywords if each.arg == name)
+            if is_text:
+                yield from self._passed(scope.name, names, name)
             scope = self._scope.get(scope)
         if name.isupper():
             yield from self._assigned[None, name]
