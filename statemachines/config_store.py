@@ -59,6 +59,10 @@ class Entry:
     revision: int
     age: float | None = None
 
+    def __bool__(self) -> bool:
+        """Return whether the key exists, whatever its value is."""
+        return self.changed != 0
+
 
 @dataclass(frozen=True, slots=True)
 class Listing:
@@ -109,6 +113,10 @@ class Attempt:
     succeeded: bool
     revision: int
     entries: tuple[Entry, ...]
+
+    def __bool__(self) -> bool:
+        """Return ``succeeded``."""
+        return self.succeeded
 
 
 class Leased(Protocol):

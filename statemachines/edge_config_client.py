@@ -233,6 +233,10 @@ class DeleteResult:
     deleted: bool
     slot: int = 0
 
+    def __bool__(self) -> bool:
+        """Return whether the key existed."""
+        return self.deleted
+
 
 @dataclass(frozen=True, slots=True)
 class CompareAndSetResult:
@@ -242,6 +246,10 @@ class CompareAndSetResult:
     revision: int
     current: KeyValue | None
     slot: int = 0
+
+    def __bool__(self) -> bool:
+        """Return ``succeeded``."""
+        return self.succeeded
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,6 +265,10 @@ class TransactionResult:
     revision: int
     results: tuple[KeyValue | bool | None, ...]
     slot: int = 0
+
+    def __bool__(self) -> bool:
+        """Return ``succeeded``."""
+        return self.succeeded
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,6 +290,10 @@ class GetResult:
     revision: int
     slot: int = 0
     age: float | None = None
+
+    def __bool__(self) -> bool:
+        """Return whether the key exists."""
+        return self.item is not None
 
 
 @dataclass(frozen=True, slots=True)

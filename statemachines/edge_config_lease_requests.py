@@ -80,6 +80,10 @@ class LeaseState:
     revision: int
     slot: int = 0
 
+    def __bool__(self) -> bool:
+        """Return whether the lease is alive."""
+        return self.seconds is not None
+
 
 def grant_command(seconds: float, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bytes:
     """Ask for a lease.

@@ -160,6 +160,10 @@ class Claimed:
     queued: int
     slot: int = 0
 
+    def __bool__(self) -> bool:
+        """Return whether any task was claimed."""
+        return bool(self.claims)
+
 
 @dataclass(frozen=True, slots=True)
 class Extended:
@@ -169,6 +173,10 @@ class Extended:
     until: int
     held: tuple[bool, ...]
     slot: int = 0
+
+    def __bool__(self) -> bool:
+        """Return whether every claim is still held."""
+        return all(self.held)
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,6 +226,10 @@ class TaskRead:
     revision: int
     task: Task | None
     slot: int = 0
+
+    def __bool__(self) -> bool:
+        """Return whether the task exists."""
+        return self.task is not None
 
 
 @dataclass(frozen=True, slots=True)

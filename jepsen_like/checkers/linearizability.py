@@ -89,6 +89,10 @@ class Result:
     key: str | None = None
     entry: int | None = None
 
+    def __bool__(self) -> bool:
+        """Return whether the verdict is ``yes``."""
+        return self.verdict == "yes"
+
 
 @dataclass(frozen=True, slots=True)
 class _Finding:

@@ -32,6 +32,10 @@ class Judgement:
     reason: str
     entry: int | None = None
 
+    def __bool__(self) -> bool:
+        """Return whether the verdict is ``yes``."""
+        return self.verdict == "yes"
+
 
 class Write(NamedTuple):
     """A write of several keys at once; null deletes.

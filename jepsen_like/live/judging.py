@@ -60,6 +60,10 @@ class Check:
     position: int | None = None
     key: str | None = None
 
+    def __bool__(self) -> bool:
+        """Return whether the verdict is ``yes``."""
+        return self.verdict == "yes"
+
 
 @dataclass(frozen=True, slots=True)
 class Judged:
@@ -84,6 +88,10 @@ class Judged:
     counts: Counts
     calm: Counts | None
     keys: tuple[int, int]
+
+    def __bool__(self) -> bool:
+        """Return whether the verdict is ``yes``."""
+        return self.verdict == "yes"
 
 
 def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:

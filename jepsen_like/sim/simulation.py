@@ -94,6 +94,10 @@ class Outcome:
     seconds: float = 0.0
     rule: str = ""
 
+    def __bool__(self) -> bool:
+        """Return whether no invariant was violated."""
+        return self.number is None
+
 
 def simulate(
     seed: int,

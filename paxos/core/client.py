@@ -194,6 +194,10 @@ class Failed:
     def __str__(self) -> str:
         return f"failed@{self.slot}: {self.reason}"
 
+    def __bool__(self) -> bool:
+        """Return False: only ``Done`` is true."""
+        return False
+
 
 @dataclass(slots=True)
 class Refused:
@@ -203,6 +207,10 @@ class Refused:
 
     def __str__(self) -> str:
         return f"refused: {self.reason}"
+
+    def __bool__(self) -> bool:
+        """Return False: only ``Done`` is true."""
+        return False
 
 
 @dataclass(slots=True)
@@ -217,6 +225,10 @@ class Unknown:
 
     def __str__(self) -> str:
         return f"unknown: {self.reason}"
+
+    def __bool__(self) -> bool:
+        """Return False: only ``Done`` is true. The command may still have been applied."""
+        return False
 
 
 Outcome = Done | Failed | Refused | Unknown

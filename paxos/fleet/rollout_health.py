@@ -43,6 +43,10 @@ class Health:
         rest = f" and {more} more" if more > 0 else ""
         return f"bad health at {', '.join(named[:NAMED_MAX])}{rest}"
 
+    def __bool__(self) -> bool:
+        """Return whether no site reports bad health."""
+        return not self.ill
+
 
 class Watch:
     """Looks at the sites of one rollout, again and again.

@@ -69,6 +69,10 @@ class ScrubReport:
         """One line per place that is damaged."""
         return () if self.damage is None else self.damage.findings
 
+    def __bool__(self) -> bool:
+        """Return ``sound``."""
+        return self.sound
+
 
 def scrub(
     directory: Path, *, disk: ReadableDisk | None = None, progress: Progress | None = None

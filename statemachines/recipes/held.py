@@ -71,8 +71,10 @@ class Held(ABC):
 
     # --- taking it, and giving it back ------------------------------------------------------------
 
-    async def acquire(self) -> None:
-        """Wait until it is held. Whatever this raises, it is not.
+    async def acquire(self) -> bool:
+        """Wait until it is held, and return True, as ``threading.Lock.acquire`` does.
+
+        Whatever this raises, it is not held.
 
         Raises:
             TimeoutError: Others had it all the time that was given.
@@ -85,6 +87,7 @@ class Held(ABC):
         waiting = EdgeConfigClient(_Patience(self._client, until, self._what), self._machine)
         try:
             await self._attempts(waiting, until)
+            return True
         except BaseException:
             await self.release()  # KeyboardInterrupt can arrive after it was taken
             raise
