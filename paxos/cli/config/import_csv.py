@@ -1,6 +1,7 @@
-"""Tables of keys and values as spreadsheets save them, and as people type them.
+"""CSV and TSV import: tables of keys and values, as spreadsheets save them and people type them.
 
-It guards that no title becomes a key, and that no part of a value is dropped.
+Titles, headers and comments do not become keys, and no part of a value is dropped. A table that
+can be read in two ways is refused with the line and the fix.
 """
 
 from __future__ import annotations
@@ -9,7 +10,11 @@ import csv
 import io
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import NamedTuple
 
+from paxos.cli.config import import_csv_headers as headers
 from paxos.cli.config.import_exports import Found, text_entry
 from paxos.input.text import InputInvalid
 from statemachines.edge_config_client import Put
@@ -17,96 +22,286 @@ from statemachines.edge_config_client import Put
 _DELIMITERS = ",;\t|"
 
 TITLE_ROWS_MAX = 20
-"""So far down the names of the columns are looked for."""
+"""The header must be within this many rows."""
 
-Row = tuple[int, list[str]]
-"""The line on which it begins, and its cells."""
+_SEP_LINE = re.compile(r'\s*"?sep=([^\n])"?[,;\t ]*(?=\n|$)', re.IGNORECASE)
+_COMMENT = re.compile(r' *#(?:[\s#]|[^,;\t|]*$)|"# [^"]*"[,;\t|\s]*$')
+_DECIMAL_COMMA = re.compile(r"[-+]?\d[\d.]*,\d+")
+
+
+class Row(NamedTuple):
+    """A row that is not empty: its first line number, its cells and its source text."""
+
+    line: int
+    cells: list[str]
+    text: str
+
+    @property
+    def shown(self) -> str:
+        """The start of its text, for a message."""
+        return repr(self.text.strip()[:60])
+
+    def has_unquoted(self, start: str) -> bool:
+        """Whether it begins with ``start`` outside of quotes."""
+        return self.text.lstrip().startswith(start)
 
 
 def read_csv(text: str) -> Found:
     """Return the keys of a table.
 
     Raises:
-        InputInvalid: It is none, or could be read in two ways.
+        InputInvalid: It is not a table, or is ambiguous.
     """
-    rows = list(_rows(text))
-    if not rows:
-        raise InputInvalid("it is empty")
-    for place, (line, header) in enumerate(rows[:TITLE_ROWS_MAX]):
-        if (columns := _named(header, is_first=not place)) is not None:
-            _check_titles(rows[:place], line)
-            what = f"a table in CSV from line {line} on" if place else "a table in CSV"
-            return Found(what, _entries(rows[place + 1 :], columns, len(header)))
-    line, first = rows[0]
-    if len(first) != 2:
-        raise InputInvalid(
-            f"{len(first)} columns, and none are named key and value; name them in this line", line
+    csv.field_size_limit(max(csv.field_size_limit(), len(text)))  # values have their own limit
+    delimiters = _DELIMITERS
+    if hint := _SEP_LINE.match(text):  # Excel's way to declare the delimiter
+        delimiters, text = hint[1], "\n" * hint[0].count("\n") + text[hint.end() :]
+    found = [(row, each) for each in delimiters if (row := _header(text, each)) is not None]
+    if found:
+        header, delimiter = min(found, key=lambda pair: pair[0].line)
+        return _with_header(_Table(text, delimiter, header.text), header.line)
+    return _without_header(text, delimiters)
+
+
+class _Table:
+    """The rows of a text for one delimiter.
+
+    Args:
+        text: The whole file.
+        delimiter: Separates cells.
+        model: A row that shows whether a space follows the delimiter; the first row if empty.
+
+    Attributes:
+        comments: Line numbers of the comments that iteration has skipped.
+    """
+
+    def __init__(self, text: str, delimiter: str, model: str = "") -> None:
+        self.delimiter = delimiter
+        self.comments: list[int] = []
+        self._text = text
+        lines = (line for line in io.StringIO(text) if line.strip() and not _COMMENT.match(line))
+        self._spaced = (model or next(lines, "")).partition(delimiter)[2].startswith(" ")
+
+    def __iter__(self) -> Iterator[Row]:
+        source: list[str] = []  # the lines of the current row
+
+        def lines() -> Iterator[str]:
+            is_first = True
+            for number, line in enumerate(io.StringIO(self._text), 1):
+                # Only between rows: a quoted value may have a line that starts with "#".
+                is_comment = not source and _COMMENT.match(line)
+                if is_comment and not (is_first and self._is_header(line)):
+                    self.comments.append(number)
+                    line = "\n"
+                is_first = is_first and not line.strip()
+                source.append(line)
+                yield line
+
+        reader = csv.reader(
+            lines(), delimiter=self.delimiter, skipinitialspace=self._spaced, strict=True
         )
-    return Found("a table in CSV", _entries(rows, (0, 1), 2))
+        begins = 1
+        try:
+            for cells in reader:
+                if any(cell.strip() for cell in cells):
+                    yield Row(begins, cells, "".join(source))
+                begins = reader.line_num + 1
+                source.clear()
+        except csv.Error as error:
+            raise InputInvalid(
+                f"not CSV: {error}; put the whole cell in quotes, and double each quote in it",
+                begins,
+            ) from None
+
+    def _is_header(self, line: str) -> bool:
+        return headers.named_columns(line.strip().split(self.delimiter)) is not None
+
+    def remarks(self) -> list[str]:
+        """Return a note about the skipped comments, if there were any."""
+        count = len(self.comments)
+        if not count:
+            return []
+        return [f"skipped {count} comment{'s' * (count > 1)}, from line {self.comments[0]} on"]
 
 
-def _named(row: Sequence[str], *, is_first: bool) -> tuple[int, int] | None:
-    """Return the columns of keys and values, if a row names them."""
-    names = [cell.strip().casefold() for cell in row]
-    if names.count("key") == 1 and names.count("value") == 1:
-        return names.index("key"), names.index("value")
-    if is_first and names[1:] == ["value"] and names[0] in ("name", "path", "setting"):
-        return 0, 1
+def _header(text: str, delimiter: str) -> Row | None:
+    # Quotes that fit another delimiter are an error here; the real one reports its own.
+    for model in ("", f"{delimiter} "):
+        with suppress(InputInvalid):
+            for row in islice(_Table(text, delimiter, model), TITLE_ROWS_MAX):
+                if headers.named_columns(row.cells) is not None:
+                    return row
     return None
 
 
-def _check_titles(rows: Sequence[Row], header_line: int) -> None:
-    for line, row in rows:
-        if sum(bool(cell.strip()) for cell in row) > 1:
+# --- with a header --------------------------------------------------------------------------------
+
+
+def _with_header(table: _Table, header_line: int) -> Found:
+    rows = list(table)
+    titles = [row for row in rows if row.line < header_line]
+    header, *body = rows[len(titles) :]
+    if header.has_unquoted("# ") and body and headers.named_columns(body[0].cells) is not None:
+        header, *body = body  # the first was a comment that describes the columns
+    columns = headers.named_columns(header.cells)
+    assert columns is not None
+    for row in titles:
+        if sum(bool(cell.strip()) for cell in row.cells) > 1:
             raise InputInvalid(
-                f"a title or a key? Line {header_line} names the columns: take this line out, or"
-                " move it below that",
-                line,
+                f"is {row.shown} a title or a key? Line {header.line} names the columns: remove"
+                " this line, or move it below that one",
+                row.line,
             )
+    # Concatenated exports repeat their header.
+    body[1:] = [row for row in body[1:] if row.cells != header.cells]
+    if table.delimiter == ",":
+        for row in body:
+            _check_decimal_comma(row, header.cells, columns)
+    remarks = table.remarks()
+    others = [name.strip() for at, name in enumerate(header.cells) if at not in columns]
+    if any(others):
+        remarks.append(f"ignored columns: {', '.join(filter(None, others))}")
+    what = f"a table in CSV from line {header.line} on" if titles else "a table in CSV"
+    return Found(what, _entries(body, columns, len(header.cells)), "; ".join(remarks))
+
+
+def _check_decimal_comma(row: Row, names: Sequence[str], columns: tuple[int, int]) -> None:
+    """Refuse a row in which the delimiter seems to have split a number such as 1,5."""
+    key_at, value_at = columns
+    if len(row.cells) <= max(columns):
+        return
+    key, value = row.cells[key_at], row.cells[value_at]
+    if re.search(r";\s*[-+]?\d+$", key) and value.isdigit() and f"{key},{value}" in row.text:
+        raise InputInvalid(
+            f"{row.shown} seems to use ';' as its delimiter, but the header uses ','; use the same"
+            " delimiter in every line, or put the key in quotes",
+            row.line,
+        )
+    number = ",".join(row.cells[value_at : value_at + 2])
+    if value_at + 1 < len(names) and _DECIMAL_COMMA.fullmatch(number) and number in row.text:
+        is_split = len(row.cells) > len(names) or headers.holds_text(names[value_at + 1])
+        if is_split and "," not in value:
+            raise InputInvalid(
+                f"is the value {number} with a decimal comma, or {value}? Put it in quotes",
+                row.line,
+            )
+
+
+# --- without a header -----------------------------------------------------------------------------
+
+
+def _without_header(text: str, delimiters: str) -> Found:
+    table = _Table(text, _delimiter(text, delimiters))
+    rows = list(table)
+    if not rows:
+        raise InputInvalid("it is empty")
+    first = rows[0]
+    header = repr(f"key{table.delimiter}value")
+    if len(first.cells) == 1:
+        raise InputInvalid(
+            f"{first.shown} has 1 column; if it is a title, remove it or add the header {header}"
+            " below it. Columns are separated by a comma, a semicolon, a tab or '|'",
+            first.line,
+        )
+    if not _is_pair(first):
+        raise InputInvalid(
+            f"{len(first.cells)} columns, and none are named key and value; add a header that names"
+            " them, or put a value that contains the delimiter in quotes",
+            first.line,
+        )
+    if len(delimiters) > 1:
+        _check_keys(rows, table.delimiter)
+    entries = _entries(rows, (0, 1), 2)
+    key, value = first.cells[0].strip(), first.cells[1].strip()
+    remarks = table.remarks()
+    if headers.could_be_heading(key, value):
+        if headers.looks_like_heading(key, value, [entry.key for entry in entries[1:]]):
+            raise InputInvalid(
+                f"is {first.shown} a {'header' if value else 'title'} or a key? If it is a key, add"
+                f" the line {header} above it; otherwise replace it with that line",
+                first.line,
+            )
+        remarks.append(f"no header found: line {first.line} is imported as the key {key!r}")
+    return Found("a table in CSV", entries, "; ".join(remarks))
+
+
+def _delimiter(text: str, delimiters: str) -> str:
+    """Return the delimiter that gives two columns in every row.
+
+    Raises:
+        InputInvalid: Several do, and none is clearly the right one.
+    """
+    fitting: dict[str, list[Row]] = {}
+    for delimiter in delimiters:
+        with suppress(InputInvalid):  # quotes that fit another delimiter
+            rows = list(_Table(text, delimiter))
+            if rows and all(map(_is_pair, rows)):
+                fitting[delimiter] = rows
+    if not fitting:  # any choice ends in an error; the first one in the text gives the clearest
+        lines = (line for line in io.StringIO(text) if not _COMMENT.match(line))
+        used = (each for line in lines for each in line if each in delimiters)
+        return next(used, delimiters[0])
+    # The first one in the row: the others are then part of the value, not of the key.
+    first, *others = sorted(fitting, key=lambda each: len(fitting[each][0].cells[0]))
+    rows = fitting[first]
+    if first == "\t" or not others:
+        return first  # a key cannot contain a tab
+    if first == ";" and all(_DECIMAL_COMMA.fullmatch(row.cells[1].strip()) for row in rows):
+        return first
+    if "\t" not in others and "," not in others and first != "|":
+        return first
+    raise _ambiguous_delimiter(rows[0], first, others[0])
+
+
+def _check_keys(rows: Sequence[Row], delimiter: str) -> None:
+    """Refuse keys that suggest another delimiter, as ``gain;1`` from ``gain;1,5;dB`` does."""
+    for other in ";|".replace(delimiter, ""):
+        found = [row for row in rows if other in row.cells[0] and not row.has_unquoted('"')]
+        if found and (other == ";" or len(found) == len(rows)):
+            raise _ambiguous_delimiter(found[0], other, delimiter)
+
+
+def _ambiguous_delimiter(row: Row, one: str, other: str) -> InputInvalid:
+    return InputInvalid(
+        f"is the delimiter in {row.shown} {one!r} or {other!r}? Add a header as the first line:"
+        f" {f'key{one}value'!r} or {f'key{other}value'!r}",
+        row.line,
+    )
+
+
+def _is_pair(row: Row) -> bool:
+    return len(row.cells) >= 2 and not any(cell.strip() for cell in row.cells[2:])
+
+
+# --- rows to keys ---------------------------------------------------------------------------------
 
 
 def _entries(rows: Sequence[Row], columns: tuple[int, int], width: int) -> list[Put]:
     entries: dict[str, Put] = {}
-    for line, row in rows:
-        if len(row) <= max(columns):
-            raise InputInvalid(f"{len(row)} columns instead of {width}", line)
-        if any(cell.strip() for cell in row[width:]):
+    for row in rows:
+        line, cells, _ = row
+        if columns[0] == 0 and row.has_unquoted("#"):
             raise InputInvalid(
-                f"{len(row)} columns instead of {width}; put a value with the delimiter in quotes",
+                f"is {row.shown} a comment or a key? Put a space after the '#' of a comment, or"
+                " put the key in quotes",
                 line,
             )
-        key, value = row[columns[0]].strip(), row[columns[1]]
+        if len(cells) <= max(columns):
+            raise InputInvalid(
+                f"{len(cells)} columns instead of {width} in {row.shown}; add the missing"
+                " delimiter, or start a comment with '# '",
+                line,
+            )
+        if any(cell.strip() for cell in cells[width:]):
+            raise InputInvalid(
+                f"{len(cells)} columns instead of {width}; put a value with the delimiter in"
+                " quotes",
+                line,
+            )
+        key, value = cells[columns[0]].strip(), cells[columns[1]]
+        if not key:
+            raise InputInvalid(f"the key is empty in {row.shown}; add it, or remove the row", line)
         if key in entries:
             raise InputInvalid(f"{key} stands twice; take one out", line)
         entries[key] = text_entry(key, value)
     return list(entries.values())
-
-
-def _rows(text: str) -> Iterator[Row]:
-    """Yield the rows that are not empty. The header shows how cells are parted, or the first."""
-    lines = text.split("\n")
-    delimiter = ""
-    if lines[0].lower().startswith("sep=") and len(lines[0]) == 5:  # Excel's own hint
-        delimiter, lines[0] = lines[0][4], ""
-    top = [line for line in lines if line.strip()][:TITLE_ROWS_MAX] or [""]
-    model = next((line for line in top if _is_header(line)), top[0])
-    delimiter = delimiter or max(_DELIMITERS, key=model.count)
-    csv.field_size_limit(max(csv.field_size_limit(), len(text)))  # values have their own limit
-    reader = csv.reader(
-        io.StringIO("\n".join(lines)),
-        delimiter=delimiter,
-        skipinitialspace=model.partition(delimiter)[2].startswith(" "),
-        strict=True,
-    )
-    begins = 1
-    try:
-        for row in reader:
-            if any(cell.strip() for cell in row):
-                yield begins, row
-            begins = reader.line_num + 1
-    except csv.Error as error:
-        raise InputInvalid(f"not CSV: {error}", begins) from None
-
-
-def _is_header(line: str) -> bool:
-    return _named(re.split(f'["{_DELIMITERS}]', line), is_first=False) is not None

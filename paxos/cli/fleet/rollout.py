@@ -6,6 +6,7 @@ Only translates arguments to ``paxos.fleet.rollouts``, and what it tells to line
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
@@ -51,6 +52,13 @@ def rollout() -> None:
 
 
 def _shares(_ctx: click.Context, _param: click.Parameter, text: str) -> list[float]:
+    split = re.search(r"(?<![\d.])(\d+),(\d+)\s*%", text)
+    # In 1,10,50% the one sign stands for all shares.
+    if split and (text.count("%") > 1 or text.count(",") == 1):
+        raise click.BadParameter(
+            f"is {split[0]!r} one share or two? Write {split[1]}.{split[2]}% or"
+            f" {split[1]}%,{split[2]}%"
+        )
     try:
         return [float(each.strip().removesuffix("%")) for each in text.split(",") if each.strip()]
     except ValueError:

@@ -1,0 +1,89 @@
+"""Header detection for CSV imports: known column names, and rows that only look like a header."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Sequence
+
+
+def _normalized(text: str) -> str:
+    """Return ``text`` without case, accents and surrounding punctuation."""
+    letters = unicodedata.normalize("NFKD", text.casefold())
+    return "".join(each for each in letters if not unicodedata.combining(each)).strip(" \t\xa0#:*.")
+
+
+def _words(text: str) -> set[str]:
+    return set(re.split(r"[\W_]+", _normalized(text)))
+
+
+_KEY_NAMES = frozenset(
+    _normalized(
+        "key keys name names path paths setting settings parameter parameters param property"
+        " properties option options variable variables attribute field item"
+        " schlüssel schluessel einstellung eigenschaft pfad bezeichnung clé clef nom paramètre"
+        " clave llave nombre parámetro chave nome chiave sleutel naam instelling nyckel namn nøgle"
+        " nøkkel navn avain nimi klucz nazwa parametr klíč kľúč název ključ kulcs név cheie nume"
+        " anahtar parametre kunci nama khóa κλειδί όνομα ключ имя параметр название назва"
+        " 键 鍵 键名 名称 名稱 参数 參數 キー 名前 項目 키 이름 مفتاح المفتاح מפתח कुंजी คีย์"
+    ).split()
+)
+_VALUE_NAMES = frozenset(
+    _normalized(
+        "value values val wert werte valeur valeurs valor valores valore valori waarde värde værdi"
+        " verdi arvo wartość hodnota vrednost vrijednost érték valoare değer nilai τιμή значение"
+        " значення стойност 值 値 数值 參數值 参数值 設定値 값 قيمة القيمة ערך मान ค่า"
+    ).split()
+)
+_NOTE_NAMES = frozenset(
+    {"", "unit", "units", "comment", "comments", "note", "notes", "description", "type"}
+)
+
+
+def named_columns(cells: Sequence[str]) -> tuple[int, int] | None:
+    """Return the positions of the key column and the value column, if ``cells`` names both."""
+    names = [_normalized(cell) for cell in cells]
+    key, value = _only(names, "key", _KEY_NAMES), _only(names, "value", _VALUE_NAMES)
+    return None if key is None or value is None else (key, value)
+
+
+def _only(names: Sequence[str], preferred: str, known: frozenset[str]) -> int | None:
+    wanted = {preferred} if preferred in names else known
+    found = [position for position, name in enumerate(names) if name in wanted]
+    return found[0] if len(found) == 1 else None
+
+
+def holds_text(column: str) -> bool:
+    """Whether a bare number would be out of place in the column with this name."""
+    return _normalized(column) in _NOTE_NAMES
+
+
+def could_be_heading(key: str, value: str) -> bool:
+    """Whether nothing marks a first row as data: a path, a number or a boolean would."""
+    if _normalized(value) in _VALUE_NAMES and _words(key) & _KEY_NAMES:
+        return True  # as in ``Key/Path,Value``
+    if "/" in key.replace(" / ", " ") or not key[:1].isalpha():
+        return False
+    is_label = re.fullmatch(r"[^\W\d][^/:@.\n]*", value) is not None
+    return not value or (is_label and value.casefold() not in {"true", "false", "yes", "no"})
+
+
+def looks_like_heading(key: str, value: str, other_keys: Sequence[str]) -> bool:
+    """Whether a first row that ``could_be_heading`` stands out as a title or an unknown header.
+
+    Example: ``Rakts,Vērtība`` above lower-case keys does, ``owner,alice`` does not.
+    """
+    key_words, value_words = _words(key), _words(value)
+    if _normalized(value) in _VALUE_NAMES or (
+        key_words & _KEY_NAMES and value_words & _VALUE_NAMES
+    ):
+        return True
+    if not other_keys:
+        return False
+    if " " in key and not any(" " in other for other in other_keys):
+        return True
+    if len(other_keys) > 1 and all("/" in other for other in other_keys):
+        return True
+    # "Not lower case" includes scripts that have no case.
+    capitalized = not key[:1].islower() and not value[:1].islower()
+    return capitalized and all(other[:1].islower() for other in other_keys)
