@@ -1,7 +1,7 @@
 """``paxos lock``: runs a program while a lock of the cluster is held.
 
-Owns the program's life: it ends before the cluster may give the lock to another. What a lock is,
-and who gets it next, stands in ``statemachines.recipes``.
+The program runs under ``paxos.cli.watchdog``, which ends it before the cluster can give the lock to
+another client, even if this process is killed or stopped. The lock is in ``statemachines.recipes``.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import signal
 import socket
 import sys
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
 import click
@@ -22,6 +21,7 @@ from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Seconds, Target, client_options
 from paxos.cli.output import print_json, print_line
+from paxos.cli.supervised import StartFailed, Supervised, supervised
 from paxos.cli.teaching import TaughtCommand
 from paxos.runtime.errors import plain_errors
 from statemachines.recipes import SECONDS
@@ -36,6 +36,10 @@ GRACE = 0.05
 believing in it a tenth before the cluster does, and the program must be gone by then."""
 
 SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+"""Forwarded to the program."""
+
+SIGNALS_UNLESS_IGNORED = (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+"""Forwarded too, unless the caller ignores them: the program then inherits that."""
 
 
 class Wanted(NamedTuple):
@@ -89,6 +93,9 @@ def lock(
     Who waits is served in order. If the lock is lost, because no replica can be reached for the
     length of the lease, COMMAND is ended, and the status is 3. It finds the fencing token in
     PAXOS_LOCK_TOKEN. Without COMMAND, the lock is held until this is interrupted.
+
+    COMMAND and its child processes are also ended if this process is killed, or is stopped until
+    the lease expires.
     """
     if command and target.json:
         raise click.UsageError("--json is for a lock without COMMAND, whose output is its own")
@@ -108,7 +115,8 @@ def lock(
 async def _hold(target: Target, wanted: Wanted) -> int:
     """Hold the lock for as long as the program runs; return the status to end with."""
     running = _Running()
-    with trio.open_signal_receiver(*SIGNALS) as signals, plain_errors():
+    more = [each for each in SIGNALS_UNLESS_IGNORED if signal.getsignal(each) != signal.SIG_IGN]
+    with trio.open_signal_receiver(*SIGNALS, *more) as signals, plain_errors():
         async with open_client(target) as client, trio.open_nursery() as nursery:
             nursery.start_soon(running.hear, signals)
             held = Lock(
@@ -122,7 +130,7 @@ async def _hold(target: Target, wanted: Wanted) -> int:
             with running.interrupted:
                 async with held:
                     if wanted.command:
-                        await running.run(wanted.command, held.token, GRACE * wanted.lease_s)
+                        await running.run(wanted.command, held, GRACE * wanted.lease_s)
                     else:
                         _tell(target, wanted.name, held.token)
                         await trio.sleep_forever()
@@ -148,62 +156,46 @@ class _Running:
     def __init__(self) -> None:
         self.interrupted = trio.CancelScope()
         self.status = 0
-        self._process: trio.Process | None = None
+        self._process: Supervised | None = None
         self._early: list[int] | None = None  # signals that came while it was started
-        # A group of its own ends with all its children. At a terminal it could not read from it,
-        # and Ctrl-C reaches it there without us.
+        # In its own process group the program could not read from the terminal.
         self._grouped = not os.isatty(0)
 
     async def hear(self, signals: AsyncIterator[int]) -> None:
         """Hand signals on to the program."""
         async for number in signals:
             if self._process is not None:
-                self._hand_on(number)
+                # The terminal sends Ctrl-C and Ctrl-\ to the program too.
+                if self._grouped or number not in (signal.SIGINT, signal.SIGQUIT):
+                    await self._process.send_signal(number)
             elif self._early is not None:
                 self._early.append(number)
             else:
                 self.status = 128 + number
                 self.interrupted.cancel()
 
-    async def run(self, command: Sequence[str], token: int, grace_s: float) -> None:
+    async def run(self, command: Sequence[str], held: Lock, grace_s: float) -> None:
         """Run the program to its end; cancelled, end it.
 
         Raises:
             CommandError: It cannot be started.
+            LeaseLost: The lease was not renewed in time, and the watchdog ended the program.
         """
         self._early = []
         try:
-            process = await trio.lowlevel.open_process(
-                list(command),
-                env={**os.environ, VARIABLE: str(token)},
-                process_group=0 if self._grouped else None,
-            )
-        except OSError as error:
-            why = f"{command[0]} cannot be started: {error.strerror}"
-            raise CommandError(Exit.USAGE, why) from error
-        self._process = process
-        for number in self._early:
-            self._hand_on(number)
-        try:
-            status = await process.wait()
-        except trio.Cancelled:
-            with trio.CancelScope(shield=True):
-                self._signal(signal.SIGTERM)
-                with trio.move_on_after(grace_s):
-                    await process.wait()
-                self._signal(signal.SIGKILL)
-                await process.wait()
-            raise
+            async with supervised(
+                command,
+                {**os.environ, VARIABLE: str(held.token)},
+                seconds_left=lambda: held.seconds_left,
+                grace_s=grace_s,
+                grouped=self._grouped,
+            ) as process:
+                self._process = process
+                for number in self._early:
+                    await process.send_signal(number)
+                status = await process.wait()
+        except StartFailed as error:
+            raise CommandError(Exit.USAGE, str(error)) from error
+        if process.expired:
+            raise LeaseLost("the lock was lost: its lease was not renewed in time")
         self.status = 128 - status if status < 0 else status
-
-    def _hand_on(self, number: int) -> None:
-        if self._grouped or number != signal.SIGINT:
-            self._signal(number)
-
-    def _signal(self, number: int) -> None:
-        assert self._process is not None
-        with suppress(ProcessLookupError):
-            if self._grouped:
-                os.killpg(self._process.pid, number)
-            else:
-                self._process.send_signal(number)

@@ -42,6 +42,11 @@ class Held(AtOnce[H_co]):
         """Number of the lease that it is held under: keys put with it go when this is over."""
         return self._awaited.lease
 
+    @property
+    def seconds_left(self) -> float:
+        """How long it stays held without another renewal; 0 if it is not held."""
+        return self._awaited.seconds_left
+
     def check(self) -> None:
         """Do nothing while it is held; else raise LeaseLost."""
         self._awaited.check()

@@ -98,6 +98,11 @@ class KeptLease:
             self._late = self._is_late()
             return self._late or self._lost
 
+    @property
+    def seconds_left(self) -> float:
+        """Time until it is lost, unless it is renewed first; 0 if it is lost."""
+        return 0.0 if self.lost else max(self._believed_until() - read_elapsed_s(), 0.0)
+
     def when_lost(self, tell: Callable[[], object]) -> None:
         """Have ``tell`` called once it is lost, in the client's thread; at once if it is."""
         with self._lock:

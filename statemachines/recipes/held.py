@@ -162,6 +162,11 @@ class Held(ABC):
         """Whether it is held. Once lost, it stays lost."""
         return self._kept is not None and not self._kept.lost
 
+    @property
+    def seconds_left(self) -> float:
+        """How long it stays held without another renewal; 0 if it is not held."""
+        return 0.0 if self._kept is None else self._kept.seconds_left
+
     def check(self) -> None:
         """Do nothing while it is held.
 

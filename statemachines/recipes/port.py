@@ -41,6 +41,10 @@ class KeptLease(Protocol):
     def lost(self) -> bool:
         """Whether it may be over. Once true, it stays so."""
 
+    @property
+    def seconds_left(self) -> float:
+        """Time until it is lost, unless it is renewed first; 0 if it is lost."""
+
     def when_lost(self, tell: Callable[[], object]) -> None:
         """Have ``tell`` called once it is lost, in the client's thread; at once if it is."""
 

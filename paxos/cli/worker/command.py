@@ -8,6 +8,7 @@ results are the business of ``TaskWorker``.
 from __future__ import annotations
 
 import json
+import math
 import os
 import shlex
 import shutil
@@ -47,6 +48,10 @@ from statemachines.task_log_requests import node_spec
 from statemachines.task_outbox import FileOutbox, OutboxDamaged, OutboxFailed
 from statemachines.task_worker import ANY_KIND, TaskWorker, WorkerBroken, WorkerReplaced
 from statemachines.task_worker_events import RETRY_S, WorkerEvent
+
+UNATTENDED = 0.6
+"""How long programs run on while the worker is stopped, as a fraction of the lease. Claims are
+extended after each third of it, so at least two thirds are left when the worker stops."""
 
 EXAMPLES = [
     (
@@ -213,7 +218,8 @@ def worker(
     watches the task.
 
     The token only rises from claim to claim of a task: give it to whatever the program changes
-    elsewhere, and let that refuse a lower one. A program whose claim is lost is ended.
+    elsewhere, and let that refuse a lower one. A program whose claim is lost is ended, and so is
+    one whose worker is killed or stopped.
 
     SIGTERM and SIGINT let what runs end, and then the worker with status 0; a second one ends it
     at once with 130. While no replica answers it goes on, and reports results later.
@@ -228,7 +234,7 @@ def worker(
     fields["labels"] = dict(fields["labels"])
     with exit_statuses():
         spec = node_spec(node, **fields)
-    handler = program_handler(command, limits)
+    handler = program_handler(command, limits, UNATTENDED * spec.lease / MICRO)
     serve_streams(_lost_output(target.json), _lost_output(False))
     with _worker_statuses():
         trio.run(_work_until_told, target, machine, spec, handler, outbox)
@@ -243,8 +249,10 @@ def _lost_output(as_json: bool) -> TellLost:
     return tell
 
 
-def program_handler(command: Sequence[str], limits: ProgramLimits) -> Handler:
-    """Return what runs a program per task."""
+def program_handler(
+    command: Sequence[str], limits: ProgramLimits, unattended_s: float = math.inf
+) -> Handler:
+    """Return what runs a program per task; see ``run_program``."""
 
     async def handle(work: Work) -> bytes:
         job = work.job
@@ -257,7 +265,9 @@ def program_handler(command: Sequence[str], limits: ProgramLimits) -> Handler:
             environment = dict(os.environ) | job_environment(job, inputs, progress)
             async with progress_pipe(progress, work.progress):
                 try:
-                    return await run_program(command, job.payload, limits, environment)
+                    return await run_program(
+                        command, job.payload, limits, environment, unattended_s
+                    )
                 except ProgramMissing as error:
                     raise NodeUnable(str(error)) from error
                 except ProgramFailed as error:

@@ -10,11 +10,12 @@ from __future__ import annotations
 import math
 import os
 import signal
-import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import trio
+
+from paxos.cli.supervised import StartFailed, Supervised, supervised
 
 FATAL_STATUS = os.EX_DATAERR
 """Exit status 65, EX_DATAERR in <sysexits.h>: the payload is bad, and will be bad next time."""
@@ -29,7 +30,6 @@ ERROR_TAIL_BYTES = 4096
 """Of standard error, what is kept to say why a program failed."""
 
 _PIECE_BYTES = 64 * 1024
-_REAP_POLL_S = 0.01
 
 
 class ProgramMissing(Exception):
@@ -66,6 +66,7 @@ async def run_program(
     payload: bytes,
     limits: ProgramLimits,
     environment: Mapping[str, str],
+    unattended_s: float = math.inf,
 ) -> bytes:
     """Run a program to its end and return what it wrote to standard output.
 
@@ -76,38 +77,34 @@ async def run_program(
         payload: Its standard input. A program need not read it.
         limits: What it may take.
         environment: Its whole environment.
+        unattended_s: How long it may run on while this process is stopped. If this process dies,
+            the program is killed at once.
 
     Raises:
         ProgramMissing: It could not be started.
         ProgramFailed: It ended with another status than 0, or took more than it may.
     """
     try:
-        process = await trio.lowlevel.open_process(
-            list(command),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=dict(environment),
-            # A group of its own, so that its children end with it, and Ctrl-C is for the worker.
-            process_group=0,
-        )
-    except OSError as error:
-        raise ProgramMissing(f"{command[0]} cannot be started: {error.strerror}") from error
-    running = _Running(process, limits.output_bytes_max)
-    try:
-        with trio.move_on_after(limits.seconds):
-            await running.converse(payload)
-    finally:
-        with trio.CancelScope(shield=True):
-            await running.end()
+        async with supervised(
+            command, environment, seconds_left=lambda: unattended_s, piped=True
+        ) as program:
+            running = _Running(program, limits.output_bytes_max)
+            try:
+                with trio.move_on_after(limits.seconds):
+                    await running.converse(payload)
+            finally:
+                await running.terminate()
+    except StartFailed as error:
+        raise ProgramMissing(str(error)) from error
     return running.result(limits.seconds)
 
 
 class _Running:
     """One process: what it has said so far, and how it ended."""
 
-    def __init__(self, process: trio.Process, output_bytes_max: int) -> None:
-        self._process = process
+    def __init__(self, program: Supervised, output_bytes_max: int) -> None:
+        self._program = program
+        self._process = program.process  # has the program's pipes
         self._output_bytes_max = output_bytes_max
         self._output = bytearray()
         self._errors = bytearray()
@@ -119,9 +116,8 @@ class _Running:
             nursery.start_soon(self._feed, payload)
             nursery.start_soon(self._read_output, nursery.cancel_scope)
             nursery.start_soon(self._read_errors)
-            self._status = await self._process.wait()
+            self._status = await self._program.wait()
             nursery.cancel_scope.deadline = trio.current_time() + DRAIN_S
-            self._signal(signal.SIGKILL)  # whatever it left behind
 
     async def _feed(self, payload: bytes) -> None:
         assert self._process.stdin is not None
@@ -144,39 +140,12 @@ class _Running:
             self._errors += piece
             del self._errors[:-ERROR_TAIL_BYTES]
 
-    async def end(self) -> None:
-        """Leave nothing of the program behind."""
-        if self._process.poll() is None:
-            self._signal(signal.SIGTERM)
-            with trio.move_on_after(GRACE_S):
-                await self._process.wait()
-        self._signal(signal.SIGKILL)
-        await self._process.wait()
-        await self._reap_orphans()
-        for pipe in (self._process.stdin, self._process.stdout, self._process.stderr):
-            if pipe is not None:
-                await pipe.aclose()
-
-    async def _reap_orphans(self) -> None:
-        """Take leave of what the program started and never waited for.
-
-        Orphans become children of process 1, which is this one where a container runs nothing else:
-        then nobody but us can end them as zombies. They were killed, and are gone in a moment.
-        """
-        with trio.move_on_after(DRAIN_S):
-            while True:
-                try:
-                    pid, _ = os.waitpid(-self._process.pid, os.WNOHANG)  # noqa: ASYNC222 - no wait
-                except ChildProcessError:
-                    return  # there are none, or they are somebody else's
-                if pid == 0:
-                    await trio.sleep(_REAP_POLL_S)
-
-    def _signal(self, number: int) -> None:
-        try:
-            os.killpg(self._process.pid, number)
-        except ProcessLookupError:
-            pass  # the whole group has ended
+    async def terminate(self) -> None:
+        """Give a program that still runs GRACE_S to exit. The watchdog then kills what is left."""
+        if self._status is None:
+            with trio.move_on_after(GRACE_S, shield=True):
+                await self._program.send_signal(signal.SIGTERM)
+                await self._program.wait()
 
     def result(self, seconds: float) -> bytes:
         """Return the output of a program that ended well.
@@ -189,6 +158,8 @@ class _Running:
                 f"the program wrote more than {self._output_bytes_max} bytes to standard output",
                 False,
             )
+        if self._program.expired and self._status != 0:
+            raise ProgramFailed("the program was killed because the worker was suspended", True)
         if self._status is None:
             raise ProgramFailed(f"the program was ended after {seconds:g} s{self._said()}", True)
         if self._status < 0:

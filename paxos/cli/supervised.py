@@ -1,0 +1,161 @@
+"""A command that runs under a lease: the lease holder's side of ``paxos.cli.watchdog``."""
+
+from __future__ import annotations
+
+import math
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+
+import trio
+
+from paxos.cli import watchdog
+from paxos.runtime.errors import plain_errors
+
+EXTEND_S_MIN, EXTEND_S_MAX = 0.005, 1.0
+"""Limits of the interval at which the watchdog is sent the current deadline."""
+
+
+class StartFailed(Exception):
+    """The command could not be started. The text names it and gives the reason."""
+
+
+class Supervised:
+    """A running command.
+
+    Attributes:
+        process: The watchdog. Its standard streams are those of the command.
+        expired: Whether the watchdog ended the command because the deadline passed.
+    """
+
+    def __init__(
+        self, process: trio.Process, control: trio.socket.SocketType, *, grouped: bool
+    ) -> None:
+        self.process = process
+        self.expired = False
+        self._control = control
+        self._grouped = grouped
+        self._pid = 0
+        self._errno: int | None = None
+        self._status: int | None = None
+        self._started = trio.Event()
+        self._exited = trio.Event()
+        self._sending = trio.Lock()
+
+    async def wait(self) -> int:
+        """Wait for the command; return its exit status, or minus the signal that killed it."""
+        await self._exited.wait()
+        return -signal.SIGKILL if self._status is None else self._status
+
+    async def send_signal(self, number: int) -> None:
+        """Send a signal to the command's process group, or to the command if it has none."""
+        await self._send(f"signal {number:d}")
+
+    async def _send(self, message: str) -> None:
+        async with self._sending:
+            with suppress(OSError):  # the command has ended, and ``_listen`` reports how
+                await self._control.send(f"{message}\n".encode())
+
+    async def _extend(self, seconds_left: Callable[[], float]) -> None:
+        while True:
+            # The clock is read first, so that a pause between the two shortens the deadline.
+            now, left = watchdog.now(), seconds_left()
+            await self._send(f"deadline {now + left}")
+            await trio.sleep(min(max(left / 10, EXTEND_S_MIN), EXTEND_S_MAX))
+
+    async def _listen(self) -> None:
+        received = b""
+        with trio.CancelScope(shield=True), suppress(ConnectionError):
+            while data := await self._control.recv(4096):
+                *lines, received = (received + data).split(b"\n")
+                for word, number in map(bytes.split, lines):
+                    self._note(word, int(number))
+        with trio.CancelScope(shield=True):
+            failure = await self.process.wait()
+        if failure and self._pid and self._status is None:  # the watchdog was killed
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(-self._pid if self._grouped else self._pid, signal.SIGKILL)
+        elif failure and not self._pid:
+            self._status = failure  # for example Ctrl-C before the command started
+        self._started.set()
+        self._exited.set()
+
+    def _note(self, word: bytes, number: int) -> None:
+        if word == b"started":
+            self._pid = number
+            self._started.set()
+        elif word == b"exited":
+            self._status = number
+            self._exited.set()
+        elif word == b"error":
+            self._errno = number
+        else:
+            self.expired = True
+
+
+@asynccontextmanager
+async def supervised(
+    command: Sequence[str],
+    environment: Mapping[str, str],
+    *,
+    seconds_left: Callable[[], float] = lambda: math.inf,
+    grace_s: float = 0.0,
+    grouped: bool = True,
+    piped: bool = False,
+) -> AsyncIterator[Supervised]:
+    """Run a command for a block. The block is left only after its processes have ended.
+
+    Args:
+        command: The program and its arguments.
+        environment: Its whole environment.
+        seconds_left: How much longer it may run if this process is stopped now. Polled.
+        grace_s: Time from SIGTERM to SIGKILL.
+        grouped: Give it its own process group. It cannot read from the terminal then.
+        piped: Connect its standard streams to pipes. Otherwise it inherits them.
+
+    Raises:
+        StartFailed: The command could not be started.
+    """
+    ours, theirs = socket.socketpair()
+    with ours, theirs, trio.socket.fromfd(ours.fileno(), ours.family, ours.type) as control:
+        ours.close()
+        ctype = f"={environment['LC_CTYPE']}" if "LC_CTYPE" in environment else ""
+        settings = (theirs.fileno(), watchdog.now() + seconds_left(), grace_s, int(grouped), ctype)
+        stream = subprocess.PIPE if piped else None
+        try:
+            process = await trio.lowlevel.open_process(
+                [sys.executable, "-I", "-S", watchdog.__file__, *map(str, settings), *command],
+                stdin=stream,
+                stdout=stream,
+                stderr=stream,
+                env=dict(environment),
+                pass_fds=[theirs.fileno()],
+                process_group=0 if grouped else None,
+            )
+        except OSError as error:
+            raise StartFailed(f"{command[0]} cannot be started: {error.strerror}") from error
+        theirs.close()
+        running = Supervised(process, control, grouped=grouped)
+        try:
+            with plain_errors():
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(running._listen)
+                    nursery.start_soon(running._extend, seconds_left)
+                    try:
+                        await running._started.wait()
+                        if running._errno is not None:
+                            reason = os.strerror(running._errno)
+                            raise StartFailed(f"{command[0]} cannot be started: {reason}")
+                        yield running
+                    finally:
+                        with suppress(OSError):  # the watchdog has exited
+                            control.shutdown(socket.SHUT_WR)
+                        nursery.cancel_scope.cancel()
+        finally:
+            for pipe in (process.stdin, process.stdout, process.stderr):
+                if pipe is not None:
+                    await trio.aclose_forcefully(pipe)

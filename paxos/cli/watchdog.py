@@ -1,0 +1,317 @@
+"""The watchdog: a parent process that ends a command, and its descendants, before a lease expires.
+
+``paxos lock`` and ``paxos worker`` cannot do that themselves once they are killed or stopped, so
+they start each command through this script (see ``paxos.cli.supervised``). It runs outside their
+process group, and ends the command when their socket closes or when they stop extending a deadline.
+
+Messages are lines of a word and a number:
+
+- to the watchdog: ``deadline SECONDS`` (on the clock of ``now``) and ``signal NUMBER``;
+- from the watchdog: ``started PID``, ``error ERRNO``, ``exited STATUS`` and ``expired 0``.
+
+It exits after the last process that it has to end. On Linux it is a subreaper, so it finds every
+descendant. Elsewhere it misses those that have left both their parent and the process group.
+
+It starts once per task, so it imports as little as it can, and nothing from this project.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import signal
+import sys
+import time
+
+POLL_S = 0.01
+"""Interval at which the watchdog checks whether processes have exited."""
+
+WAKE_S = 0.25
+"""Longest sleep. Timers pause while the machine is suspended, but the lease runs on."""
+
+LINGER_GRACES = 2
+"""Grace periods that descendants get after the command exits, for example to flush a pipe."""
+
+_LINUX = sys.platform == "linux"
+_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_TRIPWIRE_FD_MIN = 100  # above the descriptors that shell scripts use
+_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", time.CLOCK_MONOTONIC))
+
+
+def now() -> float:
+    """Return seconds on a system-wide clock that also runs while the machine is suspended."""
+    return time.clock_gettime(_CLOCK)
+
+
+class Watchdog:
+    """Runs one command.
+
+    Args:
+        control: File descriptor of the socket to the lease holder.
+        deadline: When the command gets SIGTERM, unless the holder extends it.
+        grace_s: Time from SIGTERM to SIGKILL.
+        grouped: Whether the command gets its own process group. Otherwise it stays in the
+            holder's, so that it can use the terminal.
+    """
+
+    def __init__(self, control: int, deadline: float, grace_s: float, *, grouped: bool) -> None:
+        self._control = control
+        self._poller = select.poll()  # ``select`` fails on the high descriptors of a busy worker
+        self._poller.register(control, select.POLLIN)
+        self._deadline = deadline
+        self._grace_s = grace_s
+        self._grouped = grouped
+        self._session = os.getsid(0)
+        self._pid = 0
+        self._status: int | None = None
+        self._signalled = False
+        self._received = b""
+        self._known: set[int] = set()  # descendants seen so far, which may be orphans by now
+        self._unkillable: set[int] = set()
+
+    def run(self, command: list[str]) -> None:
+        """Run ``command``, and return when it and its descendants have ended."""
+        while self._poller.poll(0):  # the start of this interpreter may have taken a while
+            if not self._receive():
+                return
+        if now() >= self._deadline:
+            self._send("expired", 0)
+            return
+        os.set_inheritable(self._control, False)
+        try:
+            wakeup = self._start(command)
+        except OSError as error:
+            self._send("error", error.errno or 0)
+            return
+        try:
+            self._watch(wakeup)
+        finally:
+            self._end_processes()
+
+    def _start(self, command: list[str]) -> int:
+        """Start the command; return a descriptor that becomes readable when a child exits."""
+        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+        wakeup, notify = os.pipe()
+        os.set_blocking(notify, False)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        # All other signals stay blocked here: `pkill` and Ctrl-C are meant for the other processes.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        failure, report = os.pipe()
+        tripwire, _kept_open = os.pipe()
+        watchdog = os.getpid()
+        self._pid = os.fork()
+        if not self._pid:
+            try:
+                self._prepare_child(watchdog, tripwire)
+                signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+                os.execvp(command[0], command)  # noqa: S606 - the user's own command
+            except OSError as error:
+                os.write(report, b"%d" % (error.errno or 0))
+            finally:
+                os._exit(127)
+        if not self._grouped:
+            os.setsid()  # out of reach of Ctrl-Z, and of signals to the job
+        signal.set_wakeup_fd(notify, warn_on_full_buffer=False)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
+        os.close(report)
+        if number := os.read(failure, 16):  # a successful exec closes the pipe
+            os.waitpid(self._pid, 0)
+            raise OSError(int(number), "exec")
+        null = os.open(os.devnull, os.O_RDWR)
+        for stream in (0, 1):  # a pipe must close when the command closes it
+            os.dup2(null, stream)
+        self._send("started", self._pid)
+        return wakeup
+
+    def _prepare_child(self, watchdog: int, tripwire: int) -> None:
+        """Restore the signals that Python changed, and tie this process to the watchdog's life."""
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):
+            signal.signal(number, signal.SIG_DFL)
+        if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
+        if self._grouped:
+            os.setpgid(0, 0)
+        if self._grouped and sys.platform == "linux":
+            # The kernel kills the group when the pipe's only writer, the watchdog, is gone. That
+            # covers `pkill -9 -f paxos`, which leaves no process of ours to do it.
+            fcntl.fcntl(tripwire, fcntl.F_SETOWN, -os.getpid())
+            fcntl.fcntl(tripwire, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(tripwire, fcntl.F_SETFL, os.O_ASYNC)
+            highest = os.sysconf("SC_OPEN_MAX") - 1
+            fcntl.fcntl(tripwire, fcntl.F_DUPFD, min(_TRIPWIRE_FD_MIN, highest))
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        if os.getppid() != watchdog:
+            os._exit(127)
+
+    def _watch(self, wakeup: int) -> None:
+        """Serve the holder until the command exits, the holder is gone or the deadline passes."""
+        self._poller.register(wakeup, select.POLLIN)
+        while True:
+            ready = dict(self._poller.poll(1000 * min(max(self._deadline - now(), 0), WAKE_S)))
+            if wakeup in ready:
+                os.read(wakeup, 4096)
+            self._reap()
+            if self._status is not None:
+                return
+            if self._control in ready:
+                if not self._receive():
+                    return
+            elif now() >= self._deadline:
+                self._send("expired", 0)
+                return
+
+    def _receive(self) -> bool:
+        """Handle the holder's messages; return False if it has closed the socket."""
+        try:
+            data = os.read(self._control, 4096)
+        except ConnectionError:
+            return False
+        *lines, self._received = (self._received + data).split(b"\n")
+        for word, number in map(bytes.split, lines):
+            if word == b"deadline":
+                self._deadline = float(number)
+            else:
+                self._signalled = True
+                self._kill(-self._pid if self._grouped else self._pid, int(number))
+        return bool(data)
+
+    def _send(self, word: str, number: int) -> None:
+        try:
+            os.write(self._control, f"{word} {number}\n".encode())
+        except ConnectionError:
+            pass  # the holder is gone, which ``_receive`` notices
+
+    def _end_processes(self) -> None:
+        """Send SIGTERM to the remaining processes, and SIGKILL after the grace period."""
+        # A command that ends normally may have started a service, as `pg_ctl start` does.
+        spare_daemons = self._status is not None and self._status >= 0 and not self._signalled
+        if self._status is not None:
+            linger = now() + LINGER_GRACES * self._grace_s
+            self._wait(min(linger, self._deadline), spare_daemons)
+        kill_at = min(now(), self._deadline) + self._grace_s
+        if now() < kill_at:
+            for pid in self._remaining(spare_daemons):
+                self._kill(pid, signal.SIGTERM)
+                self._kill(pid, signal.SIGCONT)  # a stopped process cannot handle SIGTERM
+            self._wait(kill_at, spare_daemons)
+        if self._grouped:
+            self._kill(-self._pid, signal.SIGKILL)
+        while remaining := self._remaining(spare_daemons):
+            for pid in remaining:
+                self._kill(pid, signal.SIGKILL)
+            time.sleep(POLL_S)
+        self._reap()
+        for pid in sorted(self._unkillable):
+            os.write(2, b"paxos: no permission to end process %d of the command\n" % pid)
+
+    def _wait(self, until: float, spare_daemons: bool) -> None:
+        while now() < until and self._remaining(spare_daemons):
+            time.sleep(POLL_S)
+
+    def _reap(self) -> bool:
+        """Collect exited children; return whether any child is left."""
+        while True:
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+            except ChildProcessError:
+                return False
+            if not pid:
+                return True
+            if pid == self._pid:
+                self._status = os.waitstatus_to_exitcode(status)
+                self._send("exited", self._status)
+
+    def _remaining(self, spare_daemons: bool) -> set[int]:
+        """Return the running processes of the command. A daemon is one in another session."""
+        if not self._reap() and _LINUX:
+            return set()
+        table = process_table()
+        children: dict[int, list[int]] = {}
+        for pid, (parent, _, _) in table.items():
+            children.setdefault(parent, []).append(pid)
+        pending = [*children.get(os.getpid(), ()), *(self._known & table.keys())]
+        if self._grouped:
+            pending += [pid for pid, (_, group, _) in table.items() if group == self._pid]
+        self._known = set()
+        while pending:
+            if (pid := pending.pop()) not in self._known:
+                self._known.add(pid)
+                pending += children.get(pid, ())
+        running = {pid for pid in self._known - self._unkillable if table[pid][2]}
+        if self._status is None and self._pid not in self._unkillable:
+            running.add(self._pid)  # even if the table hides it
+        return {pid for pid in running if not spare_daemons or _session(pid) == self._session}
+
+    def _kill(self, pid: int, number: int) -> None:
+        try:
+            os.kill(pid, number)
+        except ProcessLookupError:
+            pass  # it has exited
+        except PermissionError:
+            if pid > 0 and number == signal.SIGKILL:
+                self._unkillable.add(pid)
+
+
+def process_table() -> dict[int, tuple[int, int, bool]]:
+    """Return for each process ID its parent, its process group, and whether it still runs."""
+    return _table_from_proc() if _LINUX else _table_from_ps()
+
+
+def _table_from_proc() -> dict[int, tuple[int, int, bool]]:
+    table = {}
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            with open(f"/proc/{name}/stat", "rb") as file:
+                fields = file.read().rpartition(b")")[2].split()
+        except OSError:
+            continue  # it has exited, or is hidden from this user
+        if fields:
+            # A process whose main thread has exited shows as a zombie while other threads run.
+            runs = fields[0] != b"Z" or int(fields[17]) > 1
+            table[int(name)] = int(fields[1]), int(fields[2]), runs
+    return table
+
+
+def _table_from_ps() -> dict[int, tuple[int, int, bool]]:
+    import subprocess
+
+    command = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as ps:
+        rows = map(bytes.split, ps.communicate()[0].splitlines())
+    return {
+        int(pid): (int(parent), int(group), not state.startswith(b"Z"))
+        for pid, parent, group, state in rows
+        if int(pid) != ps.pid
+    }
+
+
+def _session(pid: int) -> int | None:
+    try:
+        return os.getsid(pid)
+    except OSError:
+        return None  # it has exited
+
+
+def _prctl(option: int, value: int) -> None:
+    if _LINUX:
+        import ctypes
+
+        if ctypes.CDLL(None, use_errno=True).prctl(option, ctypes.c_ulong(value), 0, 0, 0):
+            raise OSError(ctypes.get_errno(), "prctl")
+
+
+def _main(
+    control: str, deadline: str, grace_s: str, grouped: str, ctype: str, *command: str
+) -> None:
+    # Python sets LC_CTYPE when it starts in the C locale. ``ctype`` is "=VALUE", or empty if unset.
+    if ctype:
+        os.environ["LC_CTYPE"] = ctype[1:]
+    else:
+        os.environ.pop("LC_CTYPE", None)
+    watchdog = Watchdog(int(control), float(deadline), float(grace_s), grouped=grouped == "1")
+    watchdog.run(list(command))
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])
