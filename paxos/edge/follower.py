@@ -19,7 +19,7 @@ from typing import NamedTuple
 import trio
 
 from paxos.client.client import Client
-from paxos.client.outcomes import OutcomeUnknown, RequestForbidden, RequestRefused
+from paxos.client.outcomes import OutcomeUnknown, RequestForbidden, RequestRefused, ResultTooLarge
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.ages import CopyAges, elapsed
 from paxos.edge.checking import fault_of
@@ -243,7 +243,9 @@ class Follower:
                     data = await _news(source, query, due)
             except CommandFailed as failure:
                 why = decode_failure(failure)
-                if not isinstance(why, RevisionCompacted | RevisionInFuture):
+                # The changes of one revision may not fit a frame; the loader reads key by key.
+                is_too_large = isinstance(failure, ResultTooLarge)
+                if not (is_too_large or isinstance(why, RevisionCompacted | RevisionInFuture)):
                     raise
                 if is_relayed and isinstance(why, RevisionInFuture):
                     # The relay is behind, or made up what it told before: ``_check`` finds out.

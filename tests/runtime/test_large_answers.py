@@ -18,11 +18,13 @@ from paxos.client.conversation import Conversation, conversing
 from paxos.core.client import Done, Failed
 from paxos.core.messages import Level, OpenSession, Read, Results, SessionOpened, Status, Submit
 from paxos.edge.site import open_edge
+from paxos.runtime import large_answers
 from paxos.runtime.options import NodeOptions
-from paxos.transport import FRAME_BYTES_MAX
+from paxos.transport import FRAME_BYTES_MAX, Transport
 from statemachines.edge_config import EdgeConfig
 from tests.runtime.sized import MB, Sized
 from transports import transport_for
+from transports.memory import MemoryNetwork
 
 ANY_PORT = "tcp://127.0.0.1:0"
 LIMIT = FRAME_BYTES_MAX - 64
@@ -172,3 +174,39 @@ async def test_status_that_quotes_a_huge_exception_is_shortened(short_lived_path
             with trio.fail_after(30), pytest.raises(paxos.PaxosError):
                 await service.take_snapshot(node.url)
             assert "xxx" in (await service.node_status(node.url))["snapshot_trouble"]
+
+
+async def test_edge_resynchronizes_past_a_revision_that_is_too_large_to_send(
+    short_lived_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A relay that resynchronizes applies its whole scope as one revision, of any size."""
+    monkeypatch.setattr(large_answers, "RESULT_BYTES_MAX", 300_000)
+    async with (
+        replica(short_lived_path, Sized()) as node,
+        paxos.open_client([node.url]) as client,
+        open_edge(
+            [node.url], short_lived_path / "e", scope=["s/"], listen=ANY_PORT, rate=10**9
+        ) as e,
+    ):
+        await client.config.transaction({}, put={f"s/{n}": "x" * 10_000 for n in range(40)})
+        with trio.fail_after(20):
+            while True:
+                applied = e.applied_through
+                if len(await e.client.config.list("s/3")) == 11:
+                    break
+                await e.wait_applied(applied + 1)
+
+
+async def test_frame_over_the_limit_of_a_custom_transport_ends_only_that_connection() -> None:
+    file, network = paxos.memory_cluster(1), MemoryNetwork()
+
+    def small_frames(_: str) -> Transport:
+        return network.transport("here", frame_bytes_max=1000)
+
+    async with (
+        service.open_node(file, 1, machines={"sized": Sized()}, transport_for=small_frames),
+        paxos.open_client(file, transport_for=small_frames) as client,
+    ):
+        with pytest.raises(paxos.RequestRefused):
+            await client.read("sized", b"2000", level="local", timeout=0.2)
+        assert (await client.read("sized", b"2")).data == bytes(2)
