@@ -64,10 +64,12 @@ class Backpressure:
         if unsent_bytes > self.window_bytes:
             return []
         self.congested.discard(client)
-        waiting = self.deferred.get(client, deque())
+        waiting = self.deferred.pop(client, deque())
         resumed = [waiting.popleft() for _ in range(min(len(waiting), RESUMED_MAX))]
-        if not waiting and not unsent_bytes:
-            self.forget(client)
+        if waiting:
+            self.deferred[client] = waiting
+        elif not unsent_bytes:
+            del self.unsent[client]
         return resumed
 
     def forget(self, client: ClientId) -> None:

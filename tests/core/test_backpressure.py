@@ -53,6 +53,7 @@ def test_watches_over_the_window_are_deferred_and_can_be_cancelled() -> None:
     assert answered(cluster, CLIENT) == [1, 2]
     assert not cluster.replicas[leader].is_waiting(CLIENT)
     assert backpressure.resume(CLIENT, 1) == watches[3:]
+    assert not backpressure.deferred  # the runtime polls while anything is deferred
 
 
 def test_client_that_disconnects_leaves_nothing_deferred() -> None:
