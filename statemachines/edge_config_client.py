@@ -773,7 +773,10 @@ class EdgeConfigClient:
             LeasesUnavailable: Some node may still be of a release that knows no leases.
         """
         try:
-            slot, data = await self._calls.execute(grant_command(seconds, self._limits))
+            slot, data = await self._calls.execute_or_undo(
+                grant_command(seconds, self._limits),
+                lambda answer: [end_command(decode_granted(answer, 0).lease)],
+            )
         except CommandFailed as failure:
             if str(failure) == UNKNOWN_COMMAND:
                 raise LeasesUnavailable from None

@@ -6,9 +6,13 @@ and no network.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Literal, Protocol
 
 Level = Literal["linearizable", "session", "local"]
+
+Undo = Callable[[bytes], Sequence[bytes]]
+"""Given the answer to a command, returns the commands that release what it acquired."""
 
 
 class MachineClient(Protocol):
@@ -28,6 +32,13 @@ class MachineClient(Protocol):
 
     async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
         """Ask a watchable state machine, and wait until it has something to tell."""
+
+
+class UndoingClient(MachineClient, Protocol):
+    """A connection that can undo a cancelled command, as those of this library can."""
+
+    async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[int, bytes]:
+        """As ``execute``. If cancelled, wait briefly for the answer, and submit its ``undo``."""
 
 
 class AgedClient(MachineClient, Protocol):

@@ -14,7 +14,7 @@ from msgpack import Packer, UnpackException, unpackb
 
 from paxos.core.errors import CopyableError
 from paxos.core.state_machine import CommandFailed
-from statemachines.machine_client import AgedClient, Level, MachineClient
+from statemachines.machine_client import AgedClient, Level, MachineClient, Undo, UndoingClient
 
 _idle_packers: list[Callable[[object], bytes]] = []
 """To make one costs more than to use it, and two threads cannot use one at a time."""
@@ -116,6 +116,17 @@ class Calls:
         """Have a command applied; return the slot and the result."""
         try:
             return await self._client.execute(self._machine, command)
+        except CommandFailed as failure:
+            raise self._typed(failure) from None
+
+    async def execute_or_undo(self, command: bytes, undo: Undo) -> tuple[int, bytes]:
+        """As ``execute``; a cancelled call is undone if the connection supports that."""
+        # On the type: a wrapper that forwards unknown attributes must not be bypassed.
+        if not hasattr(type(self._client), "execute_or_undo"):
+            return await self.execute(command)
+        try:
+            client = cast(UndoingClient, self._client)
+            return await client.execute_or_undo(self._machine, command, undo)
         except CommandFailed as failure:
             raise self._typed(failure) from None
 

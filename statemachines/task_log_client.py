@@ -152,9 +152,17 @@ class TaskLogClient:
         """Claim at most ``count`` tasks that are placed on a node, for ``lease``.
 
         After an unknown outcome, claims may have been made that nobody knows of; they lapse.
+        A cancelled call gives its tasks back if the answer arrives within a second.
         """
+
+        def give_back(answer: bytes) -> list[bytes]:
+            return [
+                requests.give_back_command(each.task.id, each.token, "claim cancelled", self.limits)
+                for each in answers.decode_claim(answer, 0).claims
+            ]
+
         command = requests.claim_command(node, registration, count, lease, self.limits)
-        slot, data = await self._calls.execute(command)
+        slot, data = await self._calls.execute_or_undo(command, give_back)
         return answers.decode_claim(data, slot)
 
     async def extend(

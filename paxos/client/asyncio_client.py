@@ -35,11 +35,13 @@ from paxos.client.handed_over import (
 )
 from paxos.client.recipes import OffersRecipes
 from paxos.client.thread import ClientThread, Opening
+from paxos.client.undoable import execute_or_undo
 from paxos.core.client import Done, Outcome
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
     from paxos.client.leases import Leases
+    from statemachines.machine_client import Undo
     from statemachines.recipes.port import KeptLease
 
 P = ParamSpec("P")
@@ -142,6 +144,12 @@ class AsyncioClient(CallsBack, OffersRecipes):
         check_one(machine, command, "command")
         done: Done = await self._outcome(commands_to(machine, None), command)
         return done.slot, done.data
+
+    async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
+        """As ``execute``; see ``statemachines.machine_client.UndoingClient``."""
+        return await execute_or_undo(
+            lambda ask: self._outcome(NOWHERE, b"", partial(Call, ask)), machine, command, undo
+        )
 
     async def query(
         self,

@@ -10,15 +10,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 from paxos.client.client import LevelName
+from paxos.client.handed_over import NOWHERE, Ask, Call
+from paxos.client.undoable import execute_or_undo
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
     from paxos.blocking import Client
     from paxos.client.leases import Leases
+    from statemachines.machine_client import Undo
     from statemachines.recipes.port import Cleanup, KeptLease, RecipeClient
 
 P = ParamSpec("P")
@@ -36,6 +39,14 @@ class Port:
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Do what ``Client.execute`` does."""
         return self._client.execute(machine, command)
+
+    async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
+        """As ``execute``; see ``statemachines.machine_client.UndoingClient``."""
+
+        async def in_client(ask: Ask) -> Any:
+            return self._client._here().outcome(NOWHERE, b"", partial(Call, ask))
+
+        return await execute_or_undo(in_client, machine, command, undo)
 
     async def query(
         self,

@@ -41,6 +41,7 @@ from paxos.client.outcomes import (
     ResultTooLarge,
 )
 from paxos.client.recipes import OffersRecipes
+from paxos.client.undoable import execute_or_undo
 from paxos.core import client as pure
 from paxos.core.client import (
     Answered,
@@ -84,6 +85,7 @@ if TYPE_CHECKING:
     import random
 
     from paxos.client.leases import Leases
+    from statemachines.machine_client import Undo
     from statemachines.recipes.port import Cleanup, KeptLease
 
 DEFAULT_OPTIONS = ClientOptions()
@@ -431,6 +433,10 @@ class Client(OffersRecipes, Administers):
         if type(done) is Done:
             return done.slot, done.data
         raise self._error_of(call)
+
+    async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
+        """As ``execute``; see ``statemachines.machine_client.UndoingClient``."""
+        return await execute_or_undo(lambda ask: ask(self), machine, command, undo)
 
     async def query(
         self,

@@ -18,6 +18,7 @@ from types import TracebackType
 
 import trio
 
+from paxos.client.undoable import CLEANUP_S
 from paxos.core.errors import PaxosError
 from paxos.runtime.clocks import read_elapsed_s
 from statemachines.edge_config_client import EdgeConfigClient, LeaseEnded
@@ -41,9 +42,6 @@ LOOK_S = 1.0
 
 FAREWELL_S = 1.0
 """How long a client that is closed waits for the end of its leases; those left lapse."""
-
-CLEANUP_S = 1.0
-"""How long a cancelled call waits for its cleanup, which then continues in the background."""
 
 UNDO_FAREWELL_S = 4.0
 """How long a closing client waits for an undo. It covers a failover, because data is at stake."""

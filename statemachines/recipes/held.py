@@ -109,7 +109,7 @@ class Held(ABC):
     async def _attempt(self, store: EdgeConfigClient) -> bool:
         leases = self._client.leases
         sent = leases.now()
-        lease = (await store.grant(self._seconds)).lease
+        lease = (await self._store.grant(self._seconds)).lease
         kept = leases.keep(self._machine, lease, self._seconds, sent, self._renewed())
         try:
             await self._take(store, lease)

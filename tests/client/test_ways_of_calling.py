@@ -29,6 +29,7 @@ MACHINERY = {
     "close",
     "end_leases",
     "error",
+    "execute_or_undo",
     "give_up",
     "ring",
     "run",

@@ -1,0 +1,78 @@
+"""Commands that acquire something, such as a lease or a task, and are undone on cancellation.
+
+Only the answer says what was acquired. So when the caller is cancelled, the client still waits
+briefly for the answer, and then releases what it names. If no answer comes, the lease expires.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from paxos.core.client import Done, Outcome
+from paxos.core.errors import PaxosError
+from paxos.core.ids import Slot
+
+if TYPE_CHECKING:
+    from paxos.client.client import Client
+    from statemachines.machine_client import Undo
+
+CLEANUP_S = 1.0
+"""How long a cancelled call waits for its cleanup."""
+
+InClient = Callable[[Callable[["Client"], Awaitable[Any]]], Awaitable[Any]]
+"""Runs a function in the event loop of the trio client, and returns its result."""
+
+
+async def execute_or_undo(
+    in_client: InClient, machine: str, command: bytes, undo: Undo
+) -> tuple[Slot, bytes]:
+    """Implement ``UndoingClient.execute_or_undo`` for trio, asyncio and plain threads."""
+    request = _Request(machine, command, undo)
+    try:
+        done: Done = await in_client(request.send)
+        return done.slot, done.data
+    except (Exception, GeneratorExit):
+        raise  # there is no answer to undo, or this coroutine may not await
+    except BaseException:
+        with suppress(PaxosError):  # the client is closed; the cancellation is raised instead
+            await in_client(request.abandon)
+        raise
+
+
+class _Request:
+    """One such command. Its methods run in the client's event loop, in either order."""
+
+    def __init__(self, machine: str, command: bytes, undo: Undo) -> None:
+        self._machine = machine
+        self._command = command
+        self._undo = undo
+        self._tokens: Sequence[int] = ()
+        self._outcome: Outcome | None = None
+        self._answered = trio.Event()
+
+    async def send(self, client: Client) -> Done:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._tokens = client.begin_commands(self._machine, [self._command], self._note, None)
+        await self._answered.wait()
+        assert self._outcome is not None
+        if isinstance(self._outcome, Done):
+            return self._outcome
+        raise client.error(self._outcome)
+
+    def _note(self, _position: int, outcome: Outcome) -> None:
+        self._outcome = outcome
+        self._answered.set()
+
+    async def abandon(self, client: Client) -> None:
+        if not self._tokens:
+            return  # ``send`` was cancelled before it started
+        with trio.move_on_after(CLEANUP_S, shield=True):
+            if client.connected_to is not None:
+                await self._answered.wait()
+            if isinstance(self._outcome, Done):
+                await client.submit_many(self._machine, self._undo(self._outcome.data))
+        client.give_up(self._tokens)
