@@ -5,7 +5,7 @@ Nothing cancels the body of a ``with`` block whose lease is lost: ask ``held`` o
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -29,8 +29,26 @@ F_co = TypeVar("F_co", bound=fenced.Fenced, covariant=True)
 class Held(AtOnce[H_co]):
     """Something to be held by one object at a time: for a block, or until it is released."""
 
-    acquire = at_once(held.Held.acquire)
+    def acquire(self) -> bool:
+        """Wait until it is held, and return True. Whatever this raises, it is not held.
+
+        Raises:
+            TimeoutError: It was not free within ``wait`` seconds.
+            LeaseLost: Its lease is shorter than the cluster takes to answer.
+        """
+        self._take(self._awaited.acquire)
+        return True
+
     release = at_once(held.Held.release)
+
+    def _take(self, taking: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        was_held = self.held
+        try:
+            finished(taking())
+        except BaseException:
+            if self.held and not was_held:  # Ctrl-C just after the coroutine returned
+                self.release()
+            raise
 
     @property
     def held(self) -> bool:
@@ -52,7 +70,7 @@ class Held(AtOnce[H_co]):
         self._awaited.check()
 
     def __enter__(self) -> Self:
-        finished(self._awaited.__aenter__())
+        self._take(self._awaited.__aenter__)
         return self
 
     def __exit__(
@@ -120,7 +138,19 @@ class Queue(AtOnce[queue.Queue]):
     """A queue of values, first in, first out."""
 
     put = at_once(queue.Queue.put)
-    get = at_once(queue.Queue.get)
+
+    def get(self, *, wait: float | None = None) -> Any:
+        """Take the next value out. If this raises, also by Ctrl-C, the item keeps its position.
+
+        Raises:
+            TimeoutError: There was none for ``wait`` seconds.
+        """
+        taken = self._awaited.take(wait=wait)
+        try:
+            return finished(taken._pop())
+        except BaseException as error:
+            finished(taken._undo_pop(error))  # Ctrl-C can arrive just after ``_pop`` returned
+            raise
 
     def take(self, *, seconds: float = SECONDS, wait: float | None = None) -> Taken:
         """Return the next item, to be had for a block; see ``Taken``."""

@@ -116,25 +116,29 @@ class Taken(Fenced):
 
     async def _pop(self) -> Any:
         """Take the next item, delete it and return its value. If this raises, the item stays."""
-        kept = None
         try:
             await self.acquire()
-            kept, value = self._kept, self.value
-            assert kept is not None
+            assert self._kept is not None
+            value = self.value
             await self._finish(None)
             # No await may follow the delete. It has removed the last key of the lease.
-            kept.drop()
+            self._kept.drop()
             return value
         except BaseException as error:
-            if kept is None:
-                await self.release()
-                raise
-            assert self._item is not None
-            restore = partial(_restore, self._item, self._taken(), kept.lease)
-            cleanup = self._client.leases.undo(self._machine, restore, f"restore {self._item.key}")
-            kept.drop()
-            await self._wait_for(cleanup, error)
+            await self._undo_pop(error)
             raise
+
+    async def _undo_pop(self, error: BaseException) -> None:
+        """Leave the item in the queue, however far ``_pop`` got. May be called again."""
+        kept = self._kept
+        if kept is None:
+            return
+        assert self._item is not None
+        restore = partial(_restore, self._item, self._taken(), kept.lease)
+        cleanup = self._client.leases.undo(self._machine, restore, f"restore {self._item.key}")
+        self._kept = None
+        kept.drop()
+        await self._wait_for(cleanup, error)
 
 
 async def _restore(item: KeyValue, marker: Place, lease: int, store: EdgeConfigClient) -> None:

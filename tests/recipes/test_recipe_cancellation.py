@@ -15,7 +15,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.at_once import Port
+from paxos.client.at_once import Port, finished
 from paxos.client.client import running
 from paxos.client.recipes import OffersRecipes
 from statemachines.edge_config_client import EdgeConfigClient
@@ -335,3 +335,26 @@ def test_sigint_while_the_delete_is_applied_loses_no_item() -> None:
             assert [entry.value for entry in client.config.list("queue/q/@/items/")] == ["it"]
     finally:
         signal.signal(signal.SIGINT, before)
+
+
+@pytest.mark.parametrize("call", ["get", "acquire", "__enter__"])
+def test_ctrl_c_just_after_the_coroutine_returned_undoes_the_call(
+    call: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls = count()
+
+    def interrupted(coroutine: Any) -> Any:
+        result = finished(coroutine)
+        if next(calls) == 0:
+            raise KeyboardInterrupt
+        return result
+
+    with paxos.blocking.open_local(MACHINES, replicas=1) as client:
+        client.queue("q").put("it")
+        before = [entry.key for entry in client.config.list()]
+        recipe = client.queue("q") if call == "get" else client.lock("it")
+        monkeypatch.setattr("paxos.client.at_once.finished", interrupted)
+        monkeypatch.setattr("paxos.client.blocking_recipes.finished", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            getattr(recipe, call)()
+        assert [entry.key for entry in client.config.list()] == before
