@@ -146,8 +146,9 @@ class VersionedStore:
             self.stage(key, value, content_type, time)
             return self.commit()
         key, _, _, created, _, count, _ = before
-        self.state_bytes += len(value) - len(replaced)
-        self.history_bytes += ENTRY_BYTES + len(key) + len(replaced)
+        replaced_bytes = len(replaced)
+        self.state_bytes += len(value) - replaced_bytes
+        self.history_bytes += ENTRY_BYTES + len(key) + replaced_bytes
         self.revision = revision = self.revision + 1
         self.latest[key] = version = key, value, content_type, created, revision, count + 1, time
         self.log[revision] = ((version, before),)

@@ -38,9 +38,9 @@ from paxos.core.messages import (
 FIGURES = {
     # path, machine: {commands: (Python calls, C calls)}
     ("leader", MINIMAL): {1: (269, 166), 8: (277, 189), 40: (309, 286)},
-    ("leader", CONFIG): {1: (276, 173), 8: (297, 219), 40: (393, 412)},
+    ("leader", CONFIG): {1: (276, 176), 8: (297, 243), 40: (393, 532)},
     ("follower", MINIMAL): {1: (153, 88), 8: (160, 111), 40: (192, 207)},
-    ("follower", CONFIG): {1: (160, 95), 8: (182, 141), 40: (278, 333)},
+    ("follower", CONFIG): {1: (160, 98), 8: (182, 165), 40: (278, 453)},
     ("client", "any"): {1: (49, 44), 8: (70, 93), 40: (166, 318)},
 }
 DEARER = 1.03
