@@ -1027,3 +1027,8 @@ def test_query_that_does_not_fit_a_frame_is_refused_before_it_is_sent() -> None:
         Ended(watch, refused),
         Transmit(Read(short, Level.LOCAL, "m", b"123", 0)),
     ]
+
+
+def test_only_a_done_outcome_is_true() -> None:
+    outcomes = [Done(1, b""), Failed(1, "no"), Refused("no"), Unknown("no answer")]
+    assert [bool(each) for each in outcomes] == [True, False, False, False]
