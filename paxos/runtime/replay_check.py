@@ -104,16 +104,14 @@ def _schemas_of(machines: Mapping[str, StateMachine]) -> Schemas:
 
 
 def _read_schemas(directory: Path) -> Schemas | None:
-    """Return the recorded schemas: None if there is no file, and nothing if the file is empty."""
+    """Return the recorded schemas: None if the file is missing or corrupt, {} if it is empty."""
     path = directory / SCHEMAS_NAME
     try:
         schemas: Schemas = json.loads(path.read_bytes().strip() or b"{}")
-    except FileNotFoundError:
-        return None
-    except (OSError, ValueError) as error:
-        raise StorageError(
-            f"{path}: cannot be read: {error}. Delete it; the next start writes it again"
-        ) from error
+    except (FileNotFoundError, ValueError):
+        return None  # without a usable record the check is stricter, and the file is rewritten
+    except OSError as error:
+        raise StorageError(f"{path}: cannot be read: {error.strerror or error}") from error
     return schemas
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, make_dataclass, replace
+from pathlib import Path
 
 import pytest
 
@@ -134,9 +135,10 @@ def test_command_can_be_removed_once_a_snapshot_covers_it(file):
     assert count(file, command("AddStock")) == 100
 
 
-def test_directory_of_an_older_release_is_checked_without_a_schema_file(file):
+@pytest.mark.parametrize("spoil", [Path.unlink, lambda path: path.write_bytes(b"\xff{")])
+def test_log_is_checked_if_the_schema_file_is_missing_or_corrupt(file, spoil):
     restock(file)
-    (file.data_directory(1) / "machines.json").unlink()
+    spoil(file.data_directory(1) / "machines.json")
     with pytest.raises(paxos.ConfigurationInvalid, match="Restock"):
         count(file, command("AddStock"))
     assert count(file, Restock) == 100
