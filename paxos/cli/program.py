@@ -173,7 +173,7 @@ COMMANDS = {
     ),
     "quota": (
         "paxos.cli.cluster.quota:quota",
-        "Show or change the storage quota of the configuration store or the task log.",
+        "Show or change how much data a state machine may hold.",
     ),
     "backup": ("paxos.cli.data.backup:backup", "Write the whole replicated state to one file."),
     "restore": (

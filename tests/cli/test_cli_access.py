@@ -87,8 +87,9 @@ def test_rights_are_listed_explained_and_have_authors(secure: Replicas, tmp_path
     assert bobs in objects(secure("access", "list", "--json"))
     assert objects(paxos("access", "list", "--mine", "--json", env=bob)) == [bobs]
     assert paxos("access", "list", env=bob).exit_code == 1
-    explained = secure("access", "explain", "bob", "read", "resize")
-    assert explained.stdout == "yes: bob submit resize\n"
+    asked = ("access", "explain", "bob", "read", "resize")
+    assert secure(*asked, "--machine", "tasks").stdout == "yes: bob submit resize\n"
+    assert secure(*asked, "--machine", "config").exit_code == secure(*asked).exit_code == 1
     assert paxos("access", "explain", "bob", "submit", "resize", env=bob).exit_code == 0
     denied = secure("access", "explain", "bob", "write", "a", "--json")
     assert denied.exit_code == 1

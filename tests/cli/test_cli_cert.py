@@ -144,7 +144,7 @@ def test_restored_cluster_is_as_secure_as_the_old_one(founded: Path, tmp_path: P
     from paxos.cli.data.founding_options import Wanted
 
     like = cluster.load(founded)
-    wanted = Wanted(tmp_path / "new", ("tcp://127.0.0.1:7001",), "segments", named=False)
+    wanted = Wanted(tmp_path / "new", ("tcp://127.0.0.1:7001",), "segments")
     assert wanted.founding(like).urls == ("tls://127.0.0.1:7001",)
     assert wanted.founding(cluster.load(plain(tmp_path))).urls == ("tcp://127.0.0.1:7001",)
 

@@ -65,6 +65,7 @@ def test_snapshot_is_asked_for_at_the_same_cost_at_any_number_of_keys() -> None:
 
 def test_put_while_snapshots_are_read_costs_a_few_calls_more() -> None:
     machine = filled(30_000)
+    calls_of_puts(machine)  # from here on, history holds overwrites, which cost more to discard
     calm = calls_of_puts(machine)
     reading = [machine.snapshot() for _ in range(2)]
     assert all(map(next, reading))
