@@ -11,7 +11,7 @@ NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for each in $(CANDIDATES); do \
 	$$each -c '$(NEW_ENOUGH)' >/dev/null 2>&1 && { echo $$each; break; }; done)
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
-CODE := paxos transports statemachines jepsen_like tests $(wildcard benchmarks examples)
+CODE := paxos transports statemachines jepsen_like tests hatch_build.py $(wildcard benchmarks examples)
 # The type checker reads what is shipped; tests need no annotations.
 TYPED := paxos transports statemachines jepsen_like
 # Tests start hundreds of processes: each loads in half the time what was compiled before.

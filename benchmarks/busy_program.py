@@ -19,7 +19,7 @@ import trio
 import paxos
 from benchmarks.cluster import load_average
 from paxos import cluster as cluster_file
-from paxos.node_thread import AsyncioNode
+from paxos.embedding.node_thread import AsyncioNode
 from paxos.testing.processes import free_base_port
 
 TICK_S = 0.01

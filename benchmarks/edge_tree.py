@@ -27,13 +27,13 @@ from paxos.core.client import Done
 from paxos.core.messages import ReadAnswer, Status
 from paxos.core.state_machine import Stamp
 from paxos.edge import follower as edge_follower
-from paxos.edge.ages import CopyAges
+from paxos.edge.conflicts import Rules
 from paxos.edge.follower import Follower
-from paxos.edge.judging import Rules
-from paxos.runtime import observe
-from statemachines.config_copy import ConfigCopy
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import put_command
+from paxos.edge.staleness import CopyAges
+from paxos.logging import setup as observe
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.edge_config.client import put_command
+from statemachines.edge_config.machine import EdgeConfig
 
 SCOPE: Final = ("global/",)
 ANSWER_S: Final = 0.0002

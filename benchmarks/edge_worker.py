@@ -22,10 +22,10 @@ import trio
 from paxos import service
 from paxos.core.state_machine import Stamp
 from paxos.edge import site
-from paxos.runtime import observe
+from paxos.logging import setup as observe
 from paxos.runtime.node import Node
 from paxos.storage.memory import MemoryStorage
-from statemachines.config_copy import ConfigCopy
+from statemachines.config_copy.machine import ConfigCopy
 
 ANY_PORT = "tcp://127.0.0.1:0"
 CHANGED = b"global/setting"

@@ -33,7 +33,7 @@ from benchmarks.peers.machine import cpu_s, description, rss_mib
 from benchmarks.peers.progress import say
 from benchmarks.writers import writing
 from paxos import service
-from statemachines.edge_config_client import put_command
+from statemachines.edge_config.client import put_command
 
 CHANGES = 10
 SETTLE_S = 20.0

@@ -17,8 +17,9 @@ from typing import Any, NamedTuple, NoReturn, cast
 
 from benchmarks import minimal_store
 from benchmarks.minimal_store import MinimalStore, put
-from paxos import codec, snapshot_format
+from paxos import codec
 from paxos.cluster import ALPHA
+from paxos.codec import snapshot as snapshot_format
 from paxos.core.config import FEATURE, Configuration, Configurations
 from paxos.core.effects import SaveSnapshot
 from paxos.core.events import SnapshotSaved
@@ -29,18 +30,18 @@ from paxos.core.quorum import Quorums
 from paxos.core.replica import Replica
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
-from paxos.doorbell import Doorbell
-from paxos.runtime.links import ClientUp, LinkEvent, Links, Member, PeerUp, Taken
+from paxos.net.poller import Doorbell
+from paxos.runtime.connections import ClientUp, LinkEvent, Links, Member, PeerUp, Taken
+from paxos.runtime.disk_space import RESERVE_EVERY_BYTES
 from paxos.runtime.node import Node, NodeSetup
 from paxos.runtime.recovery import recover
-from paxos.runtime.room import RESERVE_EVERY_BYTES
-from paxos.runtime.snapshot_tasks import SnapshotTasks
-from paxos.runtime.snapshots import Tell
+from paxos.runtime.snapshots.store import Tell
+from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.storage.base import Identity, Storage
 from paxos.storage.memory import MemoryStorage
 from paxos.transport import Channel
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import put_command
+from statemachines.edge_config.client import put_command
+from statemachines.edge_config.machine import EdgeConfig
 
 LEADER: NodeId = 1
 VOTERS = tuple(Voter(node, 100 + node) for node in (1, 2, 3))

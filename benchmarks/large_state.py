@@ -26,9 +26,9 @@ from benchmarks.peers.ours import PAXOS
 from benchmarks.peers.progress import say
 from benchmarks.writers import Phase, fill, writing
 from paxos import service
-from paxos.client.outcomes import NoReplicaReachable
+from paxos.errors import NoReplicaReachable
 from paxos.operations.live import LiveCluster
-from statemachines.edge_config_client import put_command
+from statemachines.edge_config.client import put_command
 
 VALUE_BYTES = 10_000
 CATCH_UP_TIMEOUT_S = 600

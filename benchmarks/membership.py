@@ -23,7 +23,7 @@ import trio
 from benchmarks.cluster import Cluster, founded, load_average, wait_until, write_figures
 from benchmarks.peers.machine import description
 from benchmarks.writers import Phase, Writers, writing
-from statemachines.edge_config_client import put_command
+from statemachines.edge_config.client import put_command
 
 KEYS = 1000
 VALUE_BYTES = 100

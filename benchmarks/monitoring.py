@@ -23,8 +23,8 @@ from benchmarks.peers.children import ClusterFailed, free_ports
 from benchmarks.writers import writing
 from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
-from paxos.runtime.flight import read_events
-from statemachines.edge_config_client import put_command
+from paxos.logging.flight_recorder import read_events
+from statemachines.edge_config.client import put_command
 
 TURN_S = 0.5
 PAGE_TURNS, PROBE_TURNS = 4, 10

@@ -23,7 +23,7 @@ import trio.testing
 
 import paxos
 from benchmarks.cluster import founded, load_average
-from statemachines.edge_config_client import get_query, put_command
+from statemachines.edge_config.client import get_query, put_command
 
 NODES = (1, 2, 3)
 QUERY = get_query("site-7/fps")

@@ -24,8 +24,8 @@ from paxos.core.events import Event, Received
 from paxos.core.ids import Instant, NodeId
 from paxos.core.messages import Heartbeat
 from paxos.core.replica import Replica
+from paxos.logging import setup as observe
 from paxos.runtime import node as node_shell
-from paxos.runtime import observe
 
 LONG_S = 0.05
 """Half a heartbeat interval."""

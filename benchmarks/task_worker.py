@@ -11,10 +11,10 @@ import sys
 import trio
 
 from paxos import service
-from statemachines.task_handlers import Work
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_requests import node_spec
-from statemachines.task_worker import ANY_KIND, SLOTS, TaskWorker
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.requests import node_spec
+from statemachines.worker.handlers import Work
+from statemachines.worker.worker import ANY_KIND, SLOTS, TaskWorker
 
 LEASE = 30_000_000
 """Microseconds; longer than a busy machine keeps a worker from saying that it is there."""

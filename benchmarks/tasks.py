@@ -29,18 +29,18 @@ from benchmarks.peers.machine import description
 from paxos import service
 from paxos.core.state_machine import Stamp
 from statemachines.placement import POLICIES, UNIT, Curve, Job, Node, place_one
-from statemachines.placement_batch import place_many
-from statemachines.task_log import TaskLog
-from statemachines.task_log_answers import decode_claim, decode_register
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import DEFAULT_LIMITS, STATES
-from statemachines.task_log_requests import (
+from statemachines.placement.batch import place_many
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import DEFAULT_LIMITS, STATES
+from statemachines.task_log.machine import TaskLog
+from statemachines.task_log.requests import (
     claim_command,
     node_spec,
     register_command,
     submit_command,
     task_spec,
 )
+from statemachines.task_log.responses import decode_claim, decode_register
 
 BATCH = DEFAULT_LIMITS.submit_tasks_max
 SUBMITTERS = 4

@@ -22,11 +22,11 @@ from pathlib import Path
 from typing import Any
 
 import trio
+from statemachines.edge_config_client import put_command  # release 0.2.0 runs this file too
 
 import paxos
 from benchmarks.cluster import founded, load_average
 from paxos.cluster import load
-from statemachines.edge_config_client import put_command
 from tests.golden import release
 
 COMMAND = put_command("site-7/fps", b"25")

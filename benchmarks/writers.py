@@ -15,8 +15,8 @@ import trio
 
 from benchmarks.peers.children import ClusterFailed
 from paxos import service
+from paxos.client.client import Client
 from paxos.core.client import Done, Outcome
-from paxos.runtime.client import Client
 
 MACHINE = "config"
 

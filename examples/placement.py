@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from itertools import product
 
 from statemachines.placement import UNIT, Curve, Job, Node, Policy, decimal, explain
-from statemachines.placement_assignment import UnitCosts, assign, weighted_costs
-from statemachines.placement_shares import Split, split_by_cost, split_by_energy
+from statemachines.placement.assignment import UnitCosts, assign, weighted_costs
+from statemachines.placement.load_split import Split, split_by_cost, split_by_energy
 
 
 def cost(*capacities: int) -> None:

@@ -4,12 +4,12 @@ import trio
 from distributed import Client, LocalCluster
 
 import paxos
-from statemachines.task_handlers import Job, in_executor
 from statemachines.task_log import TaskLog
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_requests import micro, node_spec
-from statemachines.task_pipelines import execute
-from statemachines.task_worker import TaskWorker
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.requests import micro, node_spec
+from statemachines.worker.handlers import Job, in_executor
+from statemachines.worker.pipelines import execute
+from statemachines.worker.worker import TaskWorker
 
 
 def count_primes(job: Job) -> bytes:  # runs in a process of the Dask cluster

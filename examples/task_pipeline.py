@@ -3,12 +3,12 @@
 import trio
 
 import paxos
-from statemachines.task_handlers import Handler, Work
 from statemachines.task_log import TaskLog
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_requests import micro, node_spec
-from statemachines.task_pipelines import DataReference, Step, edge_to_cloud, execute_pipeline
-from statemachines.task_worker import TaskWorker
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.requests import micro, node_spec
+from statemachines.worker.handlers import Handler, Work
+from statemachines.worker.pipelines import DataReference, Step, edge_to_cloud, execute_pipeline
+from statemachines.worker.worker import TaskWorker
 
 stores = {"edge-1": {"frame": bytes(range(256)) * 100}, "cloud-1": {}}  # each node's own disk
 

@@ -13,17 +13,11 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from paxos import _compat  # noqa: F401 - makes the import paths of earlier releases work
+
 if TYPE_CHECKING:
     from paxos import blocking
     from paxos.client.client import Answer, Client
-    from paxos.client.outcomes import (
-        NoReplicaReachable,
-        OutcomeUnknown,
-        RequestFailed,
-        RequestForbidden,
-        RequestRefused,
-        ResultTooLarge,
-    )
     from paxos.cluster import ClusterFile, ClusterFileInvalid
     from paxos.core.client import Done, Failed, Outcome, Refused, Unknown
     from paxos.core.errors import ConfigurationInvalid, InvariantBroken, PaxosError
@@ -39,6 +33,14 @@ if TYPE_CHECKING:
         Watchable,
     )
     from paxos.embedding import open_node
+    from paxos.errors import (
+        NoReplicaReachable,
+        OutcomeUnknown,
+        RequestFailed,
+        RequestForbidden,
+        RequestRefused,
+        ResultTooLarge,
+    )
     from paxos.runtime.node import Node
     from paxos.service import (
         MachineInvalid,
@@ -51,7 +53,7 @@ if TYPE_CHECKING:
     from paxos.storage.base import StorageError
     from paxos.transport import TransportError
     from statemachines import typed
-    from statemachines.recipes.port import LeaseLost
+    from statemachines.recipes.protocols import LeaseLost
 
 _HOME = {
     "Answer": "paxos.client.client",
@@ -65,20 +67,20 @@ _HOME = {
     "Failed": "paxos.core.client",
     "Guarded": "paxos.core.state_machine",
     "InvariantBroken": "paxos.core.errors",
-    "LeaseLost": "statemachines.recipes.port",
+    "LeaseLost": "statemachines.recipes.protocols",
     "MachineInvalid": "paxos.service",
     "Need": "paxos.core.state_machine",
-    "NoReplicaReachable": "paxos.client.outcomes",
+    "NoReplicaReachable": "paxos.errors",
     "Node": "paxos.runtime.node",
     "Numbered": "paxos.core.state_machine",
     "Outcome": "paxos.core.client",
-    "OutcomeUnknown": "paxos.client.outcomes",
+    "OutcomeUnknown": "paxos.errors",
     "PaxosError": "paxos.core.errors",
     "Refused": "paxos.core.client",
-    "RequestFailed": "paxos.client.outcomes",
-    "RequestForbidden": "paxos.client.outcomes",
-    "RequestRefused": "paxos.client.outcomes",
-    "ResultTooLarge": "paxos.client.outcomes",
+    "RequestFailed": "paxos.errors",
+    "RequestForbidden": "paxos.errors",
+    "RequestRefused": "paxos.errors",
+    "ResultTooLarge": "paxos.errors",
     "Stamp": "paxos.core.state_machine",
     "StateMachine": "paxos.core.state_machine",
     "StorageError": "paxos.storage.base",

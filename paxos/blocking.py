@@ -17,14 +17,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
 from paxos import service
-from paxos.client import blocking_recipes as recipes
-from paxos.client.at_once import AtOnce, Each, Port, at_once, finished, offered
-from paxos.client.callbacks import CallsBack, call_back
-from paxos.client.calls import check_one
-from paxos.client.client import Answer, Callback, LevelName
-from paxos.client.client import Client as TrioClient
-from paxos.client.freshness import freshness
-from paxos.client.handed_over import (
+from paxos.client.argument_checks import check_one
+from paxos.client.bridge.callbacks import CallsBack, call_back
+from paxos.client.bridge.requests import (
     NOWHERE,
     Call,
     Commands,
@@ -34,19 +29,24 @@ from paxos.client.handed_over import (
     commands_to,
     queries_to,
 )
+from paxos.client.bridge.thread import ClientThread, Opening
+from paxos.client.client import Answer, Callback, LevelName
+from paxos.client.client import Client as TrioClient
+from paxos.client.freshness import freshness
 from paxos.client.leases import Leases
-from paxos.client.outcomes import RequestRefused
 from paxos.client.recipes import OffersRecipes
-from paxos.client.thread import ClientThread, Opening
+from paxos.client.sync import recipes
+from paxos.client.sync.wrappers import AtOnce, Each, Port, at_once, finished, offered
 from paxos.core.client import Done, Outcome
 from paxos.core.ids import NodeId, Slot
 from paxos.core.state_machine import StateMachine
-from statemachines.config_store import Change, ConfigStore
+from paxos.errors import RequestRefused
+from statemachines.edge_config.json_client import Change, ConfigStore
 
 if TYPE_CHECKING:
-    from paxos.client.blocking_fleet import Fleet, Rollouts, Schemas
+    from paxos.client.sync.fleet import Fleet, Rollouts, Schemas
     from paxos.cluster import ClusterFile
-    from paxos.node_thread import BlockingNode
+    from paxos.embedding.node_thread import BlockingNode
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -196,28 +196,28 @@ class Client(CallsBack):
     @property
     def checked_config(self) -> Config:
         """The configuration store, whose changes are first checked by ``schemas``: keep it."""
-        from paxos.fleet.checked_config import CheckedConfig
+        from paxos.fleet.validating_config import CheckedConfig
 
         return Config(self, store=CheckedConfig)
 
     @property
     def schemas(self) -> Schemas:
         """What values must look like, by prefix."""
-        from paxos.client.blocking_fleet import Schemas
+        from paxos.client.sync.fleet import Schemas
 
         return Schemas(self)
 
     @property
     def fleet(self) -> Fleet:
         """The sites of the cluster: what each runs, and how it is."""
-        from paxos.client.blocking_fleet import Fleet
+        from paxos.client.sync.fleet import Fleet
 
         return Fleet(self)
 
     @property
     def rollouts(self) -> Rollouts:
         """Changes that reach a few sites first, and the others once those are well."""
-        from paxos.client.blocking_fleet import Rollouts
+        from paxos.client.sync.fleet import Rollouts
 
         return Rollouts(self)
 

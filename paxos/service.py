@@ -22,26 +22,27 @@ import trio
 
 import transports
 from paxos import cluster as cluster_file
-from paxos.client import admin, survey
 from paxos.client import client as client_shell
-from paxos.client.administering import ADMIN_TIMEOUT_S
-from paxos.client.near import running_near
+from paxos.client.admin import discovery as survey
+from paxos.client.admin import requests as admin
+from paxos.client.admin.methods import ADMIN_TIMEOUT_S
+from paxos.client.follower_reads import running_near
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.core.config import Configuration, Part
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.messages import SnapshotName
 from paxos.core.state_machine import StateMachine
-from paxos.monitoring.service_manager import tell_service_manager
+from paxos.monitoring.systemd import tell_service_manager
 from paxos.transport import Transport, TransportError
-from statemachines.machine_requests import check_seconds
+from statemachines.common.requests import check_seconds
 from transports.tls_only import is_encrypted, tls_only
 
 if TYPE_CHECKING:
-    from paxos.client.thread import Opening
+    from paxos.client.bridge.thread import Opening
     from paxos.core.client import ClientOptions
     from paxos.runtime import node as node_shell
-    from paxos.runtime.departure import Removal
+    from paxos.runtime.removal import Removal
     from paxos.storage.base import Identity, Storage
     from paxos.storage.memory import MemoryStorage
 
@@ -143,7 +144,7 @@ def _open_checked(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
 ) -> Storage:
     """Open the log of ``node``, unless ``machines`` cannot replay it. Blocking."""
-    from paxos.runtime.replay_check import check_directory
+    from paxos.cluster.replay_check import check_directory
 
     storage = open_storage(cluster, node)
     if cluster.storage != "memory" and cluster.node(node).part != "witness":
@@ -209,9 +210,9 @@ async def open_node(
         TransportError: The node's URL cannot be listened on.
     """
     # Loaded here: a client, which is most of what the command line starts, never needs a node.
+    from paxos.logging.flight_recorder import FlightRecorder
     from paxos.runtime import node as node_shell
-    from paxos.runtime.flight import FlightRecorder
-    from paxos.runtime.links import Member
+    from paxos.runtime.connections import Member
 
     if not isinstance(cluster, ClusterFile):
         cluster = cluster_file.load(cluster)
@@ -263,7 +264,8 @@ async def _monitored(
     if not where:
         yield
         return
-    from paxos.monitoring import cluster_page, pages  # they need HTTP, and most nodes do without
+    from paxos.monitoring import dashboard as cluster_page
+    from paxos.monitoring import endpoints as pages  # they need HTTP, and most nodes do without
 
     directory = cluster.data_directory(running.id)
     is_on_disk = directory.is_dir()
@@ -441,7 +443,9 @@ def _in_trio() -> bool:
 def _in_asyncio(
     opening: Opening, *, alone: bool = False
 ) -> AbstractAsyncContextManager[client_shell.Client]:
-    from paxos.client import asyncio_client  # trio programs need neither it nor asyncio
+    from paxos.client.aio import (
+        client as asyncio_client,  # imports asyncio
+    )
 
     return asyncio_client.opened(opening, alone=alone)
 
@@ -563,7 +567,7 @@ async def fetch_snapshot(
     timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - of silence, not of the whole
     transport_for: TransportFor = transports.transport_for,
 ) -> None:
-    """Give ``write`` the bytes of a node's snapshot; see ``paxos.client.admin.fetch_snapshot``."""
+    """Give ``write`` the bytes of a node's snapshot; see ``paxos.client.admin.requests.fetch_snapshot``."""
     await admin.fetch_snapshot(url, name, write, transport_for, cluster=cluster, timeout=timeout)
 
 

@@ -20,8 +20,8 @@ from paxos.core.errors import PaxosError
 if TYPE_CHECKING:
     import trio
 
-    from paxos.doorbell import Doorbell
-    from paxos.security.identity import Identity
+    from paxos.net.peer_identity import Identity
+    from paxos.net.poller import Doorbell
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
 """The largest frame a channel sends or takes: a batch at its limit plus one command, with slack."""

@@ -1,1 +1,3 @@
-"""State machines that come with the library. They know its state-machine port and nothing else."""
+"""The built-in state machines, their clients, and typed state machines."""
+
+from paxos import _compat  # noqa: F401 - makes the import paths of earlier releases work

@@ -125,11 +125,11 @@ def transport_for(
                 f"{url}: both sides of tls:// show certificates, and none is named here: use a"
                 " cluster.toml whose [tls] names one"
             )
-        from transports.tls import TlsTransport
+        from transports.tls.transport import TlsTransport
 
         return TlsTransport(credentials(), dial=dial)
-    from paxos.security.visitor import Visitor
-    from transports.forwarding import Forwarders
+    from paxos.security.anonymous_credentials import Visitor
+    from transports.forwarded_for import Forwarders
     from transports.websocket import WebSocketTransport
 
     shown = None
@@ -152,7 +152,7 @@ def dialler_for(scheme: str, proxy: str = "") -> address.Dial:
     """
     if not (proxy or _proxy or scheme in ENCRYPTED):
         return address.dial
-    from transports.tunnels import dialler  # most processes dial directly
+    from transports.http_proxy import dialler  # most processes dial directly
 
     return dialler(proxy or _proxy)
 

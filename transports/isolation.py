@@ -26,7 +26,7 @@ def isolated(remote: str) -> Iterator[None]:
     except* trio.BrokenResourceError:
         pass  # the client has disconnected
     except* Exception as errors:  # noqa: BLE001 - see the module's docstring
-        from paxos.runtime.observe import logger  # clients import the transports, and never log
+        from paxos.logging.setup import logger  # clients import the transports, and never log
 
         trace = "".join(traceback.format_exception(errors)).rstrip()
         logger().error("connection failed", remote=remote, exception=trace)

@@ -25,7 +25,7 @@ from paxos.transport import (
 )
 
 if TYPE_CHECKING:
-    from paxos.doorbell import Doorbell
+    from paxos.net.poller import Doorbell
 
 WINDOW_BYTES = 256 * 1024
 """What one side holds untaken before the other's frames wait as unsent, like a socket's buffers."""

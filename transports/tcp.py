@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed, FrameInvalid
 from transports import address
 from transports.framing import READ_BYTES, SPEAKS_TLS, FrameCutter, wrap
-from transports.refusals import note_refusal
+from transports.rejection_log import note_refusal
 
 if TYPE_CHECKING:
     import trio
 
-    from paxos.doorbell import Doorbell
+    from paxos.net.poller import Doorbell
 
 CONNECT_TIMEOUT_S = 3.0
 """A host that does not answer at all is given up; whoever dials tries again."""

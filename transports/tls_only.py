@@ -17,7 +17,7 @@ from transports import ENCRYPTED, ENCRYPTED_AS
 if TYPE_CHECKING:
     import trio
 
-    from paxos.doorbell import Doorbell
+    from paxos.net.poller import Doorbell
 
 
 def encrypted(url: str) -> str:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trio
 
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.transport import FRAME_BYTES_MAX, Channel, TransportError
 from transports.framing import READ_BYTES
 from transports.tcp import BACKLOG, Accepting, TcpChannel

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 import trio_websocket
 
-from paxos.security.visitor import NO_CERTIFICATES, Visitor
+from paxos.security.anonymous_credentials import NO_CERTIFICATES, Visitor
 from paxos.transport import (
     FRAME_BYTES_MAX,
     Channel,
@@ -28,16 +28,16 @@ from paxos.transport import (
     Unproven,
 )
 from transports import address
-from transports.forwarding import Forwarders
+from transports.forwarded_for import Forwarders
 from transports.framing import HEADER_BYTES_MAX, FrameCutter, wrap
-from transports.reception import Reception
-from transports.tls_session import Session
-from transports.tls_stream import TlsStream, introduce, watch_certificates
+from transports.tls.accept_queue import Reception
+from transports.tls.session import Session
+from transports.tls.stream import TlsStream, introduce, watch_certificates
 
 if TYPE_CHECKING:
-    from paxos.doorbell import Doorbell
+    from paxos.net.peer_identity import Identity
+    from paxos.net.poller import Doorbell
     from paxos.security.credentials import Credentials
-    from paxos.security.identity import Identity
 
 CONNECT_TIMEOUT_S = 3.0
 """For the connection, and again for the upgrade to WebSocket."""

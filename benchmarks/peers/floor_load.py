@@ -15,7 +15,7 @@ from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_resch
 
 from benchmarks.peers import our_load
 from benchmarks.peers.floor_server import RECEIVE_BYTES, without_delay
-from statemachines.config_store import ConfigStore
+from statemachines.edge_config.json_client import ConfigStore
 
 
 class Bare:

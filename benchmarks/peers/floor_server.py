@@ -20,7 +20,7 @@ from msgpack import Packer, Unpacker
 from benchmarks.peers.children import HOST
 from paxos.core.state_machine import Stamp
 from paxos.service import GC_THRESHOLDS
-from statemachines.edge_config import EdgeConfig
+from statemachines.edge_config.machine import EdgeConfig
 
 LOG_BYTES = 16 * 1024 * 1024
 BLOCK = 4096

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import NamedTuple
 
-from jepsen_like.checkers.frames import Frame, Frames
-from jepsen_like.checkers.meter import Account
+from jepsen_like.checkers.memory_limit import Account
 from jepsen_like.checkers.models import Kind
+from jepsen_like.checkers.search_frames import Frame, Frames
 
 QUANTUM = 100
 """Situations that a search looks into between two looks at the clock."""

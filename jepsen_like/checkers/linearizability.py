@@ -21,14 +21,14 @@ from time import perf_counter
 
 from jepsen_like.checkers.containers import AppendList, GrowingSet, Queue
 from jepsen_like.checkers.counter import Counter
-from jepsen_like.checkers.direct import DECIDERS, Decide, may_decide, spans_of
-from jepsen_like.checkers.meter import Meter
+from jepsen_like.checkers.fast_paths import DECIDERS, Decide, may_decide, spans_of
+from jepsen_like.checkers.memory_limit import Meter
 from jepsen_like.checkers.models import Model
 from jepsen_like.checkers.mutex import Mutex
 from jepsen_like.checkers.operations import Operations, Recorded, beginning
 from jepsen_like.checkers.registers import CasRegister, KeyValue, TextRegister
-from jepsen_like.checkers.table import Table
-from jepsen_like.checkers.turns import Contest, Patience
+from jepsen_like.checkers.search_scheduler import Contest, Patience
+from jepsen_like.checkers.transition_cache import Table
 from jepsen_like.history import Entry
 from jepsen_like.verdict import Verdict
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from jepsen_like.checkers.models import BadOperation, Kind, Model
-from jepsen_like.checkers.table import Table
+from jepsen_like.checkers.transition_cache import Table
 from jepsen_like.history import NEMESIS, Entry, HistoryError
 
 Opened = tuple[int, str, str | None, Any]

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from math import inf
 
-from jepsen_like.checkers.direct import Ranked, out_of_rank
+from jepsen_like.checkers.fast_paths import Ranked, out_of_rank
 from jepsen_like.checkers.task_changes import OPEN, Change, changes
 from jepsen_like.checkers.task_records import UNTOLD, Records, Shown, Spell, Task, Wrong
 

@@ -29,7 +29,7 @@ from itertools import pairwise
 from math import inf
 from time import perf_counter
 
-from jepsen_like.checkers.direct import Ranked, out_of_rank
+from jepsen_like.checkers.fast_paths import Ranked, out_of_rank
 from jepsen_like.checkers.linearizability import Budget, Result, check
 from jepsen_like.checkers.task_claims import (
     claims_fit,

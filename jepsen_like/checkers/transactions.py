@@ -27,7 +27,7 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Any, NamedTuple
 
-from jepsen_like.checkers.direct import Ranked, out_of_rank
+from jepsen_like.checkers.fast_paths import Ranked, out_of_rank
 from jepsen_like.checkers.values import key_of
 from jepsen_like.checkers.watches import (
     Delivery,

@@ -28,7 +28,7 @@ from jepsen_like.workload.base import Workload
 from jepsen_like.workload.catalog import WORKLOADS, UnknownWorkload, find
 
 if TYPE_CHECKING:
-    from jepsen_like.live.judging import Judged
+    from jepsen_like.live.analysis import Judged
     from jepsen_like.live.plan import Plan
     from jepsen_like.live.run import Run
 
@@ -82,7 +82,7 @@ class Kinds(ParamType[tuple[str, ...]]):
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, ...]:
         """Return the kinds, each once, in the order given."""
-        from jepsen_like.live.menu import KINDS
+        from jepsen_like.live.fault_catalog import KINDS
 
         if isinstance(value, tuple):
             return value
@@ -233,7 +233,7 @@ def run_command(
     healed and every key read a last time. The history is saved before it is checked. The verdict is
     "yes" only if one order explains every answer and the run proved that it tested something.
     """
-    from jepsen_like.live.menu import misfit, network_for, refusal
+    from jepsen_like.live.fault_catalog import misfit, network_for, refusal
     from jepsen_like.live.plan import Plan
 
     _refuse_what_would_fail_later(workload, machine, out, no_report)
@@ -304,7 +304,7 @@ def _progress(total: float, as_json: bool) -> Iterator[Callable[[str, float], No
 
 def _conclude(run: Run, out: Path, with_report: bool, as_json: bool) -> int:
     """Judge, write, and say it. The histories are on the disk already."""
-    from jepsen_like.live.judging import judge, result_document
+    from jepsen_like.live.analysis import judge, result_document
 
     try:
         judged = judge(run)
@@ -315,7 +315,7 @@ def _conclude(run: Run, out: Path, with_report: bool, as_json: bool) -> int:
     (out / "result.json").write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
     if with_report:
         from jepsen_like import report
-        from jepsen_like.live.telling import facts_of
+        from jepsen_like.live.report_data import facts_of
 
         report.write(facts_of(run, judged, _replay_line(run.plan)), out / "report.html")
     if judged.verdict == "yes":

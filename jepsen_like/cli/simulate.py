@@ -22,14 +22,14 @@ from jepsen_like import report
 from jepsen_like.cli.exits import Exit
 from jepsen_like.cli.typed import ParamType
 from jepsen_like.sim import replay
-from jepsen_like.sim.account import tell_case, tell_summary
+from jepsen_like.sim.failure_text import text_of
 from jepsen_like.sim.invariants import NAMES
 from jepsen_like.sim.plan import PROFILES
 from jepsen_like.sim.replay import Case
+from jepsen_like.sim.report_data import tell_case, tell_summary
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.shrink import RUNS_DEFAULT, Shrunk, run_case, shrink, whole_case
 from jepsen_like.sim.simulation import Outcome
-from jepsen_like.sim.story import text_of
 from jepsen_like.sim.sweep import PRODUCTION, Summary, load_factory, sweep
 from jepsen_like.verdict import Verdict
 

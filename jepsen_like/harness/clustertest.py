@@ -17,20 +17,15 @@ from types import FrameType
 
 from hypothesis import strategies as st
 
-from jepsen_like.harness import elsewhere as other_processes
-from jepsen_like.harness import promises, story
-from jepsen_like.harness.alone import (
-    asked_of,
-    resumed_anywhere,
-    resumed_half_way,
-    run_alone,
-    without_cluster,
-)
-from jepsen_like.harness.apart import Apart
-from jepsen_like.harness.hosted import Factory
+from jepsen_like.harness import cross_process as other_processes
+from jepsen_like.harness import failure_text as story
+from jepsen_like.harness import properties as promises
+from jepsen_like.harness.determinism import Apart
+from jepsen_like.harness.history_check import SecondOpinion
+from jepsen_like.harness.instrumented_machine import Factory
 from jepsen_like.harness.invariant import Holds, Invariant
 from jepsen_like.harness.options import Options
-from jepsen_like.harness.promises import Describe
+from jepsen_like.harness.properties import Describe
 from jepsen_like.harness.run import Run, Tally
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import (
@@ -43,8 +38,14 @@ from jepsen_like.harness.scenario import (
     read_scenario,
 )
 from jepsen_like.harness.search import Found, Stage, search
-from jepsen_like.harness.second_opinion import SecondOpinion
 from jepsen_like.harness.shrinking import Sources
+from jepsen_like.harness.standalone_checks import (
+    asked_of,
+    resumed_anywhere,
+    resumed_half_way,
+    run_alone,
+    without_cluster,
+)
 from jepsen_like.harness.strategies import FAULTS, scenarios
 from jepsen_like.harness.verdicts import PromiseBroken, ProvedNothing
 from paxos.core.state_machine import Watchable

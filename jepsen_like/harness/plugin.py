@@ -122,7 +122,7 @@ def pytest_runtest_makereport(
     if test is None or call.when != "call":
         return
     result: pytest.TestReport = outcome.get_result()
-    from jepsen_like.harness import story
+    from jepsen_like.harness import failure_text as story
     from jepsen_like.harness.verdicts import ClusterTestFailed
 
     excinfo = call.excinfo

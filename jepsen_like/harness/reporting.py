@@ -11,7 +11,7 @@ import re
 from pathlib import Path
 
 from jepsen_like import report
-from jepsen_like.harness.hosted import Factory
+from jepsen_like.harness.instrumented_machine import Factory
 from jepsen_like.harness.invariant import Invariant
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.runner import run_scenario

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from jepsen_like.harness.hosted import Logged
+from jepsen_like.harness.instrumented_machine import Logged
 from jepsen_like.harness.scenario import Scenario
 from jepsen_like.history import Entry
 from jepsen_like.report.facts import Band, Slots

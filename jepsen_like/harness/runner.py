@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from jepsen_like.harness import promises
+from jepsen_like.harness import properties as promises
 from jepsen_like.harness.faults import Faults
-from jepsen_like.harness.hosted import (
+from jepsen_like.harness.instrumented_machine import (
     MACHINE,
     Answer,
     Factory,
@@ -23,7 +23,8 @@ from jepsen_like.harness.hosted import (
     numbered,
 )
 from jepsen_like.harness.invariant import Invariant
-from jepsen_like.harness.promises import Asked, Broken, beside, shown
+from jepsen_like.harness.log_check import Witness
+from jepsen_like.harness.properties import Asked, Broken, beside, shown
 from jepsen_like.harness.run import APPLY, QUERY, WATCH, Line, Run, Tally
 from jepsen_like.harness.scenario import (
     Ask,
@@ -35,10 +36,9 @@ from jepsen_like.harness.scenario import (
     Wait,
     Watch,
 )
-from jepsen_like.harness.witness import Witness
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.report.facts import Slots
-from jepsen_like.sim.caller import Caller
+from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.invariants import NAMES, Violation
 from jepsen_like.sim.node import SimNode

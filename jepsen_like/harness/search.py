@@ -17,7 +17,7 @@ import hypothesis
 from hypothesis import HealthCheck, Phase, Verbosity, settings
 from hypothesis import strategies as st
 
-from jepsen_like.harness import promises
+from jepsen_like.harness import properties as promises
 from jepsen_like.harness.options import Options
 from jepsen_like.harness.run import Run, Tally
 from jepsen_like.harness.scenario import Scenario

@@ -25,14 +25,15 @@ from jepsen_like.live.edges import LiveEdges, open_edges
 from jepsen_like.live.namespaces import open_namespaces
 from jepsen_like.live.network import Direct, Network, Party, node_party, site_party
 from jepsen_like.live.proxy import open_proxy
-from jepsen_like.live.warden import Warden
+from jepsen_like.live.reaper import Warden
 from paxos import cluster as cluster_file
 from paxos import service
+from paxos.client.client import Client
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.core.ids import NodeId
 from paxos.core.limits import Limits, Timing
-from paxos.operations.directories import NewNode
-from paxos.runtime.client import Client, NoReplicaReachable
+from paxos.errors import NoReplicaReachable
+from paxos.operations.join_directory import NewNode
 from paxos.runtime.options import NodeOptions
 from paxos.testing.processes import (
     CommandFor,
@@ -44,7 +45,7 @@ from paxos.testing.processes import (
 from paxos.transport import Channel
 
 if TYPE_CHECKING:
-    from paxos.doorbell import Doorbell
+    from paxos.net.poller import Doorbell
 
 Program = Literal["serve", "node"]
 """Plain ``paxos serve``, or the program with fault points."""

@@ -15,7 +15,7 @@ from typing import Any
 import trio
 
 from jepsen_like.history import Entry
-from jepsen_like.live.asking import Asker, Ending
+from jepsen_like.live.client import Asker, Ending
 from jepsen_like.live.generator import Context, Ended, Generator, Op, Pending
 from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.workload.base import Workload

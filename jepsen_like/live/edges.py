@@ -15,17 +15,17 @@ from pathlib import Path
 
 import trio
 
-from jepsen_like.workload.ages import OFFERS, SCOPE
+from jepsen_like.workload.staleness import OFFERS, SCOPE
 from paxos import cluster as cluster_file
 from paxos import service
-from paxos.client.outcomes import RequestRefused
 from paxos.cluster import ClusterFile
 from paxos.edge.follower import MACHINE
-from paxos.edge.passage import COPY, Passage
-from paxos.edge.requests import about_query, decode_about
-from paxos.runtime.errors import plain_errors
+from paxos.edge.relay_proxy import COPY, Passage
+from paxos.errors import RequestRefused
+from paxos.exception_groups import plain_errors
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.config_copy.requests import about_query, decode_about
+from statemachines.edge_config.client import EdgeConfigClient
 from transports import address
 
 POLL_S = 0.1

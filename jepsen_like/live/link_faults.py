@@ -12,9 +12,9 @@ from typing import ClassVar, Literal
 
 import trio
 
+from jepsen_like.live.fault import Spell, Stage, named
 from jepsen_like.live.network import FAIR, Cut, Link, Party, Weather, node_party
-from jepsen_like.live.shapes import between, draw
-from jepsen_like.live.spells import Spell, Stage, named
+from jepsen_like.live.partitions import between, draw
 from paxos.core.ids import NodeId
 
 

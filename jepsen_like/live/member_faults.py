@@ -17,16 +17,16 @@ from typing import ClassVar, Literal
 import trio
 
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster
-from jepsen_like.live.spells import Spell, Stage, Target, named
+from jepsen_like.live.fault import Spell, Stage, Target, named
+from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import Configuration, Member
 from paxos.core.ids import NodeId
+from paxos.errors import NoReplicaReachable, OutcomeUnknown
+from paxos.exception_groups import plain_errors
 from paxos.operations import live as operated
 from paxos.operations.changes import Changes, Joining, NotInTime
-from paxos.operations.directories import NewNode
-from paxos.operations.plans import PlanRefused
-from paxos.runtime.admin import AdminRefused
-from paxos.runtime.client import NoReplicaReachable, OutcomeUnknown
-from paxos.runtime.errors import plain_errors
+from paxos.operations.join_directory import NewNode
+from paxos.operations.membership_plans import PlanRefused
 from paxos.testing.processes import ReplicaProcessFailed, free_base_port
 
 Step = Literal["add", "remove", "replace", "replace-wiped"]

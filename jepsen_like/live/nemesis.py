@@ -15,8 +15,8 @@ from typing import Any
 import trio
 
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster
-from jepsen_like.live.inner_faults import make_wish
-from jepsen_like.live.menu import (
+from jepsen_like.live.fault import Fault, Spell, Stage
+from jepsen_like.live.fault_catalog import (
     CALM_S,
     DRAWS,
     LANES,
@@ -27,10 +27,10 @@ from jepsen_like.live.menu import (
     needs_node_program,
     refusal,
 )
-from jepsen_like.live.spells import Fault, Spell, Stage
+from jepsen_like.live.injected_faults import make_wish
 from jepsen_like.report.facts import Band
 from paxos.core.ids import NodeId
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
 
 LEADER_TIMEOUT_S = 1.0
 """For so long the next spell waits for a leader: it may not come while another spell lasts."""

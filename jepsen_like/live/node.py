@@ -22,8 +22,8 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.core.errors import PaxosError
-from paxos.runtime import observe
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
+from paxos.logging import setup as observe
 from paxos.storage.disk import RealDisk
 from paxos.storage.segments import open_segments
 

@@ -13,7 +13,7 @@ from typing import ClassVar
 
 import trio
 
-from jepsen_like.live.spells import End, OfOneNode, Spell, Stage, Target
+from jepsen_like.live.fault import End, OfOneNode, Spell, Stage, Target
 from paxos.core.ids import NodeId
 
 

@@ -16,18 +16,18 @@ from pathlib import Path
 
 import trio
 
-from jepsen_like.checkers.ages import ARRIVED
-from jepsen_like.live.asking import ClientAsker, hosted_as
+from jepsen_like.checkers.staleness import ARRIVED
+from jepsen_like.live.client import ClientAsker, hosted_as
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster, open_cluster
 from jepsen_like.live.driver import Driver
+from jepsen_like.live.fault_catalog import needs_node_program, network_for
 from jepsen_like.live.generator import TimeLimit
-from jepsen_like.live.menu import needs_node_program, network_for
 from jepsen_like.live.nemesis import Nemesis
 from jepsen_like.live.plan import FINAL_TIMEOUT_S, HEAL_TIMEOUT_S, Plan
 from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.report.facts import Band, Phase
 from paxos import service
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
 from paxos.testing.processes import ReplicaProcessFailed
 
 CALM = "calm"

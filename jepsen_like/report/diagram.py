@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
-from jepsen_like.report import shown
+from jepsen_like.report import escape as shown
 from jepsen_like.report.facts import Arrow, Step
 
 BEFORE_MAX = 110

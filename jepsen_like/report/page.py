@@ -16,11 +16,13 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from jepsen_like.report import embedded, keys, plots, shown, views
+from jepsen_like.report import escape as shown
+from jepsen_like.report import keys, plots, views
+from jepsen_like.report import page_data as embedded
+from jepsen_like.report.counterexample import look
 from jepsen_like.report.diagram import lay_out
 from jepsen_like.report.facts import Facts
 from jepsen_like.report.operations import Paired, pair
-from jepsen_like.report.window import look
 
 if TYPE_CHECKING:
     from jinja2 import Environment

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from jepsen_like.report import keys, shown
+from jepsen_like.report import escape as shown
+from jepsen_like.report import keys
+from jepsen_like.report.counterexample import BAR, ROW, TOP, Bar, Relation, Told, Window, text_width
 from jepsen_like.report.diagram import Diagram, Flight
 from jepsen_like.report.facts import Band, Slots, Step
 from jepsen_like.report.operations import NANOSECONDS, Operation, tally
-from jepsen_like.report.window import BAR, ROW, TOP, Bar, Relation, Told, Window, text_width
 from jepsen_like.verdict import Verdict
 
 NAME_CHARS = 22

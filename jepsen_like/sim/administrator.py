@@ -13,13 +13,13 @@ from collections import deque
 from collections.abc import Callable, Collection, Generator, Sequence
 from dataclasses import replace
 
-from jepsen_like.sim.atlas import Atlas
-from jepsen_like.sim.changes import Maker
 from jepsen_like.sim.client_link import ClientLink
 from jepsen_like.sim.cluster import Cluster
+from jepsen_like.sim.fault_budget import Atlas
+from jepsen_like.sim.membership_plans import Maker
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import JOINERS_MAX
-from jepsen_like.sim.streams import stream
+from jepsen_like.sim.rng import stream
 from paxos.core.config import Configuration
 from paxos.core.messages import (
     AdminAnswer,

@@ -11,20 +11,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from jepsen_like.sim.caller import Caller
+from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.client_link import ClientLink
 from jepsen_like.sim.invariants import Histories
 from jepsen_like.sim.invariants.edge_events import Meaning
 from jepsen_like.sim.pacer import Pacer
 from jepsen_like.sim.recorder import Asked, Recorder
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import EDGE_CONFIG, REGISTERS, operation
 from paxos.core.client import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
-from statemachines.edge_config_client import (
+from statemachines.edge_config.client import (
     Condition,
     Delete,
     Put,

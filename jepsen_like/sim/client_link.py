@@ -17,7 +17,7 @@ from paxos import codec
 from paxos.core.messages import ClientAnswer, ClientMessage
 
 if TYPE_CHECKING:
-    from jepsen_like.sim.garbler import Garbler
+    from jepsen_like.sim.frame_corruption import Garbler
     from jepsen_like.sim.node import SimNode
 
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 
-from jepsen_like.sim.garbler import Garbler
+from jepsen_like.sim.frame_corruption import Garbler
 from jepsen_like.sim.invariants import Invariants, require
 from jepsen_like.sim.network import Network
 from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.setup import NodeSetup, ReplicaFactory
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.config import Configuration, Configurations

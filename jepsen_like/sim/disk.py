@@ -19,8 +19,8 @@ from paxos.core.ids import Slot
 from paxos.core.messages import NO_LOG_END, LogEnd, SnapshotName
 from paxos.core.records import Record
 from paxos.storage.base import SnapshotWriter, StorageFailed, StorageFull
-from paxos.storage.body import summarised
-from paxos.storage.past import Past, Place, WentBack
+from paxos.storage.batch_body import summarised
+from paxos.storage.rollback_detection import Past, Place, WentBack
 
 SNAPSHOTS_KEPT = 2
 """As the port says."""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 
 from jepsen_like.checkers.fencing import Fence
-from jepsen_like.sim.caller import Caller
+from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.invariants import Invariants
 from jepsen_like.sim.pacer import Pacer
 from jepsen_like.sim.schedule import Schedule
@@ -20,7 +20,7 @@ from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import LOCKS, numbered
 from paxos.core.client import Done, Failed, Outcome
 from paxos.core.ids import Slot
-from statemachines.edge_config_client import (
+from statemachines.edge_config.client import (
     Condition,
     Delete,
     Operation,
@@ -28,7 +28,7 @@ from statemachines.edge_config_client import (
     decode_transaction,
     transaction_command,
 )
-from statemachines.edge_config_lease_requests import (
+from statemachines.edge_config.lease_requests import (
     decode_granted,
     end_command,
     grant_command,

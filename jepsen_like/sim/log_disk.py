@@ -20,7 +20,7 @@ from paxos.core.ids import Slot, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import NO_LOG_END, LogEnd, SnapshotName
 from paxos.core.records import AcceptedRecord, DecidedRecord, Record, replay
-from paxos.runtime.writer import CHANGE_BYTES_MAX, WRITE_OVERHEAD, Writer
+from paxos.runtime.log_writer import CHANGE_BYTES_MAX, WRITE_OVERHEAD, Writer
 from paxos.storage.base import (
     DataDamaged,
     DirectoryInUse,
@@ -30,8 +30,8 @@ from paxos.storage.base import (
     StorageError,
     StorageFull,
 )
-from paxos.storage.layout import BLOCK
-from paxos.storage.past import WentBack
+from paxos.storage.rollback_detection import WentBack
+from paxos.storage.segment_format import BLOCK
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import Crashed, ModelDisk
 

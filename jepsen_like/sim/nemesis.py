@@ -20,7 +20,7 @@ from jepsen_like.sim.faults import (
     processes,
     recorded,
 )
-from jepsen_like.sim.faults.site import Begin, Site, Strike, Undo
+from jepsen_like.sim.faults.targets import Begin, Site, Strike, Undo
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.schedule import Episode, Schedule, Spell
 

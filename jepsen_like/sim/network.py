@@ -14,9 +14,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from jepsen_like.sim.garbler import Garbler
+from jepsen_like.sim.frame_corruption import Garbler
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Episode
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.ids import Voter

@@ -11,12 +11,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from jepsen_like.sim.disk import Found
+from jepsen_like.sim.host import Machine, make_disk
 from jepsen_like.sim.invariants import Invariants, Violation, require
-from jepsen_like.sim.machine import Machine, make_disk
 from jepsen_like.sim.network import Network
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.setup import NodeSetup, observed
 from jepsen_like.sim.snapshots import SnapshotDesk, recall
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.effects import (

@@ -10,11 +10,11 @@ import random
 from abc import ABC, abstractmethod
 from typing import ClassVar
 
-from jepsen_like.sim.caller import Caller
+from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.invariants import Histories
 from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.world import World
 from paxos.core.client import Done, Failed, Outcome, Refused
 from paxos.core.ids import Slot

@@ -9,11 +9,11 @@ from __future__ import annotations
 import random
 from functools import partial
 
-from jepsen_like.sim.caller import Caller
+from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.invariants import Invariants
 from jepsen_like.sim.pacer import Pacer
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import REGISTERS, operation
 from paxos.core.client import Done, Outcome

@@ -11,17 +11,17 @@ import random
 from functools import partial
 
 from jepsen_like.checkers.rights import ADMINISTER, Charter, Deed, Right
-from jepsen_like.sim.caller import Caller
+from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.invariants import Invariants
 from jepsen_like.sim.pacer import Pacer
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import LOCKS, numbered
+from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.client import Done, Failed, Outcome, Unknown
 from paxos.core.messages import Level
-from paxos.core.rights import ACCESS, Grant, change
-from statemachines.edge_config_client import get_query, put_command, watch_query
+from statemachines.edge_config.client import get_query, put_command, watch_query
 
 ADMINISTRATORS = 2
 PATHS = ("", "site-1", "site-1/cam", "site-10")

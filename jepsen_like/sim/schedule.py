@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from jepsen_like.sim.plan import COPIES, DRAW_OFTEN, SPELLS, Plan
-from jepsen_like.sim.streams import stream
+from jepsen_like.sim.rng import stream
 
 COPIES_FROM = 901
 """The number of the first copy of a data directory, for the same reason as the next."""

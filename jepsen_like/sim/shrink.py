@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 from jepsen_like.report.facts import Step
+from jepsen_like.sim.failure_text import tell
 from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.plan import PROFILES, Plan, draw_plan_of
 from jepsen_like.sim.replay import Case
 from jepsen_like.sim.schedule import Schedule, draw_schedule
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.simulation import Outcome, Simulation
-from jepsen_like.sim.story import tell
 from jepsen_like.sim.world import Sink, World
 from paxos.core.limits import Limits
 from paxos.core.replica import Replica

@@ -17,11 +17,11 @@ from functools import partial
 from jepsen_like.checkers.fencing import Fence
 from jepsen_like.checkers.rights import Charter
 from jepsen_like.sim.administrator import Administrator
-from jepsen_like.sim.atlas import Atlas
-from jepsen_like.sim.caller import Caller
 from jepsen_like.sim.client import SimClient
+from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.faults.site import Site
+from jepsen_like.sim.fault_budget import Atlas
+from jepsen_like.sim.faults.targets import Site
 from jepsen_like.sim.invariants import Violation, require
 from jepsen_like.sim.lock_client import LockClient
 from jepsen_like.sim.nemesis import Nemesis
@@ -31,9 +31,9 @@ from jepsen_like.sim.plan import Plan, draw_plan
 from jepsen_like.sim.reader import Reader
 from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rights_client import RightsClient
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Episode, Schedule, draw_schedule
 from jepsen_like.sim.setup import ReplicaFactory
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.task_client import TaskBoard, TaskClient
 from jepsen_like.sim.world import Sink, World
 from jepsen_like.workload.registers import make_machines

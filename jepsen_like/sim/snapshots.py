@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.world import World
-from paxos import snapshot_format
+from paxos.codec import snapshot as snapshot_format
 from paxos.core.effects import ServeSnapshot, StoreChunk
 from paxos.core.events import (
     Event,

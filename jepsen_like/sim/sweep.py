@@ -13,7 +13,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from typing import cast
 
-from jepsen_like.sim.marks import never_hit, total
+from jepsen_like.sim.coverage import never_hit, total
 from jepsen_like.sim.plan import EFFECTS, PROFILES, draw_plan_of
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.simulation import Outcome, simulate

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple
 from jepsen_like.checkers.linearizability import Budget
 from jepsen_like.checkers.tasks import check_each_task, check_queue
 from jepsen_like.history import Entry, EntryType
-from jepsen_like.sim.caller import Caller
+from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.invariants import Histories, require
 from jepsen_like.sim.pacer import Pacer
+from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
-from jepsen_like.sim.streams import stream
 from jepsen_like.sim.world import World
 from jepsen_like.workload.base import AnswerSenseless, Draw, Reply, View
 from jepsen_like.workload.registers import TASK_LOG, numbered

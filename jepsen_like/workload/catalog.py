@@ -14,8 +14,7 @@ from random import Random
 from typing import Any
 
 from jepsen_like.history import Entry
-from jepsen_like.workload import drawing
-from jepsen_like.workload.ages import AGES, AT_EDGES
+from jepsen_like.workload import generators as drawing
 from jepsen_like.workload.base import (
     ANSWERED,
     AnswerSenseless,
@@ -30,6 +29,7 @@ from jepsen_like.workload.config import CONFIG, learn_register
 from jepsen_like.workload.keyed import pack
 from jepsen_like.workload.locks import ELECTIONS, LEASES, LOCKS
 from jepsen_like.workload.machines import ANOTHER_VALUE
+from jepsen_like.workload.staleness import AGES, AT_EDGES
 from jepsen_like.workload.tasks import TASKS
 
 QUERIES = frozenset({"read", "get"})

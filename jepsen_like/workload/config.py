@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from jepsen_like.workload import drawing
+from jepsen_like.workload import generators as drawing
 from jepsen_like.workload.base import (
     ANSWERED,
     AnswerSenseless,
@@ -18,8 +18,8 @@ from jepsen_like.workload.base import (
     was_done,
 )
 from jepsen_like.workload.transactions import TRANSACTIONS
-from statemachines import edge_config_client as config
-from statemachines.edge_config_client import AnswerInvalid
+from statemachines.edge_config import client as config
+from statemachines.edge_config.client import AnswerInvalid
 
 MACHINE = "statemachines.edge_config:EdgeConfig"
 PREFIX = "kv/"

@@ -27,9 +27,9 @@ from jepsen_like.workload.base import (
     Workload,
     was_done,
 )
-from statemachines import edge_config_client as config
-from statemachines import edge_config_lease_requests as leases
-from statemachines.edge_config_client import AnswerInvalid, Condition, Put
+from statemachines.edge_config import client as config
+from statemachines.edge_config import lease_requests as leases
+from statemachines.edge_config.client import AnswerInvalid, Condition, Put
 
 MACHINE = "statemachines.edge_config:EdgeConfig"
 LOCK, GUARDED = "lock", "guarded"

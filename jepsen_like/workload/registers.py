@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp, StateMachine
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_format import EdgeConfigLimits
-from statemachines.task_log import TaskLog
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.machine import TaskLog
 
 REGISTERS = "registers"
 EDGE_CONFIG = "edge-config"

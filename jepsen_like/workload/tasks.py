@@ -15,10 +15,10 @@ from random import Random
 from typing import Any, NamedTuple
 
 from jepsen_like.history import Entry
-from jepsen_like.workload import task_words
+from jepsen_like.workload import task_operations as task_words
 from jepsen_like.workload.base import Draw, View, Workload
-from jepsen_like.workload.task_words import NODES
-from statemachines.task_log_format import MICRO
+from jepsen_like.workload.task_operations import NODES
+from statemachines.task_log.format import MICRO
 
 MACHINE = "statemachines.task_log:TaskLog"
 

@@ -20,8 +20,8 @@ from jepsen_like.workload.base import (
     Workload,
     was_done,
 )
-from statemachines import edge_config_client as config
-from statemachines.edge_config_client import AnswerInvalid, Condition, Delete, Put
+from statemachines.edge_config import client as config
+from statemachines.edge_config.client import AnswerInvalid, Condition, Delete, Put
 
 MACHINE = "statemachines.edge_config:EdgeConfig"
 PREFIX = "txn/"

@@ -17,18 +17,18 @@ from paxos import service
 from paxos.cli.exits import INTERRUPTED, CommandError, Exit
 from paxos.cli.options import Seconds, Target
 from paxos.client.client import Client
-from paxos.client.outcomes import (
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import (
     NoReplicaReachable,
     OutcomeUnknown,
     RequestForbidden,
     RequestRefused,
 )
-from paxos.core.errors import ConfigurationInvalid
-from paxos.core.state_machine import CommandFailed
 from paxos.operations.live import LiveCluster
-from paxos.operations.overview import NodeAnswer, answers_of
+from paxos.operations.status import NodeAnswer, answers_of
 from paxos.transport import TransportError
-from statemachines.machine_requests import AnswerInvalid, RequestInvalid
+from statemachines.common.requests import AnswerInvalid, RequestInvalid
 
 T = TypeVar("T")
 

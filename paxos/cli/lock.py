@@ -19,14 +19,14 @@ import trio
 
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Seconds, Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.cli.supervised import StartFailed, Supervised, supervised
-from paxos.cli.teaching import TaughtCommand
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
 from statemachines.recipes import SECONDS
 from statemachines.recipes.lock import Lock
-from statemachines.recipes.port import LeaseLost
+from statemachines.recipes.protocols import LeaseLost
 
 VARIABLE = "PAXOS_LOCK_TOKEN"
 """Variable in which the program finds the fencing token."""

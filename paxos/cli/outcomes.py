@@ -14,8 +14,8 @@ from typing import Any, Literal
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, warn
-from paxos.client.outcomes import OutcomeUnknown
-from statemachines.edge_config_format import WAITING
+from paxos.errors import OutcomeUnknown
+from statemachines.edge_config.format import WAITING
 
 Outcome = Literal["done", "condition_false", "absent", "refused", "unknown", "unreachable"]
 """How a change ended, as ``--json`` says it."""

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from paxos.runtime.visible import one_line, visible, visible_block
+from paxos.logging.escape import one_line, visible, visible_block
 
 TROUBLE: Final = "bold red"
 LEADING: Final = "bold green"

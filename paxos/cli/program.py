@@ -16,9 +16,9 @@ from typing import Any
 import click
 
 from paxos.cli.exits import INTERRUPTED
+from paxos.cli.help_examples import TaughtGroup
 from paxos.cli.standard_streams import standard_streams
-from paxos.cli.teaching import TaughtGroup
-from paxos.runtime.visible import visible_block
+from paxos.logging.escape import visible_block
 
 
 class LazyGroup(TaughtGroup):

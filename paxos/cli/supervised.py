@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 from paxos.cli import watchdog
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
 
 EXTEND_S_MIN, EXTEND_S_MAX = 0.005, 1.0
 """Limits of the interval at which the watchdog is sent the current deadline."""

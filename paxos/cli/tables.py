@@ -15,7 +15,7 @@ from rich.table import Table
 from rich.text import Text
 
 from paxos.cli.output import Marked
-from paxos.runtime.visible import visible
+from paxos.logging.escape import visible
 
 _GAP: Final = 2
 """Blanks between two columns, one of which is the line between them."""

@@ -1,6 +1,6 @@
 """Rights of a cluster, for programs: who may do what, and changes of it.
 
-Only translates: the rights table of ``paxos.core.rights`` is replicated like a state machine, and
+Only translates: the rights table of ``paxos.core.acl`` is replicated like a state machine, and
 every replica judges by it.
 """
 
@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
+from paxos.core.acl import ACCESS, Grant, Rights, change, read_answer
 from paxos.core.client import Done
 from paxos.core.ids import Slot
-from paxos.core.rights import ACCESS, Grant, Rights, change, read_answer
 
 
 class Asks(Protocol):

@@ -21,28 +21,21 @@ import trio
 from trio.lowlevel import reschedule, wait_task_rescheduled
 
 from paxos import codec
-from paxos.client.administering import Administers
-from paxos.client.awaited import AwaitedCall, Threads, Waiting, tell
-from paxos.client.awaited import Callback as Callback
-from paxos.client.calls import Home, check_many, check_one
+from paxos.client.admin.methods import Administers
+from paxos.client.argument_checks import Home, check_many, check_one
 
 # Programs find these here too.
 from paxos.client.freshness import LEVELS as LEVELS
 from paxos.client.freshness import Answer as Answer
 from paxos.client.freshness import Freshness, freshness
 from paxos.client.freshness import LevelName as LevelName
-from paxos.client.outcomes import (
-    RESULT_TOO_LARGE,
-    NoReplicaReachable,
-    OutcomeUnknown,
-    RequestFailed,
-    RequestForbidden,
-    RequestRefused,
-    ResultTooLarge,
-)
+from paxos.client.pending_call import AwaitedCall, Threads, Waiting, tell
+from paxos.client.pending_call import Callback as Callback
 from paxos.client.recipes import OffersRecipes
 from paxos.client.undoable import execute_or_undo
+from paxos.clocks import read_slept_us
 from paxos.core import client as pure
+from paxos.core.acl import NOT_ALLOWED
 from paxos.core.client import (
     Answered,
     ClientEffect,
@@ -71,22 +64,29 @@ from paxos.core.messages import (
     Redirect,
     StatusAnswer,
 )
-from paxos.core.rights import NOT_ALLOWED
-from paxos.doorbell import Doorbell
-from paxos.runtime import handshake
-from paxos.runtime.clocks import read_slept_us
-from paxos.runtime.errors import plain_errors
-from paxos.runtime.handshake import Hello, Kind
+from paxos.errors import (
+    RESULT_TOO_LARGE,
+    NoReplicaReachable,
+    OutcomeUnknown,
+    RequestFailed,
+    RequestForbidden,
+    RequestRefused,
+    ResultTooLarge,
+)
+from paxos.exception_groups import plain_errors
+from paxos.net import handshake
+from paxos.net.handshake import Hello, Kind
+from paxos.net.poller import Doorbell
+from paxos.net.urls import distinct, plain, troubles_text
 from paxos.runtime.status import NEWS, members_from
-from paxos.runtime.urls import distinct, plain, troubles_text
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 if TYPE_CHECKING:
     import random
 
     from paxos.client.leases import Leases
-    from statemachines.machine_client import Undo
-    from statemachines.recipes.port import Cleanup, KeptLease
+    from statemachines.common.client import Undo
+    from statemachines.recipes.protocols import Cleanup, KeptLease
 
 DEFAULT_OPTIONS = ClientOptions()
 
@@ -435,7 +435,7 @@ class Client(OffersRecipes, Administers):
         raise self._error_of(call)
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
-        """As ``execute``; see ``statemachines.machine_client.UndoingClient``."""
+        """As ``execute``; see ``statemachines.common.client.UndoingClient``."""
         return await execute_or_undo(lambda ask: ask(self), machine, command, undo)
 
     async def query(
@@ -463,7 +463,7 @@ class Client(OffersRecipes, Administers):
         """Have the client's task look what there is to do. Safe from any thread."""
         self._doorbell.ring()
 
-    # --- reads that go elsewhere; see ``paxos.client.near`` ------------------
+    # --- reads that go elsewhere; see ``paxos.client.follower_reads`` ------------------
 
     def read_through(self, reader: Client) -> None:
         """Leave reads and watches to another client, which asks any replica."""
@@ -507,7 +507,7 @@ class Client(OffersRecipes, Administers):
 
     @property
     def leases(self) -> Leases:
-        """What renews the leases of this client; see ``statemachines.recipes.port``."""
+        """What renews the leases of this client; see ``statemachines.recipes.protocols``."""
         from paxos.client.leases import Leases  # most programs need it not
 
         with _making_leases:  # other threads ask, too

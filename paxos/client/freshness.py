@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 
-from paxos.client.calls import check_choice
+from paxos.client.argument_checks import check_choice
 from paxos.core.client import Done
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
-from statemachines.machine_requests import check_seconds
+from statemachines.common.requests import check_seconds
 
 LevelName = Literal["local", "session", "linearizable"]
 """How fresh a read must be; see ``paxos.core.messages.Level``."""

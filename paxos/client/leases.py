@@ -19,12 +19,12 @@ from types import TracebackType
 import trio
 
 from paxos.client.undoable import CLEANUP_S
+from paxos.clocks import read_elapsed_s
 from paxos.core.errors import PaxosError
-from paxos.runtime.clocks import read_elapsed_s
-from statemachines.edge_config_client import EdgeConfigClient, LeaseEnded
-from statemachines.machine_client import MachineClient
-from statemachines.recipes.port import Cleanup, Renewed
-from statemachines.recipes.port import KeptLease as KeptLeasePort
+from statemachines.common.client import MachineClient
+from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
+from statemachines.recipes.protocols import Cleanup, Renewed
+from statemachines.recipes.protocols import KeptLease as KeptLeasePort
 
 Soon = Callable[[Callable[[], object]], None]
 

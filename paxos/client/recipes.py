@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING
 from statemachines.recipes import SECONDS
 
 if TYPE_CHECKING:
-    from paxos.fleet.checked_config import CheckedConfig
     from paxos.fleet.fleet import Fleet
     from paxos.fleet.rollouts import Rollouts
     from paxos.fleet.schemas import Schemas
     from paxos.fleet.sites import FleetClient
-    from statemachines.config_store import ConfigStore
+    from paxos.fleet.validating_config import CheckedConfig
+    from statemachines.edge_config.json_client import ConfigStore
     from statemachines.recipes.counter import Counter
     from statemachines.recipes.lease import Lease
     from statemachines.recipes.lock import Election, Lock
-    from statemachines.recipes.port import RecipeClient
+    from statemachines.recipes.protocols import RecipeClient
     from statemachines.recipes.queue import Queue
     from statemachines.recipes.registry import Registry
     from statemachines.recipes.semaphore import Semaphore
@@ -29,14 +29,14 @@ class OffersRecipes:
     @cached_property
     def config(self: RecipeClient) -> ConfigStore:
         """The configuration store, which a cluster hosts as state machine "config"."""
-        from statemachines.config_store import ConfigStore
+        from statemachines.edge_config.json_client import ConfigStore
 
         return ConfigStore(self)
 
     @property
     def checked_config(self: RecipeClient) -> CheckedConfig:
         """The configuration store, whose changes are first checked by ``schemas``: keep it."""
-        from paxos.fleet.checked_config import CheckedConfig
+        from paxos.fleet.validating_config import CheckedConfig
 
         return CheckedConfig(self)
 
@@ -136,7 +136,7 @@ class OffersRecipes:
             seconds: How long one is counted that died meanwhile.
             wait: How long to wait for the others at most, in seconds; then it is a TimeoutError.
         """
-        from statemachines.recipes.meeting import meet
+        from statemachines.recipes.barrier import meet
 
         await meet(self, name, size, seconds=seconds, wait=wait)
 

@@ -18,7 +18,7 @@ from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
     from paxos.client.client import Client
-    from statemachines.machine_client import Undo
+    from statemachines.common.client import Undo
 
 CLEANUP_S = 1.0
 """How long a cancelled call waits for its cleanup."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from paxos.core.acl import ADMINISTER, Grant, Rights, refusal
 from paxos.core.agreement import Agreement
 from paxos.core.ballot import Ballot
 from paxos.core.config import FEATURE, FEATURE_MEMBERSHIP, Change, Configuration
@@ -27,7 +28,6 @@ from paxos.core.messages import (
     TakeOver,
     TransferLeader,
 )
-from paxos.core.rights import ADMINISTER, Grant, Rights, refusal
 
 PATIENCE_TIMEOUTS = 10
 """A change that cannot be carried, or a hand-over, is refused after so many election timeouts."""

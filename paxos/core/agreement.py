@@ -27,7 +27,7 @@ Each step of that is guarded in one file. In this order they can be read:
    need a record of their own, what may be forgotten.
 10. ``executor``: decided values are applied in order, without a gap, each request once.
 
-Outside the core ``paxos.runtime.writer`` holds each ``then`` back until its write is durable.
+Outside the core ``paxos.runtime.log_writer`` holds each ``then`` back until its write is durable.
 
 Paxos Made Simple, sections 2 and 3.
 """
@@ -57,7 +57,7 @@ from paxos.core.messages import (
 )
 from paxos.core.proposer import Proposer
 from paxos.core.records import DecidedRecord, Held, Recovered
-from paxos.core.stamps import Moment
+from paxos.core.replicated_clock import Moment
 from paxos.core.value import Value
 
 

@@ -11,9 +11,9 @@ from __future__ import annotations
 import sys
 from collections import deque
 
-from paxos.core.ages import TakenRead
 from paxos.core.ids import ClientId
 from paxos.core.messages import FreshRead, Read, Watch
+from paxos.core.reads.staleness import TakenRead
 
 SMALL_ANSWER_BYTES_MAX = 1024
 """Answers up to this size are not counted: ``reads_max`` of them take only 10 MB."""

@@ -18,16 +18,16 @@ from itertools import chain, groupby, repeat
 from operator import attrgetter, itemgetter
 from typing import NoReturn, cast
 
+from paxos.core.acl import ACCESS, Did, NotAllowed, no_rights, plain
+from paxos.core.authorizer import Judge
 from paxos.core.config import FEATURE_FIRST, FEATURE_OWNERS, Governing
+from paxos.core.divergence.recent_results import RecentResults
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, ensure
 from paxos.core.ids import RequestNumber, SessionId, Slot
-from paxos.core.judge import Judge
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit
-from paxos.core.recent_results import RecentResults
-from paxos.core.rights import ACCESS, Did, NotAllowed, no_rights, plain
+from paxos.core.replicated_clock import Moment
 from paxos.core.sessions import Session, SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
-from paxos.core.stamps import Moment
 from paxos.core.state_machine import (
     CommandFailed,
     Stamp,

@@ -25,9 +25,9 @@ from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import ClientId, Instant, Slot, Voter
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import Accept, HeartbeatAnswer, Prepare, Promise, Report
+from paxos.core.proposal_queue import Batch, Submissions
 from paxos.core.records import IssuedRecord
-from paxos.core.stamps import Moment, StampClock
-from paxos.core.submissions import Batch, Submissions
+from paxos.core.replicated_clock import Moment, StampClock
 from paxos.core.value import NOOP, Value
 
 

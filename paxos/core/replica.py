@@ -14,14 +14,13 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
+from paxos.core.acl import ACCESS, ADMINISTER, Grant, refusal
 from paxos.core.administration import Administration
-from paxos.core.ages import Ages, TakenRead, arrived
 from paxos.core.agreement import Agreement, Learned
 from paxos.core.backpressure import SMALL_ANSWER_BYTES_MAX, Backpressure
 from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.barrier import Question, ReadBarrier
 from paxos.core.catching_up import CatchingUp
-from paxos.core.clients import Clients
+from paxos.core.client_routing import Clients
 from paxos.core.config import (
     FEATURE_AGES,
     FEATURE_COPIES,
@@ -30,7 +29,7 @@ from paxos.core.config import (
     Configurations,
     Governing,
 )
-from paxos.core.differences import Difference
+from paxos.core.divergence.result_diff import Difference
 from paxos.core.effects import Effect, Persist, Reply, Send
 from paxos.core.elector import Elector, Verdict
 from paxos.core.events import (
@@ -94,11 +93,12 @@ from paxos.core.messages import (
     TakeSnapshot,
     Watch,
 )
-from paxos.core.peer_logs import PeerLogs
+from paxos.core.peer_log_positions import PeerLogs
 from paxos.core.proposer import Phase
+from paxos.core.reads.barrier import Question, ReadBarrier
+from paxos.core.reads.staleness import Ages, TakenRead, arrived
 from paxos.core.records import Recovered
-from paxos.core.rights import ACCESS, ADMINISTER, Grant, refusal
-from paxos.core.snapshots import Snapshots
+from paxos.core.snapshots.coordinator import Snapshots
 from paxos.core.state_machine import StateMachine
 from paxos.core.value import Value
 

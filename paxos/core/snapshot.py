@@ -1,6 +1,6 @@
 """What a snapshot says: the replicated state at one slot, and what governs the slots after it.
 
-Owns the head of a snapshot. The bytes of a snapshot are the shell's (``paxos.snapshot_format``):
+Owns the head of a snapshot. The bytes of a snapshot are the shell's (``paxos.codec.snapshot``):
 equal states at equal slots give equal bytes on every replica, so that one that is being fetched can
 be gone on with at another helper, and so that digests can be compared.
 """

@@ -5,7 +5,7 @@ some seconds. Whom it asks is a replica, or a relay: another edge, which has the
 relay says is shown at once, and checked with the cluster every minute; a relay that was wrong is
 not asked again for a while. It owns that conversation. How a copy gets over a gap in history is
 owned by ``loading``, how it is compared by ``checking``, and what it takes is decided by
-``statemachines.config_copy``.
+``statemachines.config_copy.machine``.
 """
 
 from __future__ import annotations
@@ -19,14 +19,20 @@ from typing import NamedTuple
 import trio
 
 from paxos.client.client import Client
-from paxos.client.outcomes import OutcomeUnknown, RequestForbidden, RequestRefused, ResultTooLarge
 from paxos.core.state_machine import CommandFailed
-from paxos.edge.ages import CopyAges, elapsed
-from paxos.edge.checking import fault_of
-from paxos.edge.judging import Judged, Rules
-from paxos.edge.loading import Budget, Loader
+from paxos.edge.conflicts import Judged, Rules
+from paxos.edge.digest_check import fault_of
 from paxos.edge.reporting import Reporter
-from paxos.edge.requests import (
+from paxos.edge.resync import Budget, Loader
+from paxos.edge.staleness import CopyAges, elapsed
+from paxos.edge.uploader import Sender
+from paxos.edge.upstream import Opening
+from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused, ResultTooLarge
+from paxos.fleet.key_layout import own_prefix, site_of
+from paxos.logging.setup import NodeLog
+from statemachines.common.requests import AnswerInvalid
+from statemachines.config_copy.machine import ANEW, CORRECTS, GOES_ON
+from statemachines.config_copy.requests import (
     About,
     about_query,
     decode_about,
@@ -36,18 +42,12 @@ from paxos.edge.requests import (
     since_query,
     take_command,
 )
-from paxos.edge.sender import Sender
-from paxos.edge.ways import Opening
-from paxos.fleet.places import own_prefix, site_of
-from paxos.runtime.observe import NodeLog
-from statemachines.config_copy import ANEW, CORRECTS, GOES_ON
-from statemachines.edge_config_client import (
+from statemachines.edge_config.client import (
     RevisionCompacted,
     RevisionInFuture,
     decode_failure,
 )
-from statemachines.edge_config_format import DEFAULT_LIMITS
-from statemachines.machine_requests import AnswerInvalid
+from statemachines.edge_config.format import DEFAULT_LIMITS
 
 MACHINE = "config"
 """The name of the configuration, in the cluster and at the edge."""

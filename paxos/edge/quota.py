@@ -12,8 +12,8 @@ from typing import TypeVar
 import trio
 
 from paxos.core.state_machine import CommandFailed
-from paxos.runtime.observe import NodeLog
-from statemachines.quota import QUOTA_EXCEEDED
+from paxos.logging.setup import NodeLog
+from statemachines.common.quota import QUOTA_EXCEEDED
 
 T = TypeVar("T")
 

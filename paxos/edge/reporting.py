@@ -14,23 +14,23 @@ from typing import Final
 import trio
 
 from paxos.client.client import Client
-from paxos.client.outcomes import RequestForbidden
 from paxos.core.state_machine import CommandFailed
-from paxos.edge.ages import CopyAges, elapsed
 from paxos.edge.quota import retry_while_full
-from paxos.edge.requests import about_query, decode_about, decode_names, names_query
-from paxos.fleet.holding import Holding, holding_of
-from paxos.fleet.places import report_key, site_of
+from paxos.edge.staleness import CopyAges, elapsed
+from paxos.errors import RequestForbidden
+from paxos.fleet.key_layout import report_key, site_of
 from paxos.fleet.reports import EdgeReport
-from paxos.runtime.observe import NodeLog
-from statemachines.edge_config_client import (
+from paxos.fleet.sync_status import Holding, holding_of
+from paxos.logging.setup import NodeLog
+from statemachines.common.client import MachineClient
+from statemachines.config_copy.requests import about_query, decode_about, decode_names, names_query
+from statemachines.edge_config.client import (
     EdgeConfigClient,
     RevisionCompacted,
     RevisionInFuture,
     decode_failure,
 )
-from statemachines.edge_config_format import DEFAULT_LIMITS, JSON
-from statemachines.machine_client import MachineClient
+from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
 
 SETTLE_S: Final = 2.0
 """How long a change is waited for that follows another: both are told at once."""

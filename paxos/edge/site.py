@@ -23,23 +23,23 @@ import trio
 import transports
 from paxos import cluster as cluster_file
 from paxos import service
-from paxos.client.conversation import conversing
+from paxos.client.admin.node_connection import conversing
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Timing
-from paxos.edge.ages import CopyAges
+from paxos.edge.conflicts import Judged, Rule, Rules
 from paxos.edge.follower import MACHINE, Follower
-from paxos.edge.judging import Judged, Rule, Rules
-from paxos.edge.onward import Onward
-from paxos.edge.passage import Passage
-from paxos.edge.ways import Ways, find_ways
-from paxos.runtime import observe
-from paxos.runtime.errors import plain_errors
+from paxos.edge.forwarder import Onward
+from paxos.edge.relay_proxy import Passage
+from paxos.edge.staleness import CopyAges
+from paxos.edge.upstream import Ways, find_ways
+from paxos.exception_groups import plain_errors
+from paxos.logging import setup as observe
 from paxos.runtime.node import Node
 from paxos.transport import Transport
-from statemachines.edge_config_format import DEFAULT_LIMITS, check_prefixes
-from statemachines.edge_config_keys import prefix_fault
-from statemachines.machine_requests import RequestInvalid, check, names
+from statemachines.common.requests import RequestInvalid, check, names
+from statemachines.edge_config.format import DEFAULT_LIMITS, check_prefixes
+from statemachines.edge_config.keys import prefix_fault
 from transports import address
 from transports.memory import MemoryNetwork
 
@@ -137,7 +137,7 @@ async def open_edge(
         async with opening() as edge:
             yield edge
     else:
-        from paxos import node_thread  # trio programs need neither it nor asyncio
+        from paxos.embedding import node_thread  # trio programs need neither it nor asyncio
 
         async with node_thread.beside_asyncio(opening) as beside:
             yield cast(Node, beside)

@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Final, get_args
 
-from paxos.fleet.places import report_key, reports_prefix
+from paxos.fleet.key_layout import report_key, reports_prefix
 from paxos.fleet.reports import Health, ProgramReport
 from paxos.fleet.sites import FleetClient, Site, Sites
-from statemachines.edge_config_client import Delete, EdgeConfigClient, RequestInvalid
-from statemachines.edge_config_format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config_keys import key_fault
+from statemachines.edge_config.client import Delete, EdgeConfigClient, RequestInvalid
+from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
+from statemachines.edge_config.keys import key_fault
 
 PAUSE_S: Final = 60.0
 """Between two reports of one program, unless it fell ill."""

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Self
 
-from paxos.fleet.holding import Holding
-from statemachines.edge_config_client import json_value
+from paxos.fleet.sync_status import Holding
+from statemachines.edge_config.client import json_value
 
 Health = Literal["ok", "bad"]
 

@@ -10,14 +10,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from paxos.client.outcomes import RequestRefused
 from paxos.core.client import Done
-from paxos.fleet.places import parse_report_key, reports_prefix
+from paxos.errors import RequestRefused
+from paxos.fleet.key_layout import parse_report_key, reports_prefix
 from paxos.fleet.reports import EdgeReport, ProgramReport
 from paxos.fleet.rollout_plan import was_prefix
 from paxos.fleet.rollout_steps import Seen
 from paxos.fleet.sites import GETS, FleetClient
-from statemachines.edge_config_client import EdgeConfigClient, KeyValue, decode_page, range_query
+from statemachines.edge_config.client import EdgeConfigClient, KeyValue, decode_page, range_query
 
 NAMED_MAX: Final = 3
 """Sites named in a sentence."""

@@ -15,10 +15,10 @@ from math import ceil
 from typing import Any, Final, Literal, Self, get_args
 
 from paxos.core.state_machine import CommandFailed
-from paxos.fleet.places import ROLLOUTS
-from statemachines.edge_config_client import KeyValue, Put, RequestInvalid, json_value
-from statemachines.edge_config_format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config_keys import key_fault
+from paxos.fleet.key_layout import ROLLOUTS
+from statemachines.edge_config.client import KeyValue, Put, RequestInvalid, json_value
+from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
+from statemachines.edge_config.keys import key_fault
 
 Phase = Literal["running", "paused", "stopped", "done", "rolling back", "rolled back", "forgotten"]
 """A person has paused it; bad health has stopped it; the others say it."""

@@ -14,12 +14,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from paxos.client.outcomes import RequestRefused
 from paxos.core.client import Done
-from paxos.fleet.checked_store import CheckedStore
+from paxos.errors import RequestRefused
 from paxos.fleet.rollout_plan import ABSENT, Plan, State, state_key, value_key, was_prefix
 from paxos.fleet.sites import FleetClient
-from statemachines.edge_config_client import (
+from paxos.fleet.validating_store import CheckedStore
+from statemachines.edge_config.client import (
     Condition,
     Delete,
     EdgeConfigClient,

@@ -11,10 +11,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from paxos.client.outcomes import OutcomeUnknown, RequestRefused
 from paxos.core.state_machine import CommandFailed
-from paxos.fleet.checked_store import CheckedStore, ValueRefused
-from paxos.fleet.places import ROLLOUTS, parse_report_key
+from paxos.errors import OutcomeUnknown, RequestRefused
+from paxos.fleet.key_layout import ROLLOUTS, parse_report_key
 from paxos.fleet.rollout_health import Health, Watch
 from paxos.fleet.rollout_plan import (
     ABSENT,
@@ -36,8 +35,9 @@ from paxos.fleet.rollout_plan import (
 )
 from paxos.fleet.rollout_steps import Seen, Steps
 from paxos.fleet.sites import FleetClient
-from statemachines.config_store import plain, stored
-from statemachines.edge_config_client import (
+from paxos.fleet.validating_store import CheckedStore, ValueRefused
+from statemachines.common.requests import names
+from statemachines.edge_config.client import (
     Condition,
     Delete,
     EdgeConfigClient,
@@ -46,8 +46,8 @@ from statemachines.edge_config_client import (
     RequestInvalid,
     watch_query,
 )
-from statemachines.edge_config_format import JSON
-from statemachines.machine_requests import names
+from statemachines.edge_config.format import JSON
+from statemachines.edge_config.json_client import plain, stored
 
 SHARES: Final = (1.0, 10.0, 100.0)
 """Stages after the canary sites, in percent of all sites."""

@@ -9,16 +9,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxos.fleet.checked_store import (
+from paxos.fleet.json_schema import Judge
+from paxos.fleet.key_layout import SCHEMAS
+from paxos.fleet.validating_store import (
     ANY,
     Misfit,
     judge_of,
     misfits_in,
     prefixes_in,
 )
-from paxos.fleet.fitting import Judge
-from paxos.fleet.places import SCHEMAS
-from statemachines.edge_config_client import (
+from statemachines.common.client import MachineClient
+from statemachines.edge_config.client import (
     Condition,
     Delete,
     EdgeConfigClient,
@@ -27,9 +28,8 @@ from statemachines.edge_config_client import (
     RequestInvalid,
     json_value,
 )
-from statemachines.edge_config_format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config_keys import key_fault
-from statemachines.machine_client import MachineClient
+from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
+from statemachines.edge_config.keys import key_fault
 
 SCHEMAS_MAX: Final = 1000
 """Prefixes with a schema: each change looks at all of them."""

@@ -12,22 +12,22 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeVar
 
-from paxos.client.outcomes import RequestRefused
 from paxos.core.client import Done, Outcome
-from paxos.fleet.holding import Holding, Holdings
-from paxos.fleet.places import ReportKey, parse_report_key
+from paxos.errors import RequestRefused
+from paxos.fleet.key_layout import ReportKey, parse_report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, is_same
-from statemachines.config_levels import DEFAULTS
-from statemachines.config_store import plain
-from statemachines.edge_config_client import (
+from paxos.fleet.sync_status import Holding, Holdings
+from statemachines.common.client import Level
+from statemachines.edge_config.client import (
     EdgeConfigClient,
     KeySummary,
     KeyValue,
     decode_get,
     get_query,
 )
-from statemachines.machine_client import Level
-from statemachines.recipes.port import RecipeClient
+from statemachines.edge_config.inheritance import DEFAULTS
+from statemachines.edge_config.json_client import plain
+from statemachines.recipes.protocols import RecipeClient
 
 T = TypeVar("T")
 

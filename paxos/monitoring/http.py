@@ -13,7 +13,7 @@ from typing import NamedTuple, NoReturn
 import h11
 import trio
 
-from paxos.runtime.observe import NodeLog
+from paxos.logging.setup import NodeLog
 from transports.address import Address, bind, bound_url
 from transports.isolation import serve_isolated
 

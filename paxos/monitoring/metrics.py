@@ -27,7 +27,7 @@ from paxos.runtime.status import version
 from paxos.security.credentials import listening
 
 if TYPE_CHECKING:
-    from paxos.runtime.figures import Figures
+    from paxos.runtime.metrics import Figures
 
 GAUGES = {
     "paxos_has_leader": "1 if the node knows of a leader.",

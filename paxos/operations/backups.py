@@ -19,18 +19,18 @@ from typing import Any, BinaryIO, Protocol
 
 import trio
 
-from paxos.client.admin import AdminRefused
-from paxos.client.backup import acknowledged_through, snapshot_reflecting
-from paxos.client.outcomes import NoReplicaReachable, RequestRefused
-from paxos.client.survey import Survey
+from paxos.client.admin.backup import acknowledged_through, snapshot_reflecting
+from paxos.client.admin.discovery import Survey
+from paxos.client.admin.requests import AdminRefused
+from paxos.codec.snapshot import SnapshotInvalid, read, verify
 from paxos.core.config import Member, Part
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.core.snapshot import Snapshot, SnapshotHead
-from paxos.operations import plans
-from paxos.operations.plans import DirectoryTaken
-from paxos.snapshot_format import SnapshotInvalid, read, verify
+from paxos.errors import NoReplicaReachable, RequestRefused
+from paxos.operations import membership_plans as plans
+from paxos.operations.membership_plans import DirectoryTaken
 from paxos.storage.disk import rename_durably, sync_written
 
 BACKUP_FORMAT = 1

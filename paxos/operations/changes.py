@@ -21,16 +21,16 @@ from typing import Any, Protocol
 
 import trio
 
-from paxos.client.admin import AdminDone, AdminRefused
-from paxos.client.outcomes import NoReplicaReachable, OutcomeUnknown
-from paxos.client.survey import Survey
+from paxos.client.admin.discovery import Survey
+from paxos.client.admin.requests import AdminDone, AdminRefused
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
-from paxos.operations import plans
-from paxos.operations.directories import NewNode, make_directory, take_up, unmake
-from paxos.operations.plans import AS_BEFORE, PlanRefused, QuorumChoice
+from paxos.errors import NoReplicaReachable, OutcomeUnknown
+from paxos.operations import membership_plans as plans
+from paxos.operations.join_directory import NewNode, make_directory, take_up, unmake
+from paxos.operations.membership_plans import AS_BEFORE, PlanRefused, QuorumChoice
 
 POLL_S = 0.25
 """Between two looks at a node that is awaited: a person sees it move, a node hardly notices."""

@@ -1,7 +1,7 @@
 """A running cluster as operators' tasks see it: every request of theirs in one place.
 
 Owns where requests go: to all members of the latest configuration, not only to those that the
-operator's file or URLs name. How a leader is found is ``paxos.client.admin``'s.
+operator's file or URLs name. How a leader is found is ``paxos.client.admin.requests``'s.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from functools import partial
 from typing import Any
 
 from paxos import service
-from paxos.client import admin
-from paxos.client.admin import AdminDone
-from paxos.client.explanation import Explanation, explanation_of
-from paxos.client.outcomes import NoReplicaReachable
-from paxos.client.survey import Survey, Told, ask_members, node_status, survey
+from paxos.client.admin import requests as admin
+from paxos.client.admin.discovery import Survey, Told, ask_members, node_status, survey
+from paxos.client.admin.explain import Explanation, explanation_of
+from paxos.client.admin.requests import AdminDone
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import Reconfigure, SnapshotName, TransferLeader
+from paxos.errors import NoReplicaReachable
 from transports import transport_for
 
 STATUS_TIMEOUT_S = 2.0

@@ -15,7 +15,6 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from paxos import codec
-from paxos.client.outcomes import RESULT_TOO_LARGE
 from paxos.core.backpressure import Backpressure
 from paxos.core.ids import ClientId
 from paxos.core.messages import (
@@ -28,10 +27,11 @@ from paxos.core.messages import (
     StatusAnswer,
     Watch,
 )
+from paxos.errors import RESULT_TOO_LARGE
 from paxos.transport import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
-    from paxos.runtime.links import Links
+    from paxos.runtime.connections import Links
     from paxos.runtime.options import NodeOptions
 
 OVERHEAD_BYTES = 64

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from paxos.core.config import FEATURE_MEMBERSHIP, Configurations, Part
 from paxos.core.ids import NodeId, Slot, Voter
-from paxos.runtime.links import Member
+from paxos.runtime.connections import Member
 
 if TYPE_CHECKING:
     from paxos.core.records import Recovered

@@ -1,6 +1,7 @@
 """A node: one task that gives a replica what arrived, and carries out what it wants done.
 
-Owns the replica and the only clock readings. It makes the passes of ``paxos.core.passes``, each of
+Owns the replica and the only clock readings. It makes the passes of ``paxos.core.step_order``,
+each of
 which reads everything that is ready, sends once per connection and writes once. It guards invariant
 7 with the writer, and invariant 14: when a write, or the replica itself, has failed, the pass ends
 there and nothing leaves after it. Knows no transport, storage or state
@@ -19,7 +20,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, assert_never
 import trio
 
 from paxos import codec
-from paxos.core.ages import Ages
+from paxos.client.admin.discovery import node_status
+from paxos.clocks import read_slept_us
 from paxos.core.client import Done
 from paxos.core.config import Configurations, Governing, Part
 from paxos.core.effects import (
@@ -68,31 +70,34 @@ from paxos.core.messages import (
     TransferLeader,
     Watch,
 )
-from paxos.core.passes import Passes
+from paxos.core.reads.staleness import Ages
 from paxos.core.records import PeerLogRecord
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
 from paxos.core.state_machine import StateMachine
-from paxos.doorbell import Doorbell
-from paxos.runtime import links, observe
-from paxos.runtime.client import NoReplicaReachable, node_status
-from paxos.runtime.clocks import read_slept_us
-from paxos.runtime.departure import Departure, Removal
-from paxos.runtime.elsewhere import Elsewhere
-from paxos.runtime.errors import plain_errors
-from paxos.runtime.figures import Figures
-from paxos.runtime.flight import FlightRecorder
-from paxos.runtime.handshake import machines_text
+from paxos.core.step_order import Passes
+from paxos.errors import NoReplicaReachable
+from paxos.exception_groups import plain_errors
+from paxos.logging import setup as observe
+from paxos.logging.flight_recorder import FlightRecorder
+from paxos.net.handshake import machines_text
+from paxos.net.peer_identity import node_name
+from paxos.net.poller import Doorbell
+from paxos.net.shared_settings import settings_text
+from paxos.runtime import connections as links
+from paxos.runtime.command_errors import MachineTroubles, difference_fields, difference_text
+from paxos.runtime.connections import ClientDown, ClientUp, Links, Member, PeerDown, PeerUp, Taken
+from paxos.runtime.disk_space import RoomKeeper
+from paxos.runtime.forwarder import Elsewhere
 from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
-from paxos.runtime.links import ClientDown, ClientUp, Links, Member, PeerDown, PeerUp, Taken
-from paxos.runtime.machine_troubles import MachineTroubles, difference_fields, difference_text
+from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
 from paxos.runtime.membership import Membership, part_at_start
+from paxos.runtime.metrics import Figures
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.recovery import Recovery, older_copy, recover
 from paxos.runtime.redaction import redacted_status
-from paxos.runtime.request_search import find_request
-from paxos.runtime.room import RoomKeeper
-from paxos.runtime.sameness import settings_text
-from paxos.runtime.snapshot_tasks import SnapshotTasks
+from paxos.runtime.removal import Departure, Removal
+from paxos.runtime.request_lookup import find_request
+from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.runtime.status import (
     NEWS,
     ShellStatus,
@@ -100,13 +105,11 @@ from paxos.runtime.status import (
     status_document,
     status_fields,
 )
-from paxos.runtime.writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
 from paxos.security.credentials import listening
-from paxos.security.identity import node_name
 from paxos.storage.base import Identity, Storage, StorageError
-from paxos.storage.past import KnowsItsPast
+from paxos.storage.rollback_detection import KnowsItsPast
 from paxos.transport import Channel, Proven, Transport
-from statemachines.quota import HasQuota
+from statemachines.common.quota import HasQuota
 
 if TYPE_CHECKING:
     import random

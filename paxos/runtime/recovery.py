@@ -10,13 +10,13 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING, NamedTuple
 
+from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.ballot import Ballot
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd, SnapshotName
 from paxos.core.records import Recovered, WatermarkRecord, replay
 from paxos.core.snapshot import Snapshot
-from paxos.runtime.snapshots import stored_snapshot
-from paxos.snapshot_format import SnapshotInvalid
+from paxos.runtime.snapshots.store import stored_snapshot
 from paxos.storage.base import (
     Damage,
     DataDamaged,
@@ -26,7 +26,7 @@ from paxos.storage.base import (
     StorageFull,
     WrongIdentity,
 )
-from paxos.storage.past import KnowsItsPast, WentBack
+from paxos.storage.rollback_detection import KnowsItsPast, WentBack
 
 if TYPE_CHECKING:
     from paxos.core.ids import NodeId

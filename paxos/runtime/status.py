@@ -15,18 +15,18 @@ from functools import cache
 from importlib import metadata
 from typing import TYPE_CHECKING, Any
 
+from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import FEATURE, Governing, Part
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
-from paxos.runtime.configuration_fields import configuration_fields
-from paxos.runtime.machine_troubles import difference_fields
+from paxos.runtime.command_errors import difference_fields
 from paxos.security.credentials import day, listening, warning
 
 if TYPE_CHECKING:
     from paxos.core.replica import ReplicaStatus
-    from paxos.runtime.departure import Removal
-    from paxos.runtime.snapshots import Progress
-    from statemachines.quota import Usage
+    from paxos.runtime.removal import Removal
+    from paxos.runtime.snapshots.store import Progress
+    from statemachines.common.quota import Usage
 
 DISTRIBUTION = "multipaxos"
 

@@ -17,9 +17,9 @@ from pathlib import Path
 
 from paxos.core.errors import PaxosError
 from paxos.input.text import read_text
-from paxos.security import making
-from paxos.security.identity import Role, check_name
-from paxos.security.revoked import read_revoked
+from paxos.net.peer_identity import Role, check_name
+from paxos.security import certificates as making
+from paxos.security.revocation import read_revoked
 from paxos.security.settings import NODE, TlsSettings
 from paxos.storage.disk import rename_durably, sync_written
 

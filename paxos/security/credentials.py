@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import WeakSet
 
 import transports
-from paxos.runtime import handshake
-from paxos.security.identity import Identity, Role, identify
+from paxos.net import handshake
+from paxos.net.peer_identity import Identity, Role, identify
 from paxos.security.reloading import Reloading
-from paxos.security.revoked import read_revoked
+from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
 from paxos.security.tokens import ENVIRONMENT, shown_in
 from transports.tls_only import tls_only
@@ -132,7 +132,7 @@ class Credentials:
     def impostor(self, frame: bytes, who: Identity) -> str:
         """Return why the sender of a connection's first frame is not ``who``; empty if it may be.
 
-        See ``paxos.runtime.handshake.impostor``. What is no handshake claims nothing.
+        See ``paxos.net.handshake.impostor``. What is no handshake claims nothing.
         """
         return (who.fault and f"{who}: {who.fault}") or handshake.impostor(frame, who)
 
@@ -185,7 +185,7 @@ class Credentials:
             return
         # Separately: a certificate that cannot be used must not delay a revocation, or the reverse.
         if any([self._tls.refresh(), self._revoked.refresh()]):
-            from paxos.runtime.observe import logger  # clients start sooner without
+            from paxos.logging.setup import logger  # clients start sooner without
 
             own = self._identity(self._tls.value.own)
             logger().info("certificates read again", own=str(own), ends=day(own.ends))
@@ -214,7 +214,7 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
         token = os.environ.get(ENVIRONMENT, "").strip() if node is None else ""
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
         if token:
-            from paxos.security.bearer import Bearer  # it stands on this module
+            from paxos.security.token_credentials import Bearer  # it stands on this module
 
             return Bearer(files, token)
         return Credentials(files)

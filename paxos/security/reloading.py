@@ -43,7 +43,7 @@ class Reloading(Generic[T]):
             self.value = self._load()
         except CredentialsInvalid as error:
             if str(error) != self._error:
-                from paxos.runtime.observe import logger  # clients start sooner without
+                from paxos.logging.setup import logger  # clients start sooner without
 
                 logger().error("new certificates cannot be used, the old ones stay", why=str(error))
             self._error = str(error)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.security.identity import parse_identity
+from paxos.net.peer_identity import parse_identity
 
 KEYS: Mapping[str, str] = {
     "authority": "file: certificates of the authorities whose word counts; all others are refused",

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from paxos.core.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
-from paxos.storage.body import Tally, read_records
-from paxos.storage.layout import BLOCK, SECTOR
+from paxos.storage.batch_body import Tally, read_records
 from paxos.storage.recovery import Batch
+from paxos.storage.segment_format import BLOCK, SECTOR
 
 
 class Staged:

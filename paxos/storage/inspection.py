@@ -17,7 +17,7 @@ from paxos.core.messages import SnapshotName
 from paxos.core.records import replay
 from paxos.storage.base import Damage, Identity
 from paxos.storage.disk import Disk, RealDisk
-from paxos.storage.reading import read_directory
+from paxos.storage.read_only import read_directory
 from paxos.storage.snapshots import file_bytes
 
 

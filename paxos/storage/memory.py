@@ -11,10 +11,10 @@ import hashlib
 import os
 from collections.abc import Callable, Sequence
 
-from paxos.core.compaction import SNAPSHOTS_KEPT
 from paxos.core.ids import Slot
 from paxos.core.messages import LogEnd, SnapshotName
 from paxos.core.records import AcceptedRecord, DecidedRecord, Record
+from paxos.core.snapshots.compaction import SNAPSHOTS_KEPT
 from paxos.storage.base import (
     Damage,
     DataDamaged,
@@ -26,8 +26,8 @@ from paxos.storage.base import (
     StorageFull,
     WrongIdentity,
 )
-from paxos.storage.body import summarised
-from paxos.storage.past import Past, Place
+from paxos.storage.batch_body import summarised
+from paxos.storage.rollback_detection import Past, Place
 
 CAPACITY = 2**40
 """Default bytes that fit: more than a test writes."""

@@ -28,8 +28,9 @@ from typing import NamedTuple
 from paxos.codec import ProtocolError
 from paxos.core.ids import Slot, Voter
 from paxos.storage.base import SLOT_UNBOUNDED, Identity, StorageError
-from paxos.storage.contents import Contents
-from paxos.storage.layout import (
+from paxos.storage.log_replay import Contents
+from paxos.storage.rollback_detection import Past, Place
+from paxos.storage.segment_format import (
     BLOCK,
     SECTOR,
     ZEROS,
@@ -43,7 +44,6 @@ from paxos.storage.layout import (
     lost_sectors,
     owner_digest,
 )
-from paxos.storage.past import Past, Place
 
 
 class Segment(NamedTuple):

@@ -18,8 +18,8 @@ from paxos.core.messages import SnapshotName
 from paxos.storage.base import Damage, Identity
 from paxos.storage.directory import read_identity
 from paxos.storage.disk import ReadableDisk, RealDisk
-from paxos.storage.layout import owner_digest
-from paxos.storage.reading import read_directory, snapshot_names
+from paxos.storage.read_only import read_directory, snapshot_names
+from paxos.storage.segment_format import owner_digest
 from paxos.storage.snapshots import SnapshotSpoilt, read_pieces
 
 READ_AGAIN = 3

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import Disk, ReadableDisk
-from paxos.storage.layout import BLOCK, ID_BYTES, SECTOR
 from paxos.storage.recovery import Segment
+from paxos.storage.segment_format import BLOCK, ID_BYTES, SECTOR
 
 _PIECE = 1024 * 1024
 _ZERO_PIECE = bytes(_PIECE)

@@ -48,8 +48,8 @@ from paxos.storage.base import (
     StorageFailed,
     StorageFull,
 )
+from paxos.storage.batch_body import Tally, frame_record
 from paxos.storage.batches import Encoded, Staged, room, slots_of
-from paxos.storage.body import Tally, frame_record
 from paxos.storage.directory import (
     TEMPORARY_SUFFIX,
     start_directory,
@@ -58,7 +58,10 @@ from paxos.storage.directory import (
 )
 from paxos.storage.disk import Disk, Lock, RealDisk
 from paxos.storage.inspection import Inspection, SegmentReport, inspect
-from paxos.storage.layout import (
+from paxos.storage.recovery import Batch, Verdict, judge, place_of
+from paxos.storage.rollback_detection import Past
+from paxos.storage.segment_file import SegmentFile, find_segments, segment_name
+from paxos.storage.segment_format import (
     BLOCK,
     BODY_BYTES_MAX,
     CONTINUES,
@@ -71,10 +74,7 @@ from paxos.storage.layout import (
     encode_segment_header,
     owner_digest,
 )
-from paxos.storage.past import Past
-from paxos.storage.recovery import Batch, Verdict, judge, place_of
-from paxos.storage.resume import loaded, resume
-from paxos.storage.segment_file import SegmentFile, find_segments, segment_name
+from paxos.storage.snapshot_choice import loaded, resume
 from paxos.storage.snapshots import NO_ROOM, SnapshotFile, SnapshotFiles
 
 __all__ = [

@@ -24,13 +24,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
-from paxos.core.compaction import SNAPSHOTS_KEPT
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
+from paxos.core.snapshots.compaction import SNAPSHOTS_KEPT
 from paxos.storage.base import DataDamaged, StorageError, StorageFull
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import Disk, File, ReadableDisk
-from paxos.storage.layout import BLOCK, ID_BYTES, PREFIX, FormatUnknown, seal, unseal
+from paxos.storage.segment_format import BLOCK, ID_BYTES, PREFIX, FormatUnknown, seal, unseal
 
 SNAPSHOT_BLOCK = 64 * 1024
 PAYLOAD_BYTES = SNAPSHOT_BLOCK - 4

@@ -43,7 +43,7 @@ from paxos.storage.base import (
     StorageFailed,
     StorageFull,
 )
-from paxos.storage.body import Tally, frame_record, read_records
+from paxos.storage.batch_body import Tally, frame_record, read_records
 from paxos.storage.directory import (
     TEMPORARY_SUFFIX,
     start_directory,
@@ -51,9 +51,9 @@ from paxos.storage.directory import (
     write_identity,
 )
 from paxos.storage.disk import Disk, Lock, RealDisk
-from paxos.storage.layout import owner_digest
-from paxos.storage.reading import DATABASE_NAME, LOG_NAME
-from paxos.storage.resume import loaded, resume
+from paxos.storage.read_only import DATABASE_NAME, LOG_NAME
+from paxos.storage.segment_format import owner_digest
+from paxos.storage.snapshot_choice import loaded, resume
 from paxos.storage.snapshots import SnapshotFile, SnapshotFiles
 
 __all__ = ["DATABASE_NAME", "SPARE_BYTES", "SqliteStorage", "create", "open_sqlite"]

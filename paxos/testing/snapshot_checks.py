@@ -25,7 +25,7 @@ from paxos.core.records import (
 )
 from paxos.core.value import Value
 from paxos.storage.base import DataDamaged, Loaded, Storage, StorageFull
-from paxos.storage.body import uncompacted
+from paxos.storage.batch_body import uncompacted
 from paxos.storage.snapshots import PAYLOAD_BYTES, PIECE_BYTES
 from paxos.testing.storage_benches import Act, Bench
 from paxos.testing.storage_cases import (

@@ -20,6 +20,7 @@ from paxos.codec import (
     unpack_batch,
     wrap_submission,
 )
+from paxos.codec.snapshot import encode, read
 from paxos.core.config import Configuration, Configurations, Part
 from paxos.core.effects import (
     Compact,
@@ -55,13 +56,12 @@ from paxos.core.messages import (
     SnapshotName,
     Submit,
 )
-from paxos.core.passes import Passes
 from paxos.core.quorum import Quorums
 from paxos.core.records import AcceptedRecord, DecidedRecord, Record, replay
 from paxos.core.replica import ALL_ROLES, Replica, Role
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
-from paxos.snapshot_format import encode, read
+from paxos.core.step_order import Passes
 
 Machines = Mapping[str, StateMachine]
 

@@ -25,8 +25,8 @@ from paxos.core.records import Record
 from paxos.storage import segments, sqlite
 from paxos.storage.base import Identity, Loaded, SnapshotWriter, Storage
 from paxos.storage.disk import File, RealDisk
-from paxos.storage.layout import BLOCK, SECTOR
 from paxos.storage.memory import MemoryStorage
+from paxos.storage.segment_format import BLOCK, SECTOR
 from paxos.storage.snapshots import snapshot_file_name
 from paxos.testing.disk import Crashed, ModelDisk
 

@@ -32,7 +32,7 @@ from paxos.storage.base import (
     StorageFull,
     WrongIdentity,
 )
-from paxos.storage.layout import BLOCK, SECTOR
+from paxos.storage.segment_format import BLOCK, SECTOR
 from paxos.testing import snapshot_checks
 from paxos.testing.storage_benches import (
     IDENTITY,

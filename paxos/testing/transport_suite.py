@@ -21,7 +21,7 @@ from typing import NamedTuple, TypeVar
 
 import trio
 
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.transport import (
     FRAME_BYTES_MAX,
     Channel,

@@ -7,11 +7,11 @@ the others would lose for as long as they go on.
 from __future__ import annotations
 
 from paxos.core.state_machine import CommandFailed
-from statemachines import edge_config_format as form
-from statemachines.edge_config_client import EdgeConfigClient
-from statemachines.machine_client import MachineClient
-from statemachines.machine_requests import RequestInvalid, answer_fields, request
-from statemachines.recipes.names import single_key
+from statemachines.common.client import MachineClient
+from statemachines.common.requests import RequestInvalid, answer_fields, request
+from statemachines.edge_config import format as form
+from statemachines.edge_config.client import EdgeConfigClient
+from statemachines.recipes.key_layout import single_key
 
 
 class Counter:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from statemachines.recipes.held import Held
+from statemachines.recipes.lease_holder import Held
 
 
 class Place(NamedTuple):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from statemachines.edge_config_client import EdgeConfigClient
-from statemachines.recipes.held import Held
-from statemachines.recipes.port import RecipeClient
+from statemachines.edge_config.client import EdgeConfigClient
+from statemachines.recipes.lease_holder import Held
+from statemachines.recipes.protocols import RecipeClient
 
 
 class Lease(Held):

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from statemachines.config_store import stored
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
+from statemachines.edge_config.json_client import stored
 from statemachines.recipes import SECONDS
 from statemachines.recipes.fenced import Fenced
-from statemachines.recipes.line import join, wait_for_turn
-from statemachines.recipes.names import place
-from statemachines.recipes.port import RecipeClient
-from statemachines.recipes.present import Present, values_below
+from statemachines.recipes.key_layout import place
+from statemachines.recipes.prefix_view import Present, values_below
+from statemachines.recipes.protocols import RecipeClient
+from statemachines.recipes.wait_queue import join, wait_for_turn
 
 
 class Lock(Fenced):

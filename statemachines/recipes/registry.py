@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from statemachines.config_store import stored
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
+from statemachines.edge_config.json_client import stored
 from statemachines.recipes import SECONDS
-from statemachines.recipes.held import Held
-from statemachines.recipes.names import place
-from statemachines.recipes.port import RecipeClient, Renewed
-from statemachines.recipes.present import Present, values_below
+from statemachines.recipes.key_layout import place
+from statemachines.recipes.lease_holder import Held
+from statemachines.recipes.prefix_view import Present, values_below
+from statemachines.recipes.protocols import RecipeClient, Renewed
 
 
 class Entry(Held):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from statemachines.edge_config_client import Condition, Delete, EdgeConfigClient, Put
-from statemachines.edge_config_format import BYTES
+from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient, Put
+from statemachines.edge_config.format import BYTES
 from statemachines.recipes import SECONDS
 from statemachines.recipes.fenced import Fenced, Place
-from statemachines.recipes.line import changed, join, keys_below, wait_for_turn
-from statemachines.recipes.names import place
-from statemachines.recipes.port import LeaseLost, RecipeClient
+from statemachines.recipes.key_layout import place
+from statemachines.recipes.protocols import LeaseLost, RecipeClient
+from statemachines.recipes.wait_queue import changed, join, keys_below, wait_for_turn
 
 
 class Semaphore(Fenced):

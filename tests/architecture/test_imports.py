@@ -69,6 +69,7 @@ LINES = (
     Line(
         "statemachines",
         ours=(
+            "paxos._compat",
             "paxos.core.config.FEATURE_QUOTAS",
             "paxos.core.errors",
             "paxos.core.state_machine",
@@ -77,13 +78,7 @@ LINES = (
         ),
         refused=REAL_WORLD | {"multiprocessing", "os", "random"},
         # The client's side of the task log: workers run beside a cluster, not in it.
-        apart=(
-            "statemachines.task_handlers",
-            "statemachines.task_outbox",
-            "statemachines.task_reports",
-            "statemachines.task_worker",
-            "statemachines.task_worker_events",
-        ),
+        apart=("statemachines.worker",),
     ),
     Line(
         "jepsen_like.sim",
@@ -92,11 +87,10 @@ LINES = (
             "paxos.codec",
             "paxos.core",
             "paxos.input",
-            "paxos.snapshot_format",
             "paxos.storage",
             "paxos.testing.disk",
             # It groups writes and looks at the room on disk: what a simulated log must go through.
-            "paxos.runtime.writer",
+            "paxos.runtime.log_writer",
             "statemachines",
         ),
         refused=REAL_WORLD,
@@ -143,7 +137,7 @@ def may_import(name: str, line: Line) -> bool:
 
 @pytest.mark.parametrize("line", LINES, ids=lambda line: line.inside)
 def test_package_within_its_line_imports_nothing_from_beyond(line: Line) -> None:
-    sources = [each for each in load_below(line.inside) if each.module not in line.apart]
+    sources = [each for each in load_below(line.inside) if not each.module.startswith(line.apart)]
     assert len(sources) > 5
     assert [text for source in sources for text in import_offences(source, line)] == []
 

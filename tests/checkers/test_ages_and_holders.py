@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.checkers.ages import ARRIVED, check_ages, check_outboxes
-from jepsen_like.checkers.holders import check_elections, check_leases
+from jepsen_like.checkers.leases import check_elections, check_leases
+from jepsen_like.checkers.staleness import ARRIVED, check_ages, check_outboxes
 from jepsen_like.history import NEMESIS, Entry
 
 

@@ -10,12 +10,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jepsen_like.checkers.depth_first import depth_first
-from jepsen_like.checkers.direct import DECIDERS, spans_of
-from jepsen_like.checkers.frames import Frames
+from jepsen_like.checkers.fast_paths import DECIDERS, spans_of
 from jepsen_like.checkers.linearizability import MODELS, check
-from jepsen_like.checkers.meter import Account, Meter
+from jepsen_like.checkers.memory_limit import Account, Meter
 from jepsen_like.checkers.operations import Recorded
-from jepsen_like.checkers.table import Table
+from jepsen_like.checkers.search_frames import Frames
+from jepsen_like.checkers.transition_cache import Table
 from jepsen_like.history import Entry
 from tests.checkers.brute_force import TWINS, is_linearizable
 from tests.checkers.random_histories import random_history

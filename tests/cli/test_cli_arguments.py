@@ -12,9 +12,9 @@ from click.testing import CliRunner, Result
 
 from paxos import cluster
 from paxos.cli import main
+from paxos.cli.help_examples import TaughtCommand, TaughtGroup
 from paxos.cli.options import ENVIRONMENT
 from paxos.cli.program import COMMANDS, LazyGroup
-from paxos.cli.teaching import TaughtCommand, TaughtGroup
 
 
 def run(*arguments: str, env: dict[str, str] | None = None) -> Result:

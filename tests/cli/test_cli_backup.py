@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.client.survey import Survey
+from paxos.client.admin.discovery import Survey
 from paxos.core.config import FEATURE, Configuration, Governing, Member
 from paxos.core.quorum import Quorums
 from paxos.testing.processes import free_base_port

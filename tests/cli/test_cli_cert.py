@@ -10,10 +10,10 @@ import pytest
 
 from paxos import cluster
 from paxos.cli.options import ENVIRONMENT
+from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from paxos.security.credentials import credentials_of
-from paxos.security.identity import Role
-from paxos.security.revoked import read_revoked
+from paxos.security.revocation import read_revoked
 from tests.cli.replicas import objects, paxos
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
@@ -141,7 +141,7 @@ def test_cert_of_a_cluster_without_an_authority_says_so(tmp_path: Path) -> None:
 
 
 def test_restored_cluster_is_as_secure_as_the_old_one(founded: Path, tmp_path: Path) -> None:
-    from paxos.cli.data.founding_options import Wanted
+    from paxos.cli.data.bootstrap_options import Wanted
 
     like = cluster.load(founded)
     wanted = Wanted(tmp_path / "new", ("tcp://127.0.0.1:7001",), "segments")

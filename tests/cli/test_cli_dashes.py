@@ -8,7 +8,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos.cli.teaching import TaughtCommand
+from paxos.cli.help_examples import TaughtCommand
 from tests.cli.replicas import Replicas
 
 

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from paxos.cli.demo import command, story
-from paxos.cli.demo.story import STEPS, Stage, Step
+from paxos.cli.demo import command
+from paxos.cli.demo import scenario as story
+from paxos.cli.demo.scenario import STEPS, Stage, Step
 from tests.cli.replicas import processes_that_name
 
 pytestmark = pytest.mark.processes

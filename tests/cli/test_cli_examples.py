@@ -10,9 +10,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from paxos.cli import main
+from paxos.cli.help_examples import TaughtCommand, TaughtGroup
 from paxos.cli.options import ENVIRONMENT
 from paxos.cli.program import EXAMPLES
-from paxos.cli.teaching import TaughtCommand, TaughtGroup
 from paxos.testing.processes import free_base_port
 from tests.cli.replicas import Replicas
 from tests.cli.workers import Worker

@@ -17,21 +17,21 @@ from paxos.cli.connect import exit_statuses
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes
-from paxos.client.outcomes import (
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.messages import OpenSession, Read, ReadAnswer, SessionOpened, Status
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import (
     NoReplicaReachable,
     OutcomeUnknown,
     RequestFailed,
     RequestRefused,
 )
-from paxos.core.errors import ConfigurationInvalid
-from paxos.core.messages import OpenSession, Read, ReadAnswer, SessionOpened, Status
-from paxos.core.state_machine import CommandFailed
-from paxos.doorbell import Doorbell
-from paxos.runtime import handshake
-from paxos.runtime.handshake import Welcome
+from paxos.net import handshake
+from paxos.net.handshake import Welcome
+from paxos.net.poller import Doorbell
 from paxos.transport import Channel, ChannelClosed, TransportError
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import AnswerInvalid, RequestInvalid
+from statemachines.edge_config.client import AnswerInvalid, RequestInvalid
+from statemachines.edge_config.machine import EdgeConfig
 from tests.cli.replicas import objects, paxos
 
 

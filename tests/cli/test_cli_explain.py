@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from paxos.cli.cluster import explain
-from paxos.client.explanation import Explanation
-from paxos.operations.overview import NodeAnswer
+from paxos.client.admin.explain import Explanation
+from paxos.operations.status import NodeAnswer
 from tests.cli.replicas import objects, paxos
 from tests.cli.test_cli_status_document import answer, silent
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import paxos
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
 from tests.cli.replicas import Replicas, replicas
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

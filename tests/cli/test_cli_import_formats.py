@@ -10,7 +10,7 @@ import pytest
 from paxos.cli.config import import_yaml
 from paxos.cli.config.import_formats import read_entries
 from paxos.input.text import InputInvalid
-from statemachines.edge_config_client import RequestInvalid
+from statemachines.edge_config.client import RequestInvalid
 
 
 def read(text, name="", asked=None):

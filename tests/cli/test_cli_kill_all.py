@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from paxos import service
-from paxos.client.outcomes import OutcomeUnknown, RequestRefused
-from statemachines.edge_config_client import EdgeConfigClient
+from paxos.errors import OutcomeUnknown, RequestRefused
+from statemachines.edge_config.client import EdgeConfigClient
 from tests.cli.replicas import Replicas, replicas
 
 pytestmark = pytest.mark.processes

@@ -9,7 +9,7 @@ import pytest
 
 from paxos.cli.exits import Exit
 from paxos.core.records import replay
-from paxos.storage.reading import read_directory
+from paxos.storage.read_only import read_directory
 from tests.cli.replicas import Replicas, replicas, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from paxos.cli.cluster import status
-from paxos.operations.findings import findings
-from paxos.operations.overview import NodeAnswer, cluster_document
+from paxos.operations.diagnostics import findings
+from paxos.operations.status import NodeAnswer, cluster_document
 from tests.cli.replicas import paxos
 from tests.cli.test_cli_status_document import answer, silent
 

@@ -10,8 +10,8 @@ from click.testing import CliRunner
 
 from paxos.cli import main
 from paxos.cli.cluster import status
-from paxos.operations.findings import of_node
-from paxos.operations.overview import NodeAnswer, cluster_document
+from paxos.operations.diagnostics import of_node
+from paxos.operations.status import NodeAnswer, cluster_document
 
 URL = "tcp://127.0.0.1:700{}"
 

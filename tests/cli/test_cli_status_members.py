@@ -11,10 +11,10 @@ import trio
 from paxos import service
 from paxos.cli.connect import ask_statuses
 from paxos.cli.options import Target
-from paxos.client.outcomes import NoReplicaReachable
+from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.quorum import Quorums
-from paxos.runtime.configuration_fields import configuration_fields
+from paxos.errors import NoReplicaReachable
 
 URLS = {node: f"tcp://127.0.0.1:700{node}" for node in (1, 2, 3)}
 OTHER = "tcp://127.0.0.1:7009"

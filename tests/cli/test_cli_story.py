@@ -9,16 +9,16 @@ import pytest
 import trio
 import trio.testing
 
-from paxos.cli.demo import story
+from paxos.cli.demo import scenario as story
 from paxos.cli.demo.narrator import Narrator
-from paxos.cli.demo.story import Stage, StoryFailed
-from paxos.client.outcomes import OutcomeUnknown, RequestRefused
+from paxos.cli.demo.scenario import Stage, StoryFailed
 from paxos.core.state_machine import Stamp
-from paxos.operations.overview import NodeAnswer
+from paxos.errors import OutcomeUnknown, RequestRefused
+from paxos.operations.status import NodeAnswer
 from paxos.testing.processes import ReplicaProcesses
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import EdgeConfigClient, Put
-from statemachines.machine_client import Level
+from statemachines.common.client import Level
+from statemachines.edge_config.client import EdgeConfigClient, Put
+from statemachines.edge_config.machine import EdgeConfig
 
 Change = Callable[[Stage], object]
 

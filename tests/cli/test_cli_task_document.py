@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.cli.task.document import parse_tasks
-from statemachines.task_log_format import EDGE, LATENCY, TaskSpec
-from statemachines.task_log_requests import RequestInvalid, task_spec
+from statemachines.task_log.format import EDGE, LATENCY, TaskSpec
+from statemachines.task_log.requests import RequestInvalid, task_spec
 
 NOW = 1_795_262_400_000_000
 """2026-11-21T12:00:00Z."""

@@ -23,7 +23,7 @@ from paxos.cli.task.fields import (
     task_note,
     task_row,
 )
-from statemachines.task_log_format import (
+from statemachines.task_log.format import (
     BLOCKED,
     CLAIMED,
     CLOUD,
@@ -44,7 +44,7 @@ from statemachines.task_log_format import (
     Task,
     TaskChange,
 )
-from statemachines.task_log_requests import task_spec
+from statemachines.task_log.requests import task_spec
 
 NOON = 1_795_262_400_000_000
 SECOND = 1_000_000

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.cli.config.transaction_document import parse_transaction
-from statemachines.edge_config_client import Condition, Delete, Get, Put, RequestInvalid
+from statemachines.edge_config.client import Condition, Delete, Get, Put, RequestInvalid
 
 
 def test_transaction_with_every_form_is_read_as_it_is_meant() -> None:

@@ -12,7 +12,7 @@ import trio
 
 import paxos as library
 from paxos.cluster import ClusterFile, load
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
 from paxos.security.credentials import transports_of
 from tests.cli.replicas import Replicas, paxos, replicas, wait_until
 

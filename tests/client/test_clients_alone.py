@@ -14,9 +14,9 @@ import pytest
 import paxos
 import paxos.blocking
 from paxos.client import client as client_module
-from paxos.client import waiters
-from paxos.client.handed_over import commands_to
-from statemachines.edge_config_client import put_command
+from paxos.client.bridge import waiters
+from paxos.client.bridge.requests import commands_to
+from statemachines.edge_config.client import put_command
 
 pytestmark = pytest.mark.processes
 

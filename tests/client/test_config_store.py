@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from statemachines.edge_config_client import EdgeConfigClient, RequestInvalid
+from statemachines.edge_config.client import EdgeConfigClient, RequestInvalid
 from tests.client.ways import WAYS
 
 pytestmark = pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from paxos.client.explanation import explanation_of
+from paxos.client.admin.explain import explanation_of
 
 WAITING = {"slot": 812, "for_s": 4.21, "voted": [1], "silent": {"2": 4.1, "3": None}}
 SILENT = "tcp://b: no answer within 2 s"

@@ -18,7 +18,7 @@ import pytest
 import trio
 
 import paxos
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
 from tests.cli.replicas import Replicas, wait_until
 from tests.client.ways import WAYS
 

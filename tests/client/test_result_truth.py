@@ -11,8 +11,8 @@ from jepsen_like.checkers.watches import Judgement
 from jepsen_like.sim.simulation import Outcome
 from paxos.core.client import Done, Refused, Unknown
 from paxos.fleet.rollout_health import Health
-from statemachines.edge_config_client import Condition, EdgeConfigClient
-from statemachines.task_log_answers import Claimed, Extended, TaskRead
+from statemachines.edge_config.client import Condition, EdgeConfigClient
+from statemachines.task_log.responses import Claimed, Extended, TaskRead
 from tests.client.ways import WAYS
 
 

@@ -13,12 +13,12 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.at_once import Port
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import EdgeConfigClient
-from statemachines.task_log import TaskLog
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_requests import node_spec, task_spec
+from paxos.client.sync.wrappers import Port
+from statemachines.edge_config.client import EdgeConfigClient
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.machine import TaskLog
+from statemachines.task_log.requests import node_spec, task_spec
 from tests.client.ways import WAYS, Awaited
 
 HOUR = 3600 * 1_000_000

@@ -15,9 +15,9 @@ import pytest
 
 import paxos
 import paxos.blocking
-from paxos.client import blocking_recipes
-from paxos.client.asyncio_client import AsyncioClient
-from statemachines.config_store import ConfigStore
+from paxos.client.aio.client import AsyncioClient
+from paxos.client.sync import recipes as blocking_recipes
+from statemachines.edge_config.json_client import ConfigStore
 from statemachines.recipes import counter, lease, lock, queue, registry, semaphore
 from tests.client.ways import MACHINES, WAYS
 

@@ -10,7 +10,7 @@ import trio
 
 import paxos
 import paxos.blocking
-from statemachines.edge_config import EdgeConfig
+from statemachines.edge_config.machine import EdgeConfig
 
 Scenario = Callable[[Any], Awaitable[object]]
 """Awaits every method of the client that it is given."""

@@ -12,9 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos import codec, configuration_codec
+from paxos import codec
 from paxos.codec import INTEGER_MAX, ProtocolError
-from paxos.configuration_codec import CONFIGURATION_BYTES_MAX, QUORUM_SETS_MAX, URL_BYTES_MAX
+from paxos.codec import configuration as configuration_codec
+from paxos.codec.configuration import CONFIGURATION_BYTES_MAX, QUORUM_SETS_MAX, URL_BYTES_MAX
 from paxos.core.config import NODES_MAX, Configuration, Governing, Member
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter

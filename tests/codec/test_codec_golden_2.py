@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from paxos import codec, configuration_codec
+from paxos import codec
+from paxos.codec import configuration as configuration_codec
 from paxos.core.config import Configuration, Governing
 from paxos.core.messages import Message
 from paxos.core.records import Record

@@ -8,13 +8,13 @@ from __future__ import annotations
 import pytest
 
 from paxos import codec
+from paxos.core.acl import ACCESS
 from paxos.core.ballot import Ballot
 from paxos.core.config import Change, Configuration
 from paxos.core.ids import Voter
 from paxos.core.messages import OpenSession, Proved, Submit
 from paxos.core.quorum import Quorums
 from paxos.core.records import AcceptedRecord, DecidedRecord, Record
-from paxos.core.rights import ACCESS
 from paxos.core.value import Value
 
 GRANT = Submit(5, 9, 8, ACCESS, (b"grant",))

@@ -12,8 +12,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos import codec, configuration_codec
+from paxos import codec
 from paxos.codec import INTEGER_MAX, ProtocolError
+from paxos.codec import configuration as configuration_codec
 from tests.codec.examples import (
     MESSAGES,
     MESSAGES_2,

@@ -9,11 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.config import Configuration, Governing, Member, Part
-from paxos.core.ids import Voter
-from paxos.core.quorum import Quorums
-from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
-from paxos.snapshot_format import (
+from paxos.codec.snapshot import (
     PIECE_BYTES_MAX,
     SNAPSHOT_VERSION_CALENDAR,
     SnapshotInvalid,
@@ -21,6 +17,10 @@ from paxos.snapshot_format import (
     read,
     verify,
 )
+from paxos.core.config import Configuration, Governing, Member, Part
+from paxos.core.ids import Voter
+from paxos.core.quorum import Quorums
+from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 
 VOTERS = [Voter(n, 100 + n) for n in (1, 2, 3)]
 MEMBERS = tuple(Member(v.node, v.incarnation, Part.VOTER, f"tcp://{v.node}", 1) for v in VOTERS)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.ages import NEVER, NOTES_MAX, QUESTIONS_MAX, Ages, TakenRead
 from paxos.core.ballot import Ballot
-from paxos.core.barrier import Question, ReadBarrier
 from paxos.core.config import FEATURE_AGES, Configuration
 from paxos.core.events import ClientGone, ReadsRequested, Received
 from paxos.core.ids import Instant, NodeId, Voter
@@ -23,6 +21,8 @@ from paxos.core.messages import (
     Status,
 )
 from paxos.core.quorum import Quorums
+from paxos.core.reads.barrier import Question, ReadBarrier
+from paxos.core.reads.staleness import NEVER, NOTES_MAX, QUESTIONS_MAX, Ages, TakenRead
 from paxos.core.replica import Role
 from paxos.testing.stepped import Stepped, Transit
 from tests.core.test_replica import answers, machines, others, put

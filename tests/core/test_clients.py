@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos.core.clients import Clients, Routes
+from paxos.core.client_routing import Clients, Routes
 from paxos.core.limits import Limits
 from paxos.core.messages import Level, Read, Watch
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from paxos.core.differences import (
+from paxos.core.divergence.result_diff import (
     PATIENCE,
     RESULT_BYTES_MAX,
     TOLD_ENOUGH,

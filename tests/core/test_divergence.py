@@ -8,7 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.config import Configuration
-from paxos.core.divergence import HALVINGS_MAX, SNAPSHOTS_COMPARED, Divergence, majority_against
+from paxos.core.divergence.detector import (
+    HALVINGS_MAX,
+    SNAPSHOTS_COMPARED,
+    Divergence,
+    majority_against,
+)
 from paxos.core.ids import Voter
 from paxos.core.messages import NO_DIGEST, SnapshotName, StateDigest
 from paxos.core.quorum import Quorums

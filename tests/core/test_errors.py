@@ -9,8 +9,8 @@ from multiprocessing import get_context
 import pytest
 
 import paxos
-from paxos.fleet.checked_store import Misfit, ValueRefused
-from statemachines.edge_config_client import LeaseEnded, LeasesUnavailable, RevisionCompacted
+from paxos.fleet.validating_store import Misfit, ValueRefused
+from statemachines.edge_config.client import LeaseEnded, LeasesUnavailable, RevisionCompacted
 
 ERRORS = [
     paxos.RequestFailed("no such account", 7),

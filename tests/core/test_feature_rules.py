@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.executor import Executor
 from paxos.core.messages import OpenSession, Proved, Status, Submit
-from paxos.core.rights import ACCESS, Grant, change
 from paxos.core.state_machine import Need, Ownership
 from paxos.core.value import Value
 

@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.effects import Effect, Send, StoreChunk
-from paxos.core.fetching import SPOILT_PAUSE_S, Fetcher
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotRequest
+from paxos.core.snapshots.fetcher import SPOILT_PAUSE_S, Fetcher
 
 PATIENCE_S = 5.0
 A, B, C = Voter(1, 1), Voter(2, 2), Voter(3, 3)

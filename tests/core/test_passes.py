@@ -7,7 +7,7 @@ from paxos.core.effects import Compact, Effect, Persist, Reply, Send
 from paxos.core.events import DeadlinePassed, DiskFull, Event, Received, Submitted
 from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.messages import CatchUp, ClientAnswer, Redirect, TakeOver
-from paxos.core.passes import Passes
+from paxos.core.step_order import Passes
 
 ME, PEER = Voter(1, 101), Voter(2, 102)
 ASK, VOTE = CatchUp(7), TakeOver(Ballot(1, 1))

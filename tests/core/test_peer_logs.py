@@ -7,7 +7,7 @@ from paxos.core.effects import Persist
 from paxos.core.events import DiskFull, PeerConnected, Received
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import NO_LOG_END, Heartbeat, LogEnd, OpenSession
-from paxos.core.peer_logs import PeerLogs
+from paxos.core.peer_log_positions import PeerLogs
 from paxos.core.records import PeerLogRecord, replay
 from paxos.testing.stepped import Stepped
 from tests.core.test_replica import others, started

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.core.recent_results import KEPT_BYTES_MAX, RecentResults
+from paxos.core.divergence.recent_results import KEPT_BYTES_MAX, RecentResults
 
 
 def add(recent: RecentResults, *pieces: bytes) -> None:

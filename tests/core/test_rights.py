@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.errors import InvariantBroken
-from paxos.core.rights import (
+from paxos.core.acl import (
     ADMINISTER,
     CHANGES_MAX,
     EVERYONE,
@@ -20,6 +19,7 @@ from paxos.core.rights import (
     read_answer,
     refusal,
 )
+from paxos.core.errors import InvariantBroken
 from paxos.core.state_machine import CommandFailed, Need, Stamp
 
 ANNA = Grant("anna", ADMINISTER)

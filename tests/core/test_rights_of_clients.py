@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from paxos import codec
+from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
 from paxos.core.config import Configuration
 from paxos.core.events import ReadsRequested, WatchRequested
 from paxos.core.ids import NodeId, Voter
@@ -27,7 +28,6 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.quorum import Quorums
-from paxos.core.rights import ACCESS, ADMINISTER, Grant, change
 from paxos.core.value import Value
 from paxos.testing.stepped import Stepped
 from tests.core.changes import ask, next_configuration, started, voting

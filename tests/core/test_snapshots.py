@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos import snapshot_format
+from paxos.codec import snapshot as snapshot_format
+from paxos.core.acl import ADMINISTER, Grant
 from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.compaction import PIN_PATIENCE_S
 from paxos.core.config import FEATURE_FIRST, Configuration, Governing, Member, Part
 from paxos.core.effects import (
     Compact,
@@ -70,9 +70,9 @@ from paxos.core.messages import (
 )
 from paxos.core.quorum import Quorums
 from paxos.core.records import AcceptedRecord, DecidedRecord, WatermarkRecord
-from paxos.core.rights import ADMINISTER, Grant
 from paxos.core.snapshot import Snapshot
-from paxos.core.snapshots import REQUESTS_MAX
+from paxos.core.snapshots.compaction import PIN_PATIENCE_S
+from paxos.core.snapshots.coordinator import REQUESTS_MAX
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.core.value import Value
 from paxos.testing.stepped import Stepped

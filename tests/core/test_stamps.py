@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.ids import Instant, Voter
-from paxos.core.stamps import CORRECTION_MIN, Moment, StampClock
+from paxos.core.replicated_clock import CORRECTION_MIN, Moment, StampClock
 
 VOTERS = tuple(Voter(node, 1) for node in range(1, 6))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.ids import ClientId
-from paxos.core.submissions import MEMORY_S, SHARE_BYTES, Submissions
+from paxos.core.proposal_queue import MEMORY_S, SHARE_BYTES, Submissions
 from tests.core.slot_queue import Pipe, median
 
 LARGE = 1024 * 1024

@@ -16,7 +16,7 @@ import trio
 import paxos as library
 from paxos.cli.options import ENVIRONMENT
 from paxos.cluster import load
-from paxos.security import making
+from paxos.security import certificates as making
 from paxos.security.credentials import transports_of
 from paxos.testing.processes import free_base_port
 from paxos.transport import Transport

@@ -6,8 +6,8 @@ from typing import Any
 
 from msgpack import packb, unpackb
 
-from statemachines import edge_config_format as form
-from statemachines.config_copy import ConfigCopy
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.edge_config import format as form
 
 KEYS = ("site-7/fps", "a/1")
 """What they lie about."""

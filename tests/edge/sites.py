@@ -11,7 +11,7 @@ import trio
 import paxos
 from paxos import cluster, service
 from paxos.edge.site import open_edge
-from statemachines.config_store import Listing
+from statemachines.edge_config.json_client import Listing
 
 ANY_PORT = "tcp://127.0.0.1:0"
 SCOPE = ["site-7/"]

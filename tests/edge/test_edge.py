@@ -16,10 +16,10 @@ import paxos
 from paxos import service
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge import follower
-from paxos.edge.judging import Judged
+from paxos.edge.conflicts import Judged
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
-from statemachines.edge_config_client import EdgeConfigClient, put_command
+from statemachines.edge_config.client import EdgeConfigClient, put_command
 from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, holds, settled
 from transports.tcp import TcpTransport
 

@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 from trio.testing import trio_test
 
 from paxos.edge import quota
-from statemachines.quota import quota_command
+from statemachines.common.quota import quota_command
 from tests.edge.sites import Cluster, edge_of, settled
 
 

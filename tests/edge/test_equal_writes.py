@@ -7,14 +7,14 @@ from collections.abc import Sequence
 
 import pytest
 
-from paxos.client.at_once import finished
-from paxos.client.outcomes import OutcomeUnknown
+from paxos.client.sync.wrappers import finished
 from paxos.core.state_machine import Stamp
-from paxos.edge.judging import Conflict, Judged, Rules
-from paxos.edge.sender import Head, Sender
-from paxos.runtime.observe import logger
-from statemachines import edge_config_client as client
-from statemachines.versioned_store import VALUE
+from paxos.edge.conflicts import Conflict, Judged, Rules
+from paxos.edge.uploader import Head, Sender
+from paxos.errors import OutcomeUnknown
+from paxos.logging.setup import logger
+from statemachines.edge_config import client
+from statemachines.edge_config.mvcc import VALUE
 from tests.edge.test_sender import AREA, Cluster, Edge
 
 DOOR = "a/1"

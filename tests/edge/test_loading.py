@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
-from paxos.edge.loading import Budget, portions
+from paxos.edge.resync import Budget, portions
 
 
 def test_budget_lets_a_second_pass_at_once_and_then_holds_the_rate() -> None:

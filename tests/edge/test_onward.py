@@ -16,7 +16,7 @@ from trio.testing import trio_test
 import paxos
 import transports
 from paxos import cluster, service
-from paxos.client.conversation import Conversation, conversing
+from paxos.client.admin.node_connection import Conversation, conversing
 from paxos.core.messages import (
     FreshRead,
     Level,

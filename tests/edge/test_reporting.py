@@ -11,10 +11,10 @@ import trio
 from trio.testing import MockClock
 
 from paxos.edge import follower
-from paxos.fleet.holding import Holding, holding_of
 from paxos.fleet.reports import EdgeReport
-from statemachines import edge_config_client as client
-from statemachines.versioned_store import VALUE
+from paxos.fleet.sync_status import Holding, holding_of
+from statemachines.edge_config import client
+from statemachines.edge_config.mvcc import VALUE
 from tests.edge.world import SCOPE, Cluster, Edge, Link, Wire, state_of
 
 KEY = "a/.edge/reports/edges/x"

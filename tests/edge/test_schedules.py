@@ -16,8 +16,8 @@ from trio.testing import MockClock
 
 from paxos.edge import follower
 from paxos.edge.follower import elapsed
-from statemachines import edge_config_client as client
-from statemachines.config_copy import ConfigCopy
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.edge_config import client
 from tests.edge import liars
 from tests.edge.world import KEYS, OTHERS, SCAN, Cluster, Edge, Wire, state_of
 

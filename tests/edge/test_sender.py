@@ -9,18 +9,18 @@ from typing import Any
 
 import pytest
 
-from paxos.client.at_once import finished
-from paxos.client.outcomes import OutcomeUnknown
+from paxos.client.sync.wrappers import finished
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed, Stamp
-from paxos.edge.judging import Conflict, Judged, Rule, Rules
-from paxos.edge.requests import decode_head, head_query
-from paxos.edge.sender import Head, Sender
-from paxos.runtime.observe import logger
-from statemachines import edge_config_client as client
-from statemachines.config_copy import ConfigCopy
-from statemachines.edge_config import EdgeConfig
-from statemachines.versioned_store import KEY, VALUE
+from paxos.edge.conflicts import Conflict, Judged, Rule, Rules
+from paxos.edge.uploader import Head, Sender
+from paxos.errors import OutcomeUnknown
+from paxos.logging.setup import logger
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.config_copy.requests import decode_head, head_query
+from statemachines.edge_config import client
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.edge_config.mvcc import KEY, VALUE
 from tests.statemachines.test_config_copy import follow
 
 KEYS = ("a/1", "a/2", "g/1")
@@ -197,7 +197,7 @@ def test_transaction_at_an_edge_goes_up_whole_or_not_at_all() -> None:
 
 
 def test_outbox_that_is_full_refuses_and_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("statemachines.config_outbox.WRITES_MAX", 1)
+    monkeypatch.setattr("statemachines.config_copy.outbox.WRITES_MAX", 1)
     _, edge = pair()
     edge.apply(client.put_command("a/1", b""))
     with pytest.raises(CommandFailed, match="1 writes wait for the cluster already"):

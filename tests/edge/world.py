@@ -17,17 +17,17 @@ from typing import Any
 import trio
 
 from paxos.client.freshness import Answer
-from paxos.client.outcomes import OutcomeUnknown, RequestForbidden, RequestRefused
 from paxos.core.client import Done
 from paxos.core.state_machine import CommandFailed, Stamp
-from paxos.edge.ages import CopyAges
+from paxos.edge.conflicts import Judged, Rules
 from paxos.edge.follower import Follower
-from paxos.edge.judging import Judged, Rules
-from statemachines import edge_config_client as client
-from statemachines.config_copy import ConfigCopy
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_format import EdgeConfigLimits
-from statemachines.versioned_store import KEY, REVISION, VALUE
+from paxos.edge.staleness import CopyAges
+from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.edge_config import client
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.edge_config.mvcc import KEY, REVISION, VALUE
 
 SCOPE = ("a/", "g/")
 KEYS = ("a/1", "a/2", "a/3", "g/1")

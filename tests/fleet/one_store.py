@@ -13,11 +13,11 @@ from dataclasses import dataclass
 
 import trio
 
-from paxos.client.outcomes import OutcomeUnknown, RequestRefused
 from paxos.core.client import Done, Failed, Outcome
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines.edge_config import EdgeConfig
-from statemachines.machine_client import Level
+from paxos.errors import OutcomeUnknown, RequestRefused
+from statemachines.common.client import Level
+from statemachines.edge_config.machine import EdgeConfig
 
 EPOCH = 1_700_000_000_000_000
 """Replicated time when trio's clock is at 0, in microseconds."""

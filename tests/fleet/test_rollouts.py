@@ -14,23 +14,23 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, trio_test
 
-from paxos.client.outcomes import OutcomeUnknown
 from paxos.core.state_machine import CommandFailed
+from paxos.errors import OutcomeUnknown
 from paxos.fleet.fleet import Fleet
-from paxos.fleet.holding import Holding
-from paxos.fleet.places import report_key
+from paxos.fleet.key_layout import report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport
 from paxos.fleet.rollout_plan import SITES_MAX, Stage, ordered, staged
 from paxos.fleet.rollouts import Rollout, Rollouts
 from paxos.fleet.schemas import Schemas
-from statemachines.edge_config_client import (
+from paxos.fleet.sync_status import Holding
+from statemachines.edge_config.client import (
     EdgeConfigClient,
     RequestInvalid,
     decode_delete,
     delete_command,
     put_command,
 )
-from statemachines.edge_config_format import JSON, TEXT
+from statemachines.edge_config.format import JSON, TEXT
 from tests.client.ways import WAYS
 from tests.fleet.one_store import Link, OneStore, lost
 

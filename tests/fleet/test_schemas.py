@@ -13,11 +13,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, trio_test
 
-from paxos.fleet.checked_config import CheckedConfig
-from paxos.fleet.checked_store import CheckedStore, ValueRefused, covers
-from paxos.fleet.fitting import Judge, SchemaInvalid, SchemasUnavailable
+from paxos.fleet.json_schema import Judge, SchemaInvalid, SchemasUnavailable
 from paxos.fleet.schemas import Schemas
-from statemachines.edge_config_client import (
+from paxos.fleet.validating_config import CheckedConfig
+from paxos.fleet.validating_store import CheckedStore, ValueRefused, covers
+from statemachines.edge_config.client import (
     Condition,
     Delete,
     EdgeConfigClient,
@@ -25,7 +25,7 @@ from statemachines.edge_config_client import (
     Put,
     RequestInvalid,
 )
-from statemachines.edge_config_format import BYTES, JSON, TEXT
+from statemachines.edge_config.format import BYTES, JSON, TEXT
 from tests.client.ways import WAYS
 from tests.fleet.one_store import Link, OneStore
 

@@ -15,11 +15,11 @@ from trio.testing import MockClock, trio_test
 
 from paxos.fleet import fleet, sites
 from paxos.fleet.fleet import Fleet
-from paxos.fleet.holding import Holding, Holdings, holding_of
-from paxos.fleet.places import is_setting, parse_report_key, report_key
+from paxos.fleet.key_layout import is_setting, parse_report_key, report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, is_same
-from statemachines.edge_config_client import EdgeConfigClient, Put, RequestInvalid
-from statemachines.edge_config_format import JSON, TEXT
+from paxos.fleet.sync_status import Holding, Holdings, holding_of
+from statemachines.edge_config.client import EdgeConfigClient, Put, RequestInvalid
+from statemachines.edge_config.format import JSON, TEXT
 from tests.client.ways import WAYS
 from tests.fleet.one_store import EPOCH, Link, OneStore
 

@@ -19,30 +19,32 @@ from msgpack import packb
 
 from jepsen_like.formats import read_file
 from jepsen_like.history import HistoryError
-from paxos import codec, snapshot_format
+from paxos import codec
 from paxos.cli.config.import_formats import FORMATS, read_entries
 from paxos.cli.config.transaction_document import parse_transaction
 from paxos.cli.task.document import parse_tasks
 from paxos.cluster import ClusterFileInvalid, dump, parse
+from paxos.codec import snapshot as snapshot_format
 from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from paxos.input import quantities
 from paxos.input.text import InputInvalid, decode_text
+from paxos.net import handshake
 from paxos.operations.backups import BackupInvalid, verify_backup
-from paxos.runtime import handshake
 from paxos.service import memory_cluster
-from paxos.storage import layout, segments
+from paxos.storage import segment_format as layout
+from paxos.storage import segments
 from paxos.storage.base import Identity, StorageError
-from paxos.storage.body import frame_record, read_records
+from paxos.storage.batch_body import frame_record, read_records
 from paxos.storage.recovery import Segment, judge
 from paxos.testing.disk import ModelDisk
-from statemachines import task_outbox
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import RequestInvalid, put_command
-from statemachines.task_log import TaskLog
+from statemachines.edge_config.client import RequestInvalid, put_command
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.machine import TaskLog
 from statemachines.typed import request_bytes
+from statemachines.worker import outbox as task_outbox
 from tests.codec.examples import (
     CONFIGURATION,
     MESSAGES,
@@ -54,9 +56,9 @@ from tests.codec.examples import (
     RECORDS_2,
 )
 from tests.statemachines import typed_stock
-from transports.forwarding import Forwarders
+from transports.forwarded_for import Forwarders
 from transports.framing import FrameCutter, wrap
-from transports.tunnels import parse_proxy
+from transports.http_proxy import parse_proxy
 
 ME = Identity("ab" * 16, 1, 101)
 NOW_US = 1_800_000_000_000_000

@@ -10,11 +10,12 @@ import json
 from dataclasses import dataclass, field
 from typing import Any
 
+from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.task_log_client import TaskLogClient
+
 import paxos
 from paxos import typed
 from paxos.client.access import Access
-from statemachines.edge_config_client import EdgeConfigClient
-from statemachines.task_log_client import TaskLogClient
 
 LEASES = range(1, 5)
 

@@ -31,18 +31,18 @@ from unittest import mock
 
 import pytest
 import trio
+from paxos.core.rights import Grant
+from paxos.security.identity import Role
+from statemachines.edge_config_client import EdgeConfigClient, Put
+from statemachines.task_log_client import TaskLogClient
+from statemachines.task_log_requests import node_spec, task_spec
 
 import paxos
 from paxos import cluster, typed
 from paxos.client.access import Access
-from paxos.core.rights import Grant
 from paxos.security import making
 from paxos.security.authority import Authority
-from paxos.security.identity import Role
 from paxos.testing.processes import free_base_port, replica_processes, serve_command
-from statemachines.edge_config_client import EdgeConfigClient, Put
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_requests import node_spec, task_spec
 from tests.golden import inventory, make_edges, make_results, release
 
 MACHINES = {

@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 
 import pytest
 import trio
+from statemachines.edge_config_client import put_command
 
 import paxos
 from paxos import cluster
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
-from statemachines.edge_config_client import put_command
 
 
 class Site(NamedTuple):

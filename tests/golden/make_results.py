@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
+from statemachines.task_log_requests import node_spec, task_spec
 
 from paxos import codec
 from paxos.core.messages import OpenSession, Submit
@@ -21,7 +22,6 @@ from statemachines import config_copy as copy
 from statemachines import edge_config_format as config
 from statemachines import task_log_format as tasks
 from statemachines import typed
-from statemachines.task_log_requests import node_spec, task_spec
 from tests.golden.replay import REQUESTS_MAX, Divide, Replica
 
 SECOND = 10**6

@@ -8,15 +8,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from statemachines.edge_config_format import EdgeConfigLimits
+from statemachines.task_log_format import TaskLogLimits
+
 import paxos
 from paxos import codec, typed
 from paxos.core.executor import Executor
 from paxos.core.value import Value
 from statemachines.config_copy import ConfigCopy
 from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_format import EdgeConfigLimits
 from statemachines.task_log import TaskLog
-from statemachines.task_log_format import TaskLogLimits
 
 CONFIG_LIMITS = EdgeConfigLimits(
     key_bytes_max=40,

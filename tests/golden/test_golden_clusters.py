@@ -16,7 +16,7 @@ from paxos.core.records import (
     WatermarkRecord,
 )
 from paxos.testing.processes import replica_processes, serve_command
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
 from tests.golden import release
 
 NODES = (1, 2, 3)

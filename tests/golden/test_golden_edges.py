@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import paxos
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
 from tests.golden import release
 from tests.golden.make_edges import SITES, Site, open_site
 

@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
-from paxos.core.rights import NOT_ALLOWED
+from paxos.core.acl import NOT_ALLOWED
 from paxos.core.state_machine import CommandFailed
-from paxos.runtime.handshake import MUST_BE_THE_SAME, WENT_BACK
-from statemachines import edge_config_client, task_log_answers
+from paxos.net.handshake import MUST_BE_THE_SAME, WENT_BACK
+from statemachines.edge_config import client as edge_config_client
+from statemachines.task_log import responses as task_log_answers
 from tests.golden import error_texts, release
 from tests.golden.replay import Replica
 

@@ -13,9 +13,9 @@ import trio
 
 import paxos
 from paxos import cluster, service, typed
+from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
-from paxos.security.identity import Role
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
 from tests.golden import inventory, release
 
 WAIT_S = 60.0

@@ -10,8 +10,9 @@ from collections.abc import Iterable
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import ClusterTest, PromiseBroken, promises
-from jepsen_like.harness.apart import Apart
+from jepsen_like.harness import ClusterTest, PromiseBroken
+from jepsen_like.harness import properties as promises
+from jepsen_like.harness.determinism import Apart
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.scenario import Ask, Read, Scenario
 from paxos.core.state_machine import Stamp

@@ -6,15 +6,15 @@ import time
 
 import pytest
 
-from jepsen_like.harness import promises
-from jepsen_like.harness.elsewhere import (
+from jepsen_like.harness import properties as promises
+from jepsen_like.harness.cross_process import (
     Address,
     CannotLoadElsewhere,
     address_of,
     blame,
     check_everywhere,
 )
-from jepsen_like.harness.promises import Broken
+from jepsen_like.harness.properties import Broken
 from paxos.testing.state_machine_suite import Factory
 from tests.harness import planted
 

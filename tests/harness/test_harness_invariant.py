@@ -8,10 +8,12 @@ from collections.abc import Callable, Iterable
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import PromiseBroken, cluster_test, promises, story
+from jepsen_like.harness import PromiseBroken, cluster_test
+from jepsen_like.harness import failure_text as story
+from jepsen_like.harness import properties as promises
 from jepsen_like.harness.clustertest import ClusterTest
 from jepsen_like.harness.options import Budget, Options
-from jepsen_like.harness.promises import Asked, beside, described_by, shown
+from jepsen_like.harness.properties import Asked, beside, described_by, shown
 from paxos.core.state_machine import Stamp
 from tests.harness import planted
 

@@ -6,10 +6,20 @@ from collections import Counter
 
 import pytest
 
-from jepsen_like.harness import promises
+from jepsen_like.harness import properties as promises
+from jepsen_like.harness.failure_text import shortfalls, steps
 from jepsen_like.harness.faults import links_of
-from jepsen_like.harness.hosted import Answer, Hosted, Reference, host, numbered, unnumbered
-from jepsen_like.harness.promises import Broken
+from jepsen_like.harness.history_check import ignores_stamps, judge
+from jepsen_like.harness.instrumented_machine import (
+    Answer,
+    Hosted,
+    Reference,
+    host,
+    numbered,
+    unnumbered,
+)
+from jepsen_like.harness.log_check import Witness
+from jepsen_like.harness.properties import Broken
 from jepsen_like.harness.run import Tally
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import (
@@ -29,11 +39,8 @@ from jepsen_like.harness.scenario import (
     Wait,
     Watch,
 )
-from jepsen_like.harness.second_opinion import ignores_stamps, judge
-from jepsen_like.harness.story import shortfalls, steps
-from jepsen_like.harness.witness import Witness
 from jepsen_like.history import Entry
-from jepsen_like.sim.caller import Caller
+from jepsen_like.sim.client_driver import Caller
 from paxos.core.executor import Executor
 from paxos.core.messages import Status
 from paxos.core.state_machine import CommandFailed, Stamp

@@ -7,12 +7,14 @@ import re
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import ClusterTest, PromiseBroken, cluster_test, promises, story
-from jepsen_like.harness.hosted import Factory
+from jepsen_like.harness import ClusterTest, PromiseBroken, cluster_test
+from jepsen_like.harness import failure_text as story
+from jepsen_like.harness import properties as promises
+from jepsen_like.harness.instrumented_machine import Factory
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.workload.registers import Registers, operation
-from statemachines import edge_config_client as client
-from statemachines.edge_config import EdgeConfig
+from statemachines.edge_config import client
+from statemachines.edge_config.machine import EdgeConfig
 from tests.harness import planted
 
 STORY_STEPS_MAX = 11

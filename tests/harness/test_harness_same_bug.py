@@ -6,9 +6,9 @@ import time
 
 from hypothesis import strategies as st
 
-from jepsen_like.harness import promises
-from jepsen_like.harness.hosted import restored
-from jepsen_like.harness.promises import Broken
+from jepsen_like.harness import properties as promises
+from jepsen_like.harness.instrumented_machine import restored
+from jepsen_like.harness.properties import Broken
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.scenario import Ask, Scenario
 from jepsen_like.harness.search import Stage, _Search

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.harness import promises
-from jepsen_like.harness.hosted import Factory, Hosted, Reference, numbered
-from jepsen_like.harness.promises import Broken
+from jepsen_like.harness import properties as promises
+from jepsen_like.harness.instrumented_machine import Factory, Hosted, Reference, numbered
+from jepsen_like.harness.properties import Broken
 from paxos.core.state_machine import Stamp
 from tests.harness import planted
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import strategies as st
 
 from jepsen_like.harness import cluster_test
-from statemachines import task_log_requests as requests
-from statemachines.task_log import TaskLog
+from statemachines.task_log import requests
+from statemachines.task_log.machine import TaskLog
 
 pytestmark = pytest.mark.slow
 

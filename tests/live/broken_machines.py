@@ -7,7 +7,7 @@ from typing import Any
 from jepsen_like.workload import machines
 from jepsen_like.workload.keyed import DataType
 from paxos.core.state_machine import Stamp
-from statemachines.edge_config import EdgeConfig
+from statemachines.edge_config.machine import EdgeConfig
 
 FORGOTTEN = 7
 """Every so many, something is forgotten."""

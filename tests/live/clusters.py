@@ -12,8 +12,8 @@ import trio
 
 from jepsen_like.live.cluster import LiveCluster, open_cluster
 from paxos.core.errors import PaxosError
-from paxos.runtime.errors import plain_errors
-from statemachines.edge_config_client import EdgeConfigClient
+from paxos.exception_groups import plain_errors
+from statemachines.edge_config.client import EdgeConfigClient
 
 GUARD_S = 120.0
 """No test takes so long; one that hangs fails."""

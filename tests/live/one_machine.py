@@ -15,14 +15,15 @@ import trio
 from trio.testing import MockClock
 
 from jepsen_like.history import Entry
-from jepsen_like.live.asking import Asker, ClientAsker
+from jepsen_like.live.client import Asker, ClientAsker
 from jepsen_like.live.driver import Driver
 from jepsen_like.live.generator import TimeLimit
 from jepsen_like.live.plan import Plan
 from jepsen_like.live.recorder import Clock, Recorder
+from paxos.client.client import Answer, Client
 from paxos.core.client import Done
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, pass_time
-from paxos.runtime.client import Answer, Client, OutcomeUnknown, RequestFailed, RequestRefused
+from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 from paxos.service import load_machines
 
 

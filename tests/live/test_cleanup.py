@@ -16,7 +16,7 @@ import pytest
 
 from jepsen_like.live import namespaces
 from jepsen_like.live.cluster import LiveCluster
-from jepsen_like.live.warden import birth
+from jepsen_like.live.reaper import birth
 from tests.live.clusters import lives, run
 
 pytestmark = pytest.mark.processes

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster
-from jepsen_like.live.damage_faults import Damage, ailment, named_command
-from jepsen_like.live.spells import Spell, Stage
+from jepsen_like.live.corruption_faults import Damage, ailment, named_command
+from jepsen_like.live.fault import Spell, Stage
 from tests.live.clusters import LEADER_TIMEOUT_S, Load, run, under_load
 
 WELL: dict[str, Any] = {"damage": [], "unknown": [], "part": "voter", "leader": 2}

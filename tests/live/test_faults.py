@@ -10,11 +10,11 @@ import trio
 
 from jepsen_like.live import namespaces
 from jepsen_like.live.cluster import LiveCluster
-from jepsen_like.live.inner_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
+from jepsen_like.live.fault import Fault, Spell, Stage
+from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
 from jepsen_like.live.link_faults import BadWeather, ClientCut, Partition
 from jepsen_like.live.network import Weather
 from jepsen_like.live.process_faults import Kill, KillAll, Pause, RestartStorm
-from jepsen_like.live.spells import Fault, Spell, Stage
 from tests.live.clusters import LEADER_TIMEOUT_S, Load, run, under_load, wait_whole
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
@@ -121,7 +121,7 @@ def test_faults_that_change_nothing_count_no_effect(
         for fault in targetless:
             assert await fault.begin(stage) is None
 
-    monkeypatch.setattr("jepsen_like.live.inner_faults.DISK_FULL_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("jepsen_like.live.injected_faults.DISK_FULL_TIMEOUT_S", 0.2)
     run(tmp_path, act, replicas=2)
 
 

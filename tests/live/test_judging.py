@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from jepsen_like import report
-from jepsen_like.live.judging import judge, result_document
+from jepsen_like.live.analysis import judge, result_document
 from jepsen_like.live.plan import Plan
+from jepsen_like.live.report_data import facts_of
 from jepsen_like.live.run import CALM, CALM_AGAIN, FAULTS, FINAL, HEAL, Run
-from jepsen_like.live.telling import facts_of
 from jepsen_like.report.facts import Band, Phase
 from jepsen_like.workload.base import ANSWERED
 from jepsen_like.workload.catalog import WORKLOADS

@@ -12,7 +12,7 @@ import trio
 
 from jepsen_like.live.network import FAIR, Link, Weather
 from jepsen_like.live.proxy import RESEND_FIRST_S, FaultProxy, open_proxy
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
 
 THERE, BACK = Link("c0", "n1"), Link("n1", "c0")
 BOTH = [THERE, BACK]

@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster
+from jepsen_like.live.fault import Spell, Stage
 from jepsen_like.live.member_faults import SPREAD, Churn, Step, fitting, start_new
-from jepsen_like.live.spells import Spell, Stage
-from paxos.operations.directories import NewNode
+from paxos.operations.join_directory import NewNode
 from paxos.testing.processes import ReplicaProcessFailed
 from tests.live.clusters import LEADER_TIMEOUT_S, Load, run, under_load
 

@@ -7,8 +7,7 @@ import random
 import pytest
 
 from jepsen_like.live.cluster import NetworkKind
-from jepsen_like.live.link_faults import Partition
-from jepsen_like.live.menu import (
+from jepsen_like.live.fault_catalog import (
     DRAWS,
     KINDS,
     LANES,
@@ -17,9 +16,10 @@ from jepsen_like.live.menu import (
     network_for,
     refusal,
 )
+from jepsen_like.live.link_faults import Partition
 from jepsen_like.live.nemesis import deal
+from jepsen_like.live.partitions import NODES_MIN, ONE_WAY
 from jepsen_like.live.process_faults import Kill
-from jepsen_like.live.shapes import NODES_MIN, ONE_WAY
 
 
 @pytest.mark.parametrize("kind", KINDS)

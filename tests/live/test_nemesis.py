@@ -13,9 +13,9 @@ import trio
 from trio.testing import MockClock
 
 from jepsen_like.live.cluster import LiveCluster
+from jepsen_like.live.fault import Spell, Stage
 from jepsen_like.live.nemesis import Nemesis
 from jepsen_like.live.network import Link
-from jepsen_like.live.spells import Spell, Stage
 from jepsen_like.report.facts import Band
 from tests.live.clusters import LEADER_TIMEOUT_S, run, under_load
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from jepsen_like.history import NEMESIS, Entry, EntryType
-from jepsen_like.live.proof import (
+from jepsen_like.live.coverage import (
     BESIDE,
     CHURN,
     USUAL,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.live.rot import (
+from jepsen_like.live.bit_rot import (
     Aim,
     Hit,
     Place,

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from jepsen_like.live.network import Link, Party
-from jepsen_like.live.shapes import ONE_WAY, between, draw, shapes_for
+from jepsen_like.live.partitions import ONE_WAY, between, draw, shapes_for
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 SIZES = (2, 3, 4, 5, 7)

@@ -11,10 +11,10 @@ import pytest
 from jepsen_like.history import Entry
 from jepsen_like.workload.base import AnswerSenseless, View
 from jepsen_like.workload.catalog import find
-from jepsen_like.workload.task_words import NODES
+from jepsen_like.workload.task_operations import NODES
 from jepsen_like.workload.tasks import TASKS, Known, closing
 from paxos.core.state_machine import Stamp
-from statemachines.task_log import TaskLog
+from statemachines.task_log.machine import TaskLog
 from tests.checkers.hand import Hand
 
 FULL = Known(

@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from jepsen_like.live.cluster import LiveCluster, open_cluster
-from paxos.runtime.errors import plain_errors
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import MICRO, STATES
-from statemachines.task_log_requests import task_spec
+from paxos.exception_groups import plain_errors
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO, STATES
+from statemachines.task_log.requests import task_spec
 from tests.live.clusters import GUARD_S, LEADER_TIMEOUT_S
 
 YEAR_S = 365 * 24 * 3600

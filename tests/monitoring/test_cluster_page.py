@@ -14,14 +14,14 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.outcomes import RequestForbidden
-from paxos.monitoring import cluster_page
+from paxos.errors import RequestForbidden
+from paxos.monitoring import dashboard as cluster_page
 from paxos.runtime.options import NodeOptions
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import EdgeConfigClient
-from statemachines.task_log import TaskLog
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_requests import node_spec
+from statemachines.edge_config.client import EdgeConfigClient
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.machine import TaskLog
+from statemachines.task_log.requests import node_spec
 from tests.browser import Browser, needs_browser
 from tests.runtime.conftest import Ledger
 

@@ -19,14 +19,14 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.client.access import Access
 from paxos.cluster import ClusterFile
-from paxos.core.rights import Grant
+from paxos.core.acl import Grant
 from paxos.edge.site import open_edge
-from paxos.monitoring import cluster_page
+from paxos.monitoring import dashboard as cluster_page
+from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
-from paxos.security.identity import Role
 from paxos.testing.processes import free_base_port
-from statemachines.edge_config import EdgeConfig
-from statemachines.task_log import TaskLog
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.machine import TaskLog
 from tests.browser import Browser, needs_browser
 from tests.monitoring.test_cluster_page import Unfaithful, document
 

@@ -11,9 +11,9 @@ import httpx
 import pytest
 import trio
 
+from paxos.logging.setup import logger
 from paxos.monitoring import http
 from paxos.monitoring.http import HttpServer, Page
-from paxos.runtime.observe import logger
 from transports.address import parse
 
 

@@ -18,14 +18,14 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 import paxos
+from paxos.monitoring.endpoints import why_not_ready
 from paxos.monitoring.metrics import StatusMetrics
-from paxos.monitoring.pages import why_not_ready
+from paxos.net.peer_identity import Identity, Role
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.snapshots import Progress
+from paxos.runtime.snapshots.store import Progress
 from paxos.security.credentials import listening
-from paxos.security.identity import Identity, Role
 from paxos.transport import TransportError
-from statemachines.edge_config import EdgeConfig
+from statemachines.edge_config.machine import EdgeConfig
 from tests.docs.pages import ROOT
 from tests.runtime.conftest import Ledger
 

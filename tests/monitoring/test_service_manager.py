@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.monitoring.service_manager import VARIABLE, tell_service_manager
+from paxos.monitoring.systemd import VARIABLE, tell_service_manager
 
 
 @pytest.fixture

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from paxos.client.admin import AdminDone, AdminRefused
-from paxos.client.outcomes import OutcomeUnknown
-from paxos.client.survey import Survey
+from paxos.client.admin.discovery import Survey
+from paxos.client.admin.requests import AdminDone, AdminRefused
+from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.quorum import Quorums
-from paxos.operations.directories import NewNode
-from paxos.runtime.configuration_fields import configuration_fields
+from paxos.errors import OutcomeUnknown
+from paxos.operations.join_directory import NewNode
 
 
 def member(node: int, part: Part = Part.VOTER, priority: int = 0) -> Member:

@@ -14,7 +14,7 @@ from paxos.core.executor import Executor
 from paxos.core.messages import OpenSession, Submit
 from paxos.core.snapshot import Snapshot
 from paxos.core.value import Value
-from statemachines.edge_config_client import put_command
+from statemachines.edge_config.client import put_command
 from tests.operations.clusters import THREE
 
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}

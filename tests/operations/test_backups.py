@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from paxos.client.admin import AdminRefused
-from paxos.client.backup import POLL_S
-from paxos.client.outcomes import NoReplicaReachable, RequestRefused
+from paxos.client.admin.backup import POLL_S
+from paxos.client.admin.requests import AdminRefused
+from paxos.codec.snapshot import encode
 from paxos.core.config import Part
 from paxos.core.messages import SnapshotName
+from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.operations.backups import (
     PATIENCE_S,
     BackupHead,
@@ -21,8 +22,7 @@ from paxos.operations.backups import (
     take_backup,
     verify_backup,
 )
-from paxos.operations.plans import DirectoryTaken
-from paxos.snapshot_format import encode
+from paxos.operations.membership_plans import DirectoryTaken
 from tests.operations.clusters import FakeCluster, configuration, member
 from tests.operations.states import state
 

@@ -12,8 +12,8 @@ import pytest
 
 import paxos
 from paxos.cluster import ClusterFile
-from paxos.operations import checkup
-from paxos.security.identity import Identity, Role
+from paxos.net.peer_identity import Identity, Role
+from paxos.operations import preflight as checkup
 
 DAY_S = 24 * 3600
 

@@ -12,19 +12,19 @@ import trio
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile, StorageKind
+from paxos.codec.snapshot import read
+from paxos.core.acl import ACCESS, ADMINISTER, Grant, Rights
 from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
-from paxos.core.rights import ACCESS, ADMINISTER, Grant, Rights
 from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
-from paxos.operations.founding import SESSION_IDS_SKIPPED, Founding, found_from
-from paxos.operations.plans import DirectoryTaken
+from paxos.operations.bootstrap import SESSION_IDS_SKIPPED, Founding, found_from
+from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import FIRST_SETTINGS
-from paxos.snapshot_format import read
 from paxos.storage.base import Loaded
-from statemachines.edge_config_client import EdgeConfigClient, RevisionCompacted
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_requests import task_spec
+from statemachines.edge_config.client import EdgeConfigClient, RevisionCompacted
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.requests import task_spec
 from tests.operations.states import MACHINES, SESSION, memory_urls, running, state
 
 THROUGH = 7

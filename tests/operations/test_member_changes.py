@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from paxos import cluster as cluster_file
-from paxos.client.admin import AdminDone, AdminRefused
-from paxos.client.outcomes import OutcomeUnknown
+from paxos.client.admin.requests import AdminDone, AdminRefused
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.quorum import Quorums
-from paxos.operations import plans
+from paxos.errors import OutcomeUnknown
+from paxos.operations import membership_plans as plans
 from paxos.operations.changes import Changes, Joining, NotInTime
-from paxos.operations.plans import DirectoryTaken, PlanRefused
+from paxos.operations.membership_plans import DirectoryTaken, PlanRefused
 from tests.operations.clusters import THREE, FakeCluster, Told, configuration, member
 
 PATIENCE_S = 30.0

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from paxos.client.outcomes import NoReplicaReachable
-from paxos.client.survey import ConfigurationUnknown, survey
+from paxos.client.admin.discovery import ConfigurationUnknown, survey
+from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing
-from paxos.runtime.configuration_fields import configuration_fields
+from paxos.errors import NoReplicaReachable
 from tests.operations.clusters import THREE, configuration, member
 
 FOUR = configuration(member(1), member(2), member(3), member(4), version=2)

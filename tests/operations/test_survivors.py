@@ -12,6 +12,7 @@ import trio
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
+from paxos.codec.snapshot import encode
 from paxos.core.ballot import Ballot
 from paxos.core.config import Change, Configuration, Member, Part
 from paxos.core.ids import Slot
@@ -19,11 +20,10 @@ from paxos.core.quorum import Quorums
 from paxos.core.records import AcceptedRecord, DecidedRecord, Record
 from paxos.core.snapshot import Snapshot
 from paxos.core.value import Value
-from paxos.operations.founding import Founding, found_from
-from paxos.operations.plans import PlanRefused
-from paxos.operations.survivors import Remains, read_survivors, recovered_state, sum_up
-from paxos.snapshot_format import encode
-from statemachines.edge_config_client import EdgeConfigClient
+from paxos.operations.bootstrap import Founding, found_from
+from paxos.operations.disaster_recovery import Remains, read_survivors, recovered_state, sum_up
+from paxos.operations.membership_plans import PlanRefused
+from statemachines.edge_config.client import EdgeConfigClient
 from tests.operations.states import MACHINES, memory_urls, running, state, values, writing
 
 OLD, NEW = Ballot(3, 1), Ballot(5, 2)

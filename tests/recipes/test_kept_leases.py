@@ -13,8 +13,8 @@ from trio.testing import MockClock
 
 from paxos.client import leases
 from paxos.client.leases import KeptLease
-from paxos.client.outcomes import OutcomeUnknown
-from statemachines.edge_config_client import LeaseEnded
+from paxos.errors import OutcomeUnknown
+from statemachines.edge_config.client import LeaseEnded
 
 SECONDS = 10.0
 

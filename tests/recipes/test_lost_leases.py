@@ -12,9 +12,9 @@ import trio
 
 import paxos
 from paxos import blocking
-from paxos.client.at_once import Port, finished
-from statemachines.edge_config_client import EdgeConfigClient
-from statemachines.recipes.port import LeaseLost
+from paxos.client.sync.wrappers import Port, finished
+from statemachines.edge_config.client import EdgeConfigClient
+from statemachines.recipes.protocols import LeaseLost
 from tests.client.ways import MACHINES
 
 SECONDS = 0.9

@@ -15,10 +15,10 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.at_once import Port, finished
 from paxos.client.client import running
 from paxos.client.recipes import OffersRecipes
-from statemachines.edge_config_client import EdgeConfigClient
+from paxos.client.sync.wrappers import Port, finished
+from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.recipes.queue import Queue
 from tests.client.ways import MACHINES, WAYS, Awaited
 
@@ -353,8 +353,8 @@ def test_ctrl_c_just_after_the_coroutine_returned_undoes_the_call(
         client.queue("q").put("it")
         before = [entry.key for entry in client.config.list()]
         recipe = client.queue("q") if call == "get" else client.lock("it")
-        monkeypatch.setattr("paxos.client.at_once.finished", interrupted)
-        monkeypatch.setattr("paxos.client.blocking_recipes.finished", interrupted)
+        monkeypatch.setattr("paxos.client.sync.wrappers.finished", interrupted)
+        monkeypatch.setattr("paxos.client.sync.recipes.finished", interrupted)
         with pytest.raises(KeyboardInterrupt):
             getattr(recipe, call)()
         assert [entry.key for entry in client.config.list()] == before

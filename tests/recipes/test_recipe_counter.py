@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import paxos
-from statemachines.edge_config_client import RequestInvalid
+from statemachines.edge_config.client import RequestInvalid
 from statemachines.recipes.counter import add_command
 from tests.client.ways import MACHINES, WAYS
 

@@ -16,7 +16,8 @@ import pytest
 
 from jepsen_like import report
 from jepsen_like.history import Entry
-from jepsen_like.report import embedded, libraries
+from jepsen_like.report import libraries
+from jepsen_like.report import page_data as embedded
 from jepsen_like.report.facts import Arrow, Band, Facts, Phase, Slots, Step
 from tests.report.example_runs import failing_run, good_run, simulated_run
 

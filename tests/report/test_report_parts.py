@@ -9,12 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jepsen_like.history import Entry
-from jepsen_like.report import embedded, keys, operations, plots, shown, trace, views
+from jepsen_like.report import escape as shown
+from jepsen_like.report import keys, operations, plots, trace, views
+from jepsen_like.report import page_data as embedded
+from jepsen_like.report.counterexample import look
 from jepsen_like.report.diagram import lay_out
 from jepsen_like.report.facts import Arrow, Band, Step
 from jepsen_like.report.operations import NANOSECONDS, Operation, counts, pair
 from jepsen_like.report.quantiles import quantile
-from jepsen_like.report.window import look
 from tests.report.example_runs import failing_run, good_run
 
 # --- operations ----------------------------------------------------------------------------------

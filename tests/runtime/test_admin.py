@@ -12,8 +12,8 @@ import trio
 
 import paxos
 from paxos import codec
-from paxos.client import admin
-from paxos.client.admin import AdminRefused
+from paxos.client.admin import requests as admin
+from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import FEATURE
 from paxos.core.messages import (
     AdminAnswer,
@@ -26,10 +26,10 @@ from paxos.core.messages import (
     Status,
     StatusAnswer,
 )
-from paxos.doorbell import Doorbell
+from paxos.net import handshake
+from paxos.net.handshake import Welcome
+from paxos.net.poller import Doorbell
 from paxos.operations.live import LiveCluster
-from paxos.runtime import handshake
-from paxos.runtime.handshake import Welcome
 from paxos.runtime.status import NEWS, members_document
 from paxos.transport import Channel, ChannelClosed
 from transports import transport_for

@@ -9,7 +9,7 @@ import trio
 
 import paxos
 import transports
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.transport import Channel, Transport, TransportError
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

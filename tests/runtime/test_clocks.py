@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from paxos.runtime import clocks
+from paxos import clocks
 
 
 def test_time_asleep_is_what_one_clock_counted_and_the_other_did_not(

@@ -15,11 +15,11 @@ import trio
 
 import paxos
 from paxos import service
-from paxos.client.admin import AdminRefused
+from paxos.client.admin.requests import AdminRefused
 from paxos.cluster import ClusterFile, NodeEntry, found
+from paxos.net import handshake
+from paxos.net.handshake import Hello, Kind
 from paxos.operations.live import LiveCluster
-from paxos.runtime import handshake
-from paxos.runtime.handshake import Hello, Kind
 from paxos.runtime.options import NodeOptions
 from paxos.testing.processes import free_base_port
 from transports.framing import wrap

@@ -8,14 +8,14 @@ import pytest
 import trio
 
 import paxos
+from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.ids import Voter
 from paxos.core.limits import Timing
 from paxos.core.quorum import Quorums
-from paxos.runtime.configuration_fields import configuration_fields
-from paxos.runtime.departure import LOOK_TIMEOUTS, Departure, Removal, removal_in
-from paxos.runtime.links import LEAVING_TIMEOUTS
+from paxos.runtime.connections import LEAVING_TIMEOUTS
 from paxos.runtime.node import Node
+from paxos.runtime.removal import LOOK_TIMEOUTS, Departure, Removal, removal_in
 from tests.runtime.test_members import Opened
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

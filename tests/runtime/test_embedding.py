@@ -20,10 +20,11 @@ import trio
 
 import paxos
 from paxos import cluster as cluster_file
-from paxos import embedding, node_thread, service
+from paxos import embedding, service
 from paxos.cluster import ClusterFile
 from paxos.core.config import Part
-from paxos.node_thread import AsyncioNode, BlockingNode
+from paxos.embedding import node_thread
+from paxos.embedding.node_thread import AsyncioNode, BlockingNode
 from paxos.storage.base import DirectoryInUse
 
 # How the node's own machinery calls a Node, and nobody else.

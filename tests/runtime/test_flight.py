@@ -9,7 +9,7 @@ import trio
 
 import paxos
 from paxos.cluster import found
-from paxos.runtime.flight import BEFORE_NAME, EVENTS_NAME, FlightRecorder, read_events
+from paxos.logging.flight_recorder import BEFORE_NAME, EVENTS_NAME, FlightRecorder, read_events
 from paxos.testing.processes import free_base_port
 from tests.runtime.conftest import Ledger
 

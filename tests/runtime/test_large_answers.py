@@ -14,14 +14,14 @@ from structlog.testing import capture_logs
 import paxos
 from paxos import cluster as cluster_file
 from paxos import service
-from paxos.client.conversation import Conversation, conversing
+from paxos.client.admin.node_connection import Conversation, conversing
 from paxos.core.client import Done, Failed
 from paxos.core.messages import Level, OpenSession, Read, Results, SessionOpened, Status, Submit
 from paxos.edge.site import open_edge
 from paxos.runtime import large_answers
 from paxos.runtime.options import NodeOptions
 from paxos.transport import FRAME_BYTES_MAX, Transport
-from statemachines.edge_config import EdgeConfig
+from statemachines.edge_config.machine import EdgeConfig
 from tests.runtime.sized import MB, Sized
 from transports import transport_for
 from transports.memory import MemoryNetwork

@@ -10,7 +10,7 @@ import pytest
 import paxos
 from paxos import cluster as cluster_file
 from paxos import typed
-from paxos.operations import survivors
+from paxos.operations import disaster_recovery as survivors
 from paxos.testing.processes import free_base_port
 
 pytestmark = pytest.mark.costly

@@ -10,10 +10,10 @@ import pytest
 import structlog
 
 import paxos
+from paxos.core.acl import Grant, refusal
 from paxos.core.ids import Voter
-from paxos.core.rights import Grant, refusal
-from paxos.runtime import observe
-from paxos.runtime.machine_troubles import KINDS_MAX, MachineTroubles
+from paxos.logging import setup as observe
+from paxos.runtime.command_errors import KINDS_MAX, MachineTroubles
 from tests.runtime.conftest import Ledger
 
 

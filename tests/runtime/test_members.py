@@ -11,7 +11,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.admin import AdminRefused
+from paxos.client.admin.requests import AdminRefused
 from paxos.cluster import NodeEntry
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.ids import Voter

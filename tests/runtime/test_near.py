@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.near import RETURN_S
+from paxos.client.follower_reads import RETURN_S
 from paxos.core.errors import ConfigurationInvalid
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

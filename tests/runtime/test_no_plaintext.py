@@ -17,13 +17,13 @@ import transports
 from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid
-from paxos.edge.passage import COPY
+from paxos.edge.relay_proxy import COPY
 from paxos.edge.site import open_edge
 from paxos.operations.live import LiveCluster
 from paxos.security.credentials import credentials_of
 from paxos.testing.processes import free_base_port
 from transports import address
-from transports.tunnels import Proxy, dial_by
+from transports.http_proxy import Proxy, dial_by
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 

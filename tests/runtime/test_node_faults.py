@@ -16,11 +16,11 @@ from paxos.core.config import FEATURE
 from paxos.core.limits import Limits
 from paxos.core.messages import CatchUp, StatusRequest, Submit
 from paxos.core.state_machine import Stamp
-from paxos.doorbell import Doorbell
-from paxos.runtime import handshake
-from paxos.runtime.handshake import Hello, Kind
+from paxos.net import handshake
+from paxos.net.handshake import Hello, Kind
+from paxos.net.poller import Doorbell
+from paxos.runtime.log_writer import room_min
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.writer import room_min
 from paxos.storage.base import Damage, DataDamaged, Loaded, StorageFailed, WrongIdentity
 from paxos.storage.memory import MemoryStorage
 from paxos.transport import Channel, ChannelClosed

@@ -12,8 +12,8 @@ import trio
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.core.state_machine import CommandFailed
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_requests import task_spec
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.requests import task_spec
 from tests.operations.states import MACHINES, memory_urls
 
 TASK_LOG = {"tasks": "statemachines.task_log:TaskLog"}

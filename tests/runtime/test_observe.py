@@ -12,7 +12,7 @@ import pytest
 import structlog
 import trio
 
-from paxos.runtime import observe
+from paxos.logging import setup as observe
 
 
 @pytest.fixture(autouse=True)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from paxos.places import Places, host_of
-from paxos.runtime.unfinished import Unfinished
+from paxos.net.connection_quota import Places, host_of
+from paxos.runtime.receive_budget import Unfinished
 
 
 def test_oldest_of_the_party_with_most_places_goes_for_one_more() -> None:

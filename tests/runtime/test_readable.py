@@ -6,8 +6,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos.runtime.readable import SHOWN_MAX, readable, readable_pair
-from statemachines.edge_config_client import put_command
+from paxos.logging.format_bytes import SHOWN_MAX, readable, readable_pair
+from statemachines.edge_config.client import put_command
 
 PUT = put_command("site-7/fps", b"25", "text/plain")
 

@@ -16,12 +16,12 @@ import transports
 from paxos import cluster as cluster_file
 from paxos.client.access import Access
 from paxos.cluster import ClusterFile
+from paxos.core.acl import Grant
 from paxos.core.errors import ConfigurationInvalid
-from paxos.core.rights import Grant
 from paxos.edge.site import open_edge
 from paxos.security.credentials import credentials_of
 from paxos.testing.processes import free_base_port
-from statemachines.edge_config_client import get_query
+from statemachines.edge_config.client import get_query
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 

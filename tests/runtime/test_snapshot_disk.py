@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from paxos import snapshot_format
+from paxos.codec import snapshot as snapshot_format
 from paxos.core.config import Configuration, Governing
 from paxos.core.effects import StoreChunk
 from paxos.core.errors import InvariantBroken
@@ -25,9 +25,9 @@ from paxos.core.ids import Voter
 from paxos.core.messages import SnapshotName
 from paxos.core.quorum import Quorums
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
-from paxos.runtime import snapshots
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.snapshots import SnapshotFetcher, SnapshotSaver, stored_snapshot
+from paxos.runtime.snapshots import store as snapshots
+from paxos.runtime.snapshots.store import SnapshotFetcher, SnapshotSaver, stored_snapshot
 from paxos.storage.base import Identity, StorageFailed
 from paxos.storage.memory import MemoryStorage
 

@@ -10,9 +10,14 @@ import trio
 
 from paxos.core.events import Event, SnapshotSpoilt
 from paxos.core.messages import SnapshotChunk, SnapshotName
-from paxos.runtime import serving
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.serving import CHUNK_FIRST_BYTES, CHUNK_MIN_BYTES, Fetcher, SnapshotServer
+from paxos.runtime.snapshots import server as serving
+from paxos.runtime.snapshots.server import (
+    CHUNK_FIRST_BYTES,
+    CHUNK_MIN_BYTES,
+    Fetcher,
+    SnapshotServer,
+)
 from paxos.storage.base import Identity
 from paxos.storage.memory import MemoryStorage
 

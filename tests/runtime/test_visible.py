@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.runtime.visible import one_line, visible, visible_block
+from paxos.logging.escape import one_line, visible, visible_block
 
 
 @pytest.mark.parametrize(

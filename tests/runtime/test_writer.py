@@ -16,7 +16,7 @@ from paxos.core.messages import CatchUp, SnapshotName
 from paxos.core.quorum import Quorums
 from paxos.core.records import AcceptedRecord, PromisedRecord, Record
 from paxos.core.value import Value
-from paxos.runtime.writer import (
+from paxos.runtime.log_writer import (
     CHANGE_BYTES_MAX,
     WRITE_OVERHEAD,
     Disk,

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos import snapshot_format
-from paxos.client.admin import AdminRefused
+from paxos.client.admin.requests import AdminRefused
+from paxos.codec import snapshot as snapshot_format
 from paxos.core.limits import Limits
 from paxos.core.messages import SnapshotName
 from paxos.operations.live import LiveCluster

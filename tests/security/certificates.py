@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from paxos.net.peer_identity import Role
 from paxos.security.credentials import Credentials
-from paxos.security.identity import Role
 from paxos.security.settings import CredentialFiles
 
 CLUSTER = "ab" * 16
@@ -18,7 +18,7 @@ class Certificates:
 
     def __init__(self, directory: Path, cluster: str = CLUSTER) -> None:
         pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-        from paxos.security import making
+        from paxos.security import certificates as making
 
         self.making = making
         self.directory = directory

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from paxos.net.peer_identity import Identity, Role
 from paxos.security import credentials as module
-from paxos.security.bearer import Bearer
 from paxos.security.credentials import ENDS_SOON_S, Credentials, warning
-from paxos.security.identity import Identity, Role
-from paxos.security.revoked import read_revoked
+from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialsInvalid
+from paxos.security.token_credentials import Bearer
 from tests.security.certificates import Certificates
 
 

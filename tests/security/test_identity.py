@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from paxos.security.identity import Identity, Role, check_name, identify, parse_identity, uri
+from paxos.net.peer_identity import Identity, Role, check_name, identify, parse_identity, uri
 
 CLUSTER = "ab" * 16
 NAMES = {

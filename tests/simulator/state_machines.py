@@ -14,8 +14,7 @@ from paxos import codec
 from paxos.core.executor import Executor
 from paxos.core.messages import OpenSession, Submit
 from paxos.core.value import Value
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import (
+from statemachines.edge_config.client import (
     Condition,
     Delete,
     Put,
@@ -24,6 +23,7 @@ from statemachines.edge_config_client import (
     transaction_command,
     watch_query,
 )
+from statemachines.edge_config.machine import EdgeConfig
 
 COMMANDS = 60
 KEYS = 4

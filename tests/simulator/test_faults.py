@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from jepsen_like.sim.atlas import Atlas
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.garbler import Garbler
+from jepsen_like.sim.fault_budget import Atlas
+from jepsen_like.sim.frame_corruption import Garbler
 from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.nemesis import KINDS
 from jepsen_like.sim.node import SimNode

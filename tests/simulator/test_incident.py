@@ -13,7 +13,7 @@ from jepsen_like.sim import incident, replay
 from jepsen_like.sim.faults.recorded import CUT, DOWN, PAUSE
 from jepsen_like.sim.incident import Fault, IncidentUnclear, find, has_elections, understand
 from paxos.core.limits import Timing
-from paxos.runtime.flight import FlightRecorder, read_events
+from paxos.logging.flight_recorder import FlightRecorder, read_events
 from tests.cli.replicas import objects, paxos
 
 TIMING = asdict(Timing())

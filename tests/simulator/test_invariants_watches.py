@@ -8,7 +8,7 @@ from jepsen_like.sim.invariants.edge_events import Meaning
 from jepsen_like.sim.invariants.machines import Ran
 from jepsen_like.workload.registers import EDGE_CONFIG
 from paxos.core.state_machine import Stamp
-from statemachines.edge_config_client import Event, WatchBatch
+from statemachines.edge_config.client import Event, WatchBatch
 from tests.simulator.stage import Stage, violates
 
 MEANINGS = (

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.simulator import main
-from jepsen_like.sim.marks import AWAITED, EXPECTED, MARKS, Marks, never_hit, total
+from jepsen_like.sim.coverage import AWAITED, EXPECTED, MARKS, Marks, never_hit, total
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
 from paxos.core.effects import Reply

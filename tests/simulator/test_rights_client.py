@@ -7,8 +7,8 @@ import pytest
 from jepsen_like.checkers.rights import ADMINISTER, Charter, Deed, Right, covers
 from jepsen_like.sim.plan import draw_plan_of
 from jepsen_like.sim.simulation import simulate
-from paxos.core import judge
-from paxos.core.rights import Grant, Rights
+from paxos.core import authorizer as judge
+from paxos.core.acl import Grant, Rights
 from paxos.core.state_machine import Need
 
 FIRST = (1, True, Right("anna", ADMINISTER, ""))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from jepsen_like.sim.failure_text import STEPS_MAX
 from jepsen_like.sim.replay import Case, CaseInvalid, from_json, load, save, to_json
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.shrink import (
@@ -20,7 +21,6 @@ from jepsen_like.sim.shrink import (
     whole_case,
 )
 from jepsen_like.sim.simulation import simulate
-from jepsen_like.sim.story import STEPS_MAX
 from paxos.core.replica import Replica
 from tests.simulator.variants import (
     AcceptsBelowPromise,

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.marks import EXPECTED
+from jepsen_like.sim.coverage import EXPECTED
 from jepsen_like.sim.plan import BACKGROUND, EFFECTS, SPELLS, Plan, draw_plan, draw_plan_of
 from jepsen_like.sim.schedule import Schedule, draw_schedule
 from jepsen_like.sim.simulation import Simulation, simulate

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.sim.invariants.asked import session_that_came_back
+from jepsen_like.sim.failure_text import tell
 from jepsen_like.sim.invariants.differences import difference
+from jepsen_like.sim.invariants.requests import session_that_came_back
 from jepsen_like.sim.invariants.violation import Violation
-from jepsen_like.sim.story import tell
 from jepsen_like.workload.registers import REGISTERS, operation
 from paxos.codec import encode_submission, wrap_submission
 from paxos.core.messages import OpenSession, Submit

@@ -9,10 +9,10 @@ from jepsen_like.sim.simulation import simulate
 from jepsen_like.workload import registers
 from jepsen_like.workload.registers import NumberedTaskLog
 from paxos.core.state_machine import Stamp
-from statemachines import task_log_format as form
-from statemachines import task_log_requests as requests
-from statemachines.command_fields import unpack_fields
-from statemachines.task_log_format import FORMAT
+from statemachines.common.fields import unpack_fields
+from statemachines.task_log import format as form
+from statemachines.task_log import requests
+from statemachines.task_log.format import FORMAT
 
 
 def test_plans_of_profile_tasks_ask_a_task_log_and_nothing_else() -> None:

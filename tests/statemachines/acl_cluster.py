@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.config import FEATURE, Configuration, Governing
 from paxos.core.executor import Executor
 from paxos.core.ids import Voter
 from paxos.core.messages import OpenSession, Proved, Status, Submit
 from paxos.core.quorum import Quorums
-from paxos.core.rights import ACCESS, Grant, change
 from paxos.core.value import Value
-from statemachines.edge_config import EdgeConfig
-from statemachines.task_log import TaskLog
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.machine import TaskLog
 
 
 class AclCluster:

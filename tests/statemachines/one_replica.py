@@ -13,9 +13,9 @@ import trio
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import Stamp
-from statemachines.machine_client import Level
-from statemachines.task_log import TaskLog
-from statemachines.task_log_format import DEFAULT_LIMITS, MICRO, TaskLogLimits
+from statemachines.common.client import Level
+from statemachines.task_log.format import DEFAULT_LIMITS, MICRO, TaskLogLimits
+from statemachines.task_log.machine import TaskLog
 
 EPOCH = 1_700_000_000 * MICRO
 """Replicated time when trio's clock is at 0."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from statemachines import task_log_requests as requests
-from statemachines.task_log_format import (
+from statemachines.task_log import requests
+from statemachines.task_log.format import (
     CANCELLED,
     CLAIMED,
     DEAD,

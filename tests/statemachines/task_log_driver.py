@@ -5,11 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines import task_log_answers as answers
-from statemachines import task_log_requests as requests
-from statemachines.key_index import KeyIndex
-from statemachines.task_log import TaskLog
-from statemachines.task_log_format import (
+from statemachines.common.key_index import KeyIndex
+from statemachines.task_log import requests
+from statemachines.task_log import responses as answers
+from statemachines.task_log.format import (
     DEFAULT_LIMITS,
     MICRO,
     Node,
@@ -21,6 +20,7 @@ from statemachines.task_log_format import (
     TaskLogLimits,
     TaskSpec,
 )
+from statemachines.task_log.machine import TaskLog
 
 START = 1_700_000_000 * MICRO
 LEASE = 10 * MICRO

@@ -7,16 +7,16 @@ from collections.abc import Awaitable, Callable
 import trio
 import trio.testing
 
-from statemachines import task_log_format as form
-from statemachines.task_handlers import Handler, Work
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import DEFAULT_LIMITS, MICRO, NodeSpec, Task, TaskLogLimits
-from statemachines.task_log_requests import node_spec
-from statemachines.task_outbox import Outbox
-from statemachines.task_worker import (
+from statemachines.task_log import format as form
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import DEFAULT_LIMITS, MICRO, NodeSpec, Task, TaskLogLimits
+from statemachines.task_log.requests import node_spec
+from statemachines.worker.events import WorkerEvent
+from statemachines.worker.handlers import Handler, Work
+from statemachines.worker.outbox import Outbox
+from statemachines.worker.worker import (
     TaskWorker,
 )
-from statemachines.task_worker_events import WorkerEvent
 from tests.statemachines.one_replica import Link, OneReplica, pass_time
 
 LEASE_S = 3

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.rights import ACCESS, Grant, change
-from statemachines import edge_config_client as config
-from statemachines import edge_config_lease_requests as leases
-from statemachines import task_log_requests as tasks
-from statemachines.quota import quota_command
+from paxos.core.acl import ACCESS, Grant, change
+from statemachines.common.quota import quota_command
+from statemachines.edge_config import client as config
+from statemachines.edge_config import lease_requests as leases
+from statemachines.task_log import requests as tasks
 from tests.statemachines.acl_cluster import AclCluster
 
 SECRET = "secret/db-password"

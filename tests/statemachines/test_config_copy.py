@@ -8,7 +8,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from benchmarks.call_counter import CallCounter
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Watchable
-from paxos.edge.requests import (
+from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.config_copy.machine import ANEW, CORRECTS, GOES_ON, ConfigCopy
+from statemachines.config_copy.requests import (
     About,
     Name,
     about_query,
@@ -22,12 +24,10 @@ from paxos.edge.requests import (
     switch_commands,
     take_command,
 )
-from statemachines import edge_config_client as client
-from statemachines.config_copy import ANEW, CORRECTS, GOES_ON, ConfigCopy
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import Delete, KeyValue, Put
-from statemachines.edge_config_format import EdgeConfigLimits
-from statemachines.snapshot_records import SnapshotDamaged
+from statemachines.edge_config import client
+from statemachines.edge_config.client import Delete, KeyValue, Put
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
 
 SCOPE = ("a/", "g/")
 KEYS = st.sampled_from(["a/1", "a/2", "b/1", "b/2", "g/1"])

@@ -8,12 +8,12 @@ import pytest
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Watchable
-from statemachines import edge_config_client as client
-from statemachines import edge_config_format as form
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import Condition, Delete, Event, Get, KeyValue, Put
-from statemachines.edge_config_format import EdgeConfigLimits
-from statemachines.snapshot_records import CHUNK_BYTES_MAX, SnapshotDamaged
+from statemachines.common.snapshot_records import CHUNK_BYTES_MAX, SnapshotDamaged
+from statemachines.edge_config import client
+from statemachines.edge_config import format as form
+from statemachines.edge_config.client import Condition, Delete, Event, Get, KeyValue, Put
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
 
 TIME = 1_700_000_000_000_000
 AT = Stamp(1, 0, TIME)
@@ -827,7 +827,7 @@ def test_restore_of_damaged_snapshot_is_refused_and_changes_nothing(
 
 
 def test_restore_of_snapshot_of_another_machine_is_refused() -> None:
-    from statemachines.snapshot_records import cut_records
+    from statemachines.common.snapshot_records import cut_records
 
     for records in (
         [("task_log", 1, 0, 0, 1)],

@@ -11,9 +11,9 @@ import trio.testing
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines import edge_config_client as client
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import (
+from statemachines.common.client import Level
+from statemachines.edge_config import client
+from statemachines.edge_config.client import (
     AnswerInvalid,
     Condition,
     Delete,
@@ -24,8 +24,8 @@ from statemachines.edge_config_client import (
     RevisionCompacted,
     RevisionInFuture,
 )
-from statemachines.edge_config_format import BYTES, JSON, EdgeConfigLimits
-from statemachines.machine_client import Level
+from statemachines.edge_config.format import BYTES, JSON, EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
 
 
 class OneNode:

@@ -6,10 +6,10 @@ import pytest
 
 from benchmarks.call_counter import CallCounter
 from paxos.core.state_machine import Stamp
-from paxos.edge.requests import decode_since, since_query
-from statemachines import edge_config_client as client
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_format import EdgeConfigLimits
+from statemachines.config_copy.requests import decode_since, since_query
+from statemachines.edge_config import client
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
 
 pytestmark = pytest.mark.costly
 

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from statemachines.edge_config_client import KeyValue, Put, RequestInvalid, import_commands
-from statemachines.edge_config_document import export_document, flatten, parse_document
-from statemachines.edge_config_format import BYTES, JSON, TEXT
+from statemachines.edge_config.client import KeyValue, Put, RequestInvalid, import_commands
+from statemachines.edge_config.format import BYTES, JSON, TEXT
+from statemachines.edge_config.import_export import export_document, flatten, parse_document
 
 
 def test_flatten_of_tree_and_of_flat_map_is_the_same() -> None:

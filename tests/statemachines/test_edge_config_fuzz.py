@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines import edge_config_client as client
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_document import flatten, parse_document
-from statemachines.snapshot_records import SnapshotDamaged
+from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.edge_config import client
+from statemachines.edge_config.import_export import flatten, parse_document
+from statemachines.edge_config.machine import EdgeConfig
 
 AT = Stamp(1, 0, 0)
 

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from statemachines.edge_config_format import DEFAULT_LIMITS
-from statemachines.edge_config_keys import key_fault, prefix_fault
+from statemachines.edge_config.format import DEFAULT_LIMITS
+from statemachines.edge_config.keys import key_fault, prefix_fault
 
 
 @pytest.mark.parametrize("key", ["site-7/fps", "$edgeAgent", "a b/ü", "-5", "x" * 1024])

@@ -8,14 +8,14 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed, Stamp, Timed
-from statemachines import edge_config_client as client
-from statemachines import edge_config_lease_requests as leases
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import Condition, Delete, Put
-from statemachines.edge_config_format import EdgeConfigLimits
-from statemachines.edge_config_lease_requests import LeaseEnded, LeaseState
+from statemachines.common.snapshot_records import SnapshotDamaged, cut_records, read_records
+from statemachines.edge_config import client
+from statemachines.edge_config import lease_requests as leases
+from statemachines.edge_config.client import Condition, Delete, Put
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.lease_requests import LeaseEnded, LeaseState
+from statemachines.edge_config.machine import EdgeConfig
 from statemachines.recipes.counter import add_command
-from statemachines.snapshot_records import SnapshotDamaged, cut_records, read_records
 
 SECOND = 1_000_000
 BEFORE = Stamp(1, 0, 5)

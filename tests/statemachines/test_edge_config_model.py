@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines import edge_config_client as client
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import Condition, Delete, Event, Get, KeyValue, Put
-from statemachines.edge_config_format import BYTES, EdgeConfigLimits
+from statemachines.edge_config import client
+from statemachines.edge_config.client import Condition, Delete, Event, Get, KeyValue, Put
+from statemachines.edge_config.format import BYTES, EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
 
 KEYS = ("a", "a/1", "a/2", "ab", "b/1", "b/2/x")
 PATTERNS = ("", "a", "a/", "ab", "b/", "b/2/", "c")

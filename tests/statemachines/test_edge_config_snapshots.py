@@ -10,11 +10,12 @@ from random import Random
 import pytest
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines import edge_config_client as client
-from statemachines import key_index, snapshot_records, versioned_store
-from statemachines.edge_config import EdgeConfig
-from statemachines.edge_config_client import Delete, Put
-from statemachines.edge_config_format import EdgeConfigLimits
+from statemachines.common import key_index, snapshot_records
+from statemachines.edge_config import client
+from statemachines.edge_config import mvcc as versioned_store
+from statemachines.edge_config.client import Delete, Put
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
 
 LIMITS = EdgeConfigLimits(keep_revisions=20)
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from statemachines import key_index
-from statemachines.key_index import KeyIndex
+from statemachines.common import key_index
+from statemachines.common.key_index import KeyIndex
 
 
 def test_key_index_of_given_keys_scans_them_in_order() -> None:

@@ -7,15 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.state_machine import CommandFailed, Guarded, Need, Ownership, Stamp
-from statemachines import edge_config_client as config
-from statemachines import edge_config_format as config_form
-from statemachines import edge_config_lease_requests as leases
-from statemachines import task_log_format as task_form
-from statemachines import task_log_requests as tasks
-from statemachines.edge_config import EdgeConfig
-from statemachines.machine_requests import request
+from statemachines.common.requests import request
+from statemachines.edge_config import client as config
+from statemachines.edge_config import format as config_form
+from statemachines.edge_config import lease_requests as leases
+from statemachines.edge_config.machine import EdgeConfig
 from statemachines.recipes.counter import add_command
-from statemachines.task_log import TaskLog
+from statemachines.task_log import format as task_form
+from statemachines.task_log import requests as tasks
+from statemachines.task_log.machine import TaskLog
 
 FPS, CODEC = "site-7/cam-3/fps", "site-7/codec"
 READ, WRITE = Need("read", FPS), Need("write", FPS)

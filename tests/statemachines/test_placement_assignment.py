@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from statemachines.placement import UNIT, Weights
-from statemachines.placement_assignment import (
+from statemachines.placement.assignment import (
     EXACT_TASKS_MAX,
     Assignment,
     UnitCosts,

@@ -14,7 +14,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from statemachines import placement_batch
 from statemachines.placement import (
     POLICIES,
     UNIT,
@@ -28,8 +27,9 @@ from statemachines.placement import (
     place_one,
     terms,
 )
-from statemachines.placement_assignment import Assignment, assign
-from statemachines.placement_batch import place_many
+from statemachines.placement import batch as placement_batch
+from statemachines.placement.assignment import Assignment, assign
+from statemachines.placement.batch import place_many
 
 SECOND = 1_000_000
 ROUNDING = 8

@@ -11,7 +11,7 @@ from hypothesis import assume, example, given
 from hypothesis import strategies as st
 
 from statemachines.placement import UNIT, Curve, Node
-from statemachines.placement_shares import LoadTooLarge, split_by_cost, split_by_energy
+from statemachines.placement.load_split import LoadTooLarge, split_by_cost, split_by_energy
 
 # Loads of a few micro-units, on curves so steep that every part of them matters there.
 tiny_curves = (

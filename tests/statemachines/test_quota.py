@@ -7,14 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines import edge_config_client as config
-from statemachines import edge_config_lease_requests as leases
-from statemachines import task_log_requests as tasks
-from statemachines.edge_config import EdgeConfig
-from statemachines.machine_requests import request
-from statemachines.quota import ENTRY_BYTES, QUOTA, decode_usage, quota_command, quota_query
+from statemachines.common.quota import ENTRY_BYTES, QUOTA, decode_usage, quota_command, quota_query
+from statemachines.common.requests import request
+from statemachines.edge_config import client as config
+from statemachines.edge_config import lease_requests as leases
+from statemachines.edge_config.machine import EdgeConfig
 from statemachines.recipes.counter import add_command
-from statemachines.task_log import TaskLog
+from statemachines.task_log import requests as tasks
+from statemachines.task_log.machine import TaskLog
 
 MIB = 1024**2
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from statemachines import snapshot_records
-from statemachines.snapshot_records import SnapshotDamaged, cut_records, read_records
+from statemachines.common import snapshot_records
+from statemachines.common.snapshot_records import SnapshotDamaged, cut_records, read_records
 
 records = st.lists(
     st.tuples(st.integers(0, 2**63 - 1), st.text(max_size=3), st.binary(max_size=40)), max_size=12

@@ -21,8 +21,8 @@ from paxos.testing.state_machine_suite import (
     check_snapshot_stands_still,
     check_state_machine,
 )
-from statemachines import edge_config_client as client
-from statemachines.edge_config_client import Condition, Delete, Get, Put
+from statemachines.edge_config import client
+from statemachines.edge_config.client import Condition, Delete, Get, Put
 
 
 def edge_config_exercise() -> Exercise:

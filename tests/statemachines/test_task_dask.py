@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 import trio
 
-from statemachines import task_log_format as form
-from statemachines.task_handlers import Job, in_executor
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import MICRO, Task
-from statemachines.task_log_requests import node_spec, task_spec
-from statemachines.task_worker import TaskWorker, WorkerBroken
+from statemachines.task_log import format as form
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO, Task
+from statemachines.task_log.requests import node_spec, task_spec
+from statemachines.worker.handlers import Job, in_executor
+from statemachines.worker.worker import TaskWorker, WorkerBroken
 from tests.statemachines.one_replica import Link, OneReplica
 
 # What Dask itself warns of differs from release to release.

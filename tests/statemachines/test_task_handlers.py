@@ -18,7 +18,7 @@ import pytest
 import trio
 import trio.testing
 
-from statemachines.task_handlers import Handler, Job, TaskFailed, Work, in_executor, in_thread
+from statemachines.worker.handlers import Handler, Job, TaskFailed, Work, in_executor, in_thread
 
 
 def job(payload: bytes = b"7") -> Job:

@@ -7,13 +7,7 @@ from typing import Any
 import pytest
 
 from paxos.core.state_machine import CommandFailed, StateMachine, Watchable
-from statemachines.task_log import TaskLog
-from statemachines.task_log_answers import (
-    RegistrationInvalid,
-    TaskUnknown,
-    TokenInvalid,
-)
-from statemachines.task_log_format import (
+from statemachines.task_log.format import (
     CLAIMED,
     DONE,
     MICRO,
@@ -21,7 +15,13 @@ from statemachines.task_log_format import (
     TaskChange,
     TaskLogLimits,
 )
-from statemachines.task_log_requests import task_spec
+from statemachines.task_log.machine import TaskLog
+from statemachines.task_log.requests import task_spec
+from statemachines.task_log.responses import (
+    RegistrationInvalid,
+    TaskUnknown,
+    TokenInvalid,
+)
 from tests.statemachines.task_log_driver import LEASE, Driver
 
 HOUR = 3600 * MICRO

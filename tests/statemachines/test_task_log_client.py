@@ -10,17 +10,17 @@ import trio.testing
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed
-from statemachines import task_log_format as form
-from statemachines.task_log_answers import (
+from statemachines.task_log import format as form
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO, NodeChange, TaskChange, TaskLogLimits
+from statemachines.task_log.requests import RequestInvalid, node_spec, task_spec
+from statemachines.task_log.responses import (
     AnswerInvalid,
     ChangesCompacted,
     RegistrationInvalid,
     TaskUnknown,
     TokenInvalid,
 )
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import MICRO, NodeChange, TaskChange, TaskLogLimits
-from statemachines.task_log_requests import RequestInvalid, node_spec, task_spec
 from tests.statemachines.one_replica import EPOCH, Link, OneReplica, pass_time
 
 LEASE = 10 * MICRO

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.task_log_format import MICRO, TaskLogLimits
-from statemachines.task_log_requests import RequestInvalid, task_spec
+from statemachines.task_log.format import MICRO, TaskLogLimits
+from statemachines.task_log.requests import RequestInvalid, task_spec
 from tests.statemachines.task_log_driver import LEASE, START, Driver, node_spec
 
 HOUR = 3600 * MICRO
@@ -206,7 +206,7 @@ def test_follow_ups_of_one_command_are_bounded_however_far_the_calendar_jumps() 
 
 
 def test_jumps_are_kept_over_a_snapshot_and_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("statemachines.task_clock.JUMPS_MAX", 3)
+    monkeypatch.setattr("statemachines.task_log.clock.JUMPS_MAX", 3)
     log = Driver(lead=0)
     dates = []
     for number in range(6):

@@ -12,8 +12,8 @@ from functools import partial
 import pytest
 
 from benchmarks.call_counter import CallCounter
-from statemachines import task_log_requests as requests
-from statemachines.task_log_format import MICRO, TaskLogLimits
+from statemachines.task_log import requests
+from statemachines.task_log.format import MICRO, TaskLogLimits
 from tests.statemachines.task_log_driver import Driver
 
 pytestmark = pytest.mark.costly

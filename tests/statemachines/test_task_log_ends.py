@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.task_log_answers import (
-    TokenInvalid,
-)
-from statemachines.task_log_format import (
+from statemachines.task_log.format import (
     MICRO,
     READY,
     TaskLogLimits,
 )
-from statemachines.task_log_requests import task_spec
+from statemachines.task_log.requests import task_spec
+from statemachines.task_log.responses import (
+    TokenInvalid,
+)
 from tests.statemachines.task_log_driver import LEASE, Driver
 
 HOUR = 3600 * MICRO

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines import task_log_answers as answers
-from statemachines import task_log_format as form
-from statemachines import task_log_requests as requests
-from statemachines.snapshot_records import SnapshotDamaged
-from statemachines.task_log import TaskLog
+from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.task_log import format as form
+from statemachines.task_log import requests
+from statemachines.task_log import responses as answers
+from statemachines.task_log.machine import TaskLog
 from tests.statemachines.task_log_driver import START, Driver, node_spec
 
 AT = Stamp(1, 0, START)

@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.task_log_answers import RegistrationInvalid, TaskUnknown, TokenInvalid
-from statemachines.task_log_format import BACKOFF_MAX, MICRO, TaskSpec
-from statemachines.task_log_requests import task_spec
+from statemachines.task_log.format import BACKOFF_MAX, MICRO, TaskSpec
+from statemachines.task_log.requests import task_spec
+from statemachines.task_log.responses import RegistrationInvalid, TaskUnknown, TokenInvalid
 from tests.statemachines.task_log_driver import STATE_NAMES, Driver
 
 NODES = ("n1", "n2")

@@ -5,11 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.task_log_answers import (
-    RegistrationInvalid,
-    TokenInvalid,
-)
-from statemachines.task_log_format import (
+from statemachines.task_log.format import (
     COUNT_MAX,
     LAPSED,
     LIVE,
@@ -17,7 +13,11 @@ from statemachines.task_log_format import (
     NUMBER_MAX,
     TaskLogLimits,
 )
-from statemachines.task_log_requests import Policy, task_spec
+from statemachines.task_log.requests import Policy, task_spec
+from statemachines.task_log.responses import (
+    RegistrationInvalid,
+    TokenInvalid,
+)
 from tests.statemachines.task_log_driver import LEASE, Driver, indexes, node_spec
 
 HOUR = 3600 * MICRO

@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.state_machine import CommandFailed
-from statemachines import task_log_requests as requests
-from statemachines.task_log import TaskLog
-from statemachines.task_log_answers import (
+from statemachines.task_log import requests
+from statemachines.task_log.format import MICRO
+from statemachines.task_log.machine import TaskLog
+from statemachines.task_log.requests import task_spec
+from statemachines.task_log.responses import (
     ChangesCompacted,
     TokenInvalid,
     decode_fail,
     decode_failure,
 )
-from statemachines.task_log_format import MICRO
-from statemachines.task_log_requests import task_spec
 from tests.statemachines.task_log_driver import Driver
 
 

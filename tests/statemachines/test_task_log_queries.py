@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from statemachines.task_log_answers import (
-    ChangesCompacted,
-)
-from statemachines.task_log_format import (
+from statemachines.task_log.format import (
     MICRO,
     NodeChange,
     TaskChange,
     TaskLogLimits,
 )
-from statemachines.task_log_requests import task_spec
+from statemachines.task_log.requests import task_spec
+from statemachines.task_log.responses import (
+    ChangesCompacted,
+)
 from tests.statemachines.task_log_driver import Driver
 
 HOUR = 3600 * MICRO

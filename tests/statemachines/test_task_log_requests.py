@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines import task_log_answers as answers
-from statemachines import task_log_format as form
-from statemachines import task_log_requests as requests
-from statemachines.task_log import TaskLog
-from statemachines.task_log_format import MICRO, TaskLogLimits, TaskSpec
-from statemachines.task_log_requests import RequestInvalid, task_spec
+from statemachines.task_log import format as form
+from statemachines.task_log import requests
+from statemachines.task_log import responses as answers
+from statemachines.task_log.format import MICRO, TaskLogLimits, TaskSpec
+from statemachines.task_log.machine import TaskLog
+from statemachines.task_log.requests import RequestInvalid, task_spec
 from tests.statemachines.task_log_driver import START, Driver, node_spec
 
 TASK = task_spec("a", "k")

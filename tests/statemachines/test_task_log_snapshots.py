@@ -11,11 +11,11 @@ from random import Random
 import pytest
 
 from paxos.core.state_machine import CommandFailed
-from statemachines import key_index, snapshot_records, task_store
-from statemachines import task_log_answers as answers
-from statemachines import task_log_requests as requests
-from statemachines.task_log import TaskLog
-from statemachines.task_log_format import (
+from statemachines.common import key_index, snapshot_records
+from statemachines.task_log import requests
+from statemachines.task_log import responses as answers
+from statemachines.task_log import store as task_store
+from statemachines.task_log.format import (
     BLOCKED,
     CLAIMED,
     DONE,
@@ -26,6 +26,7 @@ from statemachines.task_log_format import (
     TaskChange,
     TaskLogLimits,
 )
+from statemachines.task_log.machine import TaskLog
 from tests.statemachines.task_log_commands import IDS, RandomCommands
 from tests.statemachines.task_log_driver import Driver, indexes
 

@@ -8,8 +8,8 @@ import pytest
 
 from paxos.core.state_machine import CommandFailed
 from paxos.testing.state_machine_suite import Exercise, check_state_machine
-from statemachines import task_log_requests as requests
-from statemachines.task_log_format import MICRO
+from statemachines.task_log import requests
+from statemachines.task_log.format import MICRO
 from tests.statemachines.task_log_commands import RandomCommands
 from tests.statemachines.task_log_driver import Driver, node_spec
 

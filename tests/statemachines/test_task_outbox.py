@@ -9,8 +9,8 @@ import pytest
 
 from paxos.storage.base import DirectoryInUse
 from paxos.testing.disk import Crashed, ModelDisk, Unsynced
-from statemachines import task_outbox
-from statemachines.task_outbox import (
+from statemachines.worker import outbox as task_outbox
+from statemachines.worker.outbox import (
     Done,
     Failed,
     FileOutbox,

@@ -11,13 +11,13 @@ import trio.testing
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed
-from statemachines import task_log_format as form
-from statemachines.task_handlers import Handler, TaskFailed, Work
-from statemachines.task_log_answers import ChangesCompacted, TaskUnknown, decode_failure
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import DEFAULT_LIMITS, MICRO, TaskLogLimits
-from statemachines.task_log_requests import RequestInvalid, node_spec, task_spec
-from statemachines.task_pipelines import (
+from statemachines.task_log import format as form
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import DEFAULT_LIMITS, MICRO, TaskLogLimits
+from statemachines.task_log.requests import RequestInvalid, node_spec, task_spec
+from statemachines.task_log.responses import ChangesCompacted, TaskUnknown, decode_failure
+from statemachines.worker.handlers import Handler, TaskFailed, Work
+from statemachines.worker.pipelines import (
     DataReference,
     ReferenceInvalid,
     Step,
@@ -28,7 +28,7 @@ from statemachines.task_pipelines import (
     pipeline,
     wait_result,
 )
-from statemachines.task_worker import TaskWorker
+from statemachines.worker.worker import TaskWorker
 from tests.statemachines.one_replica import Link, OneReplica, pass_time
 
 

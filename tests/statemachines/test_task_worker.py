@@ -9,9 +9,12 @@ import pytest
 import trio
 import trio.testing
 
-from statemachines import task_log_format as form
-from statemachines.command_fields import unpack_fields
-from statemachines.task_handlers import (
+from statemachines.common.fields import unpack_fields
+from statemachines.task_log import format as form
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO
+from statemachines.task_log.requests import node_spec, task_spec
+from statemachines.worker.handlers import (
     Handler,
     Job,
     NodeUnable,
@@ -20,10 +23,7 @@ from statemachines.task_handlers import (
     in_executor,
     in_thread,
 )
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import MICRO
-from statemachines.task_log_requests import node_spec, task_spec
-from statemachines.task_worker import ANY_KIND, TaskWorker, WorkerBroken
+from statemachines.worker.worker import ANY_KIND, TaskWorker, WorkerBroken
 from tests.statemachines.one_replica import EPOCH, Link, pass_time
 from tests.statemachines.task_stage import (
     LEASE_S,

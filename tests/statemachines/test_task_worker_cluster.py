@@ -7,15 +7,15 @@ import trio.testing
 
 import paxos
 from paxos.cluster import ClusterFile
-from statemachines import task_log_format as form
-from statemachines.task_handlers import Work
-from statemachines.task_log import TaskLog
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import MICRO, TaskChange
-from statemachines.task_log_requests import node_spec, task_spec
-from statemachines.task_pipelines import execute
-from statemachines.task_worker import TaskWorker
-from statemachines.task_worker_events import WorkerEvent
+from statemachines.task_log import format as form
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO, TaskChange
+from statemachines.task_log.machine import TaskLog
+from statemachines.task_log.requests import node_spec, task_spec
+from statemachines.worker.events import WorkerEvent
+from statemachines.worker.handlers import Work
+from statemachines.worker.pipelines import execute
+from statemachines.worker.worker import TaskWorker
 from tests.statemachines.one_replica import EPOCH, pass_time
 
 LEASE_S = 10

@@ -10,14 +10,14 @@ import trio
 import trio.testing
 
 from paxos.testing.disk import ModelDisk
-from statemachines import task_log_format as form
-from statemachines.task_handlers import TaskFailed, Work
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import MICRO, TaskChange
-from statemachines.task_log_requests import node_spec, task_spec
-from statemachines.task_outbox import FileOutbox
-from statemachines.task_worker import TaskWorker
-from statemachines.task_worker_events import WorkerEvent
+from statemachines.task_log import format as form
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO, TaskChange
+from statemachines.task_log.requests import node_spec, task_spec
+from statemachines.worker.events import WorkerEvent
+from statemachines.worker.handlers import TaskFailed, Work
+from statemachines.worker.outbox import FileOutbox
+from statemachines.worker.worker import TaskWorker
 from tests.statemachines.one_replica import Link, OneReplica, pass_time
 
 pytestmark = pytest.mark.costly

@@ -9,14 +9,14 @@ import trio
 import trio.testing
 
 from paxos.testing.disk import ModelDisk
-from statemachines import task_log_format as form
-from statemachines.command_fields import unpack_fields
-from statemachines.task_handlers import Work
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import MICRO, TaskLogLimits
-from statemachines.task_log_requests import task_spec
-from statemachines.task_outbox import Done, FileOutbox, MemoryOutbox, OutboxFailed
-from statemachines.task_worker import TaskWorker, WorkerReplaced
+from statemachines.common.fields import unpack_fields
+from statemachines.task_log import format as form
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO, TaskLogLimits
+from statemachines.task_log.requests import task_spec
+from statemachines.worker.handlers import Work
+from statemachines.worker.outbox import Done, FileOutbox, MemoryOutbox, OutboxFailed
+from statemachines.worker.worker import TaskWorker, WorkerReplaced
 from tests.statemachines.one_replica import Link, Unreachable, pass_time
 from tests.statemachines.task_stage import (
     LEASE_S,

@@ -16,10 +16,10 @@ from jepsen_like.harness import cluster_test
 from paxos import typed
 from paxos.core.errors import ConfigurationInvalid
 from paxos.testing.state_machine_suite import Exercise, check_state_machine
-from statemachines.machine_requests import AnswerInvalid, RequestInvalid
-from statemachines.snapshot_records import SnapshotDamaged
-from statemachines.typed_schema import defaults_used, schema_of
-from statemachines.typed_values import Mismatch, form_of, from_bytes, to_bytes
+from statemachines.common.requests import AnswerInvalid, RequestInvalid
+from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.typed.schema import defaults_used, schema_of
+from statemachines.typed.serialization import Mismatch, form_of, from_bytes, to_bytes
 from tests.statemachines.typed_stock import Add, Find, Item, Place, Remove, Stock, machine
 
 AT = paxos.Stamp(1, 0, 0)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from statemachines.watch_index import WatchIndex
+from statemachines.common.watch_index import WatchIndex
 
 KEYS = ("a", "a/1", "a/1/x", "ab", "b")
 PATTERNS = ("", "a", "a/", "a/1", "ab", "c")

@@ -30,11 +30,11 @@ from paxos.core.records import (
 )
 from paxos.core.value import Value
 from paxos.storage.base import DataDamaged, Identity, Loaded
-from paxos.storage.body import read_records
-from paxos.storage.layout import BLOCK, SECTOR, decode_batch_header, decode_segment_header
-from paxos.storage.reading import read_directory
+from paxos.storage.batch_body import read_records
+from paxos.storage.read_only import read_directory
 from paxos.storage.scrub import scrub
 from paxos.storage.segment_file import segment_name
+from paxos.storage.segment_format import BLOCK, SECTOR, decode_batch_header, decode_segment_header
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.storage.snapshots import snapshot_name
 from paxos.testing.disk import ModelDisk

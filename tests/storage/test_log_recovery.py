@@ -29,8 +29,8 @@ from paxos.storage.base import (
     Loaded,
     StorageError,
 )
-from paxos.storage.body import frame_record, read_records
-from paxos.storage.layout import (
+from paxos.storage.batch_body import frame_record, read_records
+from paxos.storage.segment_format import (
     BLOCK,
     SECTOR,
     decode_batch_header,

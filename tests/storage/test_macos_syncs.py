@@ -16,7 +16,7 @@ from paxos.core.records import AcceptedRecord
 from paxos.core.value import Value
 from paxos.storage.base import Identity
 from paxos.storage.disk import RealDisk
-from paxos.storage.layout import BLOCK
+from paxos.storage.segment_format import BLOCK
 from paxos.storage.segments import create, open_segments
 from paxos.testing.snapshot_checks import save
 

@@ -19,7 +19,7 @@ from paxos.core.records import AcceptedRecord, Record
 from paxos.core.value import Value
 from paxos.storage.base import Identity, StorageFailed, StorageFull
 from paxos.storage.disk import RealDisk
-from paxos.storage.layout import BLOCK
+from paxos.storage.segment_format import BLOCK
 from paxos.storage.segments import SPARE_BYTES, SegmentStorage, create, open_segments
 from paxos.testing.disk import Crashed, ModelDisk
 from paxos.testing.storage_benches import subsets

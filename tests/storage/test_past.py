@@ -17,9 +17,9 @@ from paxos.core.records import AcceptedRecord, PeerLogRecord, PromisedRecord, Re
 from paxos.core.value import Value
 from paxos.storage import sqlite
 from paxos.storage.base import Identity
-from paxos.storage.layout import BLOCK
 from paxos.storage.memory import MemoryStorage
-from paxos.storage.past import KnowsItsPast, Past, Place
+from paxos.storage.rollback_detection import KnowsItsPast, Past, Place
+from paxos.storage.segment_format import BLOCK
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import ModelDisk
 

@@ -16,9 +16,9 @@ from paxos.storage import segments, sqlite
 from paxos.storage.base import Identity, Storage, StorageError, WrongIdentity
 from paxos.storage.disk import RealDisk
 from paxos.storage.inspection import inspect
-from paxos.storage.layout import BLOCK, SECTOR
-from paxos.storage.reading import read_directory, read_snapshot_file
+from paxos.storage.read_only import read_directory, read_snapshot_file
 from paxos.storage.scrub import READ_AGAIN, scrub
+from paxos.storage.segment_format import BLOCK, SECTOR
 from paxos.storage.snapshots import SnapshotSpoilt, snapshot_file_name
 from paxos.testing.disk import ModelDisk
 from paxos.testing.snapshot_checks import compact, save, snapshot_bytes

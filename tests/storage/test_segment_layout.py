@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from paxos.core.ballot import Ballot
 from paxos.storage.base import Identity
-from paxos.storage.layout import (
+from paxos.storage.segment_format import (
     BITMAP_BYTES,
     BLOCK,
     BODY_BYTES_MAX,

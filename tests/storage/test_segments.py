@@ -29,10 +29,10 @@ from paxos.storage.base import (
     StorageFull,
     WrongIdentity,
 )
-from paxos.storage.body import frame_record
+from paxos.storage.batch_body import frame_record
 from paxos.storage.directory import decode_identity, encode_identity
 from paxos.storage.disk import RealDisk, refuse_platform
-from paxos.storage.layout import BLOCK, SECTOR
+from paxos.storage.segment_format import BLOCK, SECTOR
 from paxos.storage.segments import SegmentStorage, create, inspect, open_segments
 from paxos.testing.disk import Crashed, ModelDisk
 from paxos.testing.storage_suite import SegmentBench, record_batches, subsets

@@ -17,11 +17,17 @@ from paxos.core.messages import SnapshotName
 from paxos.core.records import AcceptedRecord, DecidedRecord, PromisedRecord, Record
 from paxos.core.value import Value
 from paxos.storage.base import DataDamaged, Identity, StorageError, StorageFailed
-from paxos.storage.layout import BLOCK, PREFIX, SECTOR, decode_batch_header, decode_segment_header
-from paxos.storage.layout import owner_digest as digest_of
-from paxos.storage.resume import resume
 from paxos.storage.scrub import scrub
+from paxos.storage.segment_format import (
+    BLOCK,
+    PREFIX,
+    SECTOR,
+    decode_batch_header,
+    decode_segment_header,
+)
+from paxos.storage.segment_format import owner_digest as digest_of
 from paxos.storage.segments import SegmentStorage, create, open_segments
+from paxos.storage.snapshot_choice import resume
 from paxos.storage.snapshots import (
     PAYLOAD_BYTES,
     PIECE_BYTES,

@@ -33,8 +33,8 @@ from paxos.storage.base import (
     StorageError,
     StorageFull,
 )
-from paxos.storage.layout import BLOCK
 from paxos.storage.memory import MemoryStorage
+from paxos.storage.segment_format import BLOCK
 from paxos.storage.sqlite import DATABASE_NAME, SPARE_BYTES, create, open_sqlite
 from paxos.testing.snapshot_checks import save
 from paxos.testing.storage_suite import MemoryBench, SegmentBench, SqliteBench

@@ -25,14 +25,14 @@ from paxos import cluster as cluster_file
 from paxos import codec, service
 from paxos.cluster import ClusterFile
 from paxos.core.messages import Level, Read
-from paxos.edge.passage import COPY
+from paxos.edge.relay_proxy import COPY
 from paxos.edge.site import open_edge
-from paxos.runtime import handshake
+from paxos.net import handshake
 from paxos.security.credentials import credentials_of
 from paxos.testing.processes import free_base_port
 from transports import address
 from transports.framing import wrap
-from transports.tunnels import Proxy, dial_by
+from transports.http_proxy import Proxy, dial_by
 
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig", "sized": "tests.runtime.sized:Sized"}
 ANY_PORT = "tcp://127.0.0.1:0"

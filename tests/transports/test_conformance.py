@@ -15,7 +15,7 @@ from paxos.transport import Transport
 from tests.security.certificates import Certificates
 from transports.memory import MemoryNetwork, MemoryTransport
 from transports.tcp import TcpTransport
-from transports.tls import TlsTransport
+from transports.tls.transport import TlsTransport
 from transports.websocket import WebSocketTransport
 
 

@@ -7,9 +7,9 @@ import math
 import pytest
 import trio
 
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.transport import Channel
-from transports.forwarding import Forwarders
+from transports.forwarded_for import Forwarders
 from transports.websocket import WebSocketTransport
 
 CLIENT = "203.0.113.7"

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd
-from paxos.runtime import handshake
-from paxos.runtime.handshake import (
+from paxos.net import handshake
+from paxos.net.handshake import (
     HANDSHAKE_BYTES_MAX,
     MEMBERS_MAX,
     PROTOCOL_VERSION,

@@ -9,12 +9,12 @@ import trio
 from structlog.testing import capture_logs
 
 import transports
-from paxos.edge.passage import COPY, Passage
+from paxos.edge.relay_proxy import COPY, Passage
 from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
-from transports.reception import Reception
-from transports.tunnels import Proxy, dial_by
+from transports.http_proxy import Proxy, dial_by
+from transports.tls.accept_queue import Reception
 
 
 async def test_relay_answers_502_if_its_target_cannot_be_dialled() -> None:

@@ -17,10 +17,11 @@ import trio
 from trio.testing import MockClock
 
 from paxos.core.ids import Voter
-from paxos.doorbell import Doorbell
-from paxos.runtime import handshake, links
-from paxos.runtime.handshake import Hello, Kind, Rejected, Welcome
-from paxos.runtime.links import (
+from paxos.net import handshake
+from paxos.net.handshake import Hello, Kind, Rejected, Welcome
+from paxos.net.poller import Doorbell
+from paxos.runtime import connections as links
+from paxos.runtime.connections import (
     ClientDown,
     ClientUp,
     LinkEvent,

@@ -8,8 +8,8 @@ import pytest
 
 from paxos.core.config import FEATURE_COPIES, FEATURE_MEMBERSHIP
 from paxos.core.messages import LogEnd
-from paxos.runtime.handshake import WENT_BACK
-from paxos.runtime.links import PeerUp, PeerWentBack, WentBack
+from paxos.net.handshake import WENT_BACK
+from paxos.runtime.connections import PeerUp, PeerWentBack, WentBack
 from tests.transports.test_links import HELLO, V1, V2, V3, Node, World, in_world
 
 END = LogEnd(7, b"place")

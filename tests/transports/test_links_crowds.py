@@ -10,8 +10,9 @@ import pytest
 import structlog
 
 from paxos.core.config import FEATURE_MEMBERSHIP
-from paxos.runtime import links, repeats
-from paxos.runtime.links import ClientDown
+from paxos.logging import rate_limit as repeats
+from paxos.runtime import connections as links
+from paxos.runtime.connections import ClientDown
 from paxos.runtime.options import NodeOptions
 from tests.transports.test_links import CLIENT, Node, Stranger, World, elapse, in_world
 

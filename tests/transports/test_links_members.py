@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from paxos.core.config import FEATURE, FEATURE_FIRST
 from paxos.core.ids import Voter
-from paxos.runtime import links
-from paxos.runtime.handshake import Hello, Kind
-from paxos.runtime.links import Member, PeerDown, PeerUp
+from paxos.net.handshake import Hello, Kind
+from paxos.runtime import connections as links
+from paxos.runtime.connections import Member, PeerDown, PeerUp
 from tests.transports.test_links import (
     CLUSTER,
     ELECTION_TIMEOUT_S,

@@ -6,7 +6,7 @@ import outcome
 import pytest
 import trio
 
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.transport import Channel, ChannelClosed, TransportError
 from transports.memory import DEFAULT_NETWORK, MemoryNetwork, MemoryTransport
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import trio
 
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from transports import tcp
 from transports.framing import wrap

@@ -19,9 +19,8 @@ import pytest
 import trio
 
 import transports
-from paxos.doorbell import Doorbell
-from paxos.runtime.errors import plain_errors
-from paxos.runtime.handshake import (
+from paxos.exception_groups import plain_errors
+from paxos.net.handshake import (
     HandshakeRefused,
     Hello,
     Kind,
@@ -29,13 +28,16 @@ from paxos.runtime.handshake import (
     decode_answer,
     encode,
 )
+from paxos.net.peer_identity import Role
+from paxos.net.poller import Doorbell
 from paxos.security import credentials as credentials_module
 from paxos.security.credentials import Credentials
-from paxos.security.identity import Role
 from paxos.transport import Channel, ChannelClosed, Proven, Transport, TransportError
 from tests.security.certificates import CLUSTER, Certificates
-from transports import reception, refusals, tls_stream
+from transports import rejection_log as refusals
 from transports.framing import wrap
+from transports.tls import accept_queue as reception
+from transports.tls import stream as tls_stream
 
 TEST_TIMEOUT_S = 20.0
 PLAIN = {"tls": "tcp", "wss": "ws"}

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from paxos.core.errors import InvariantBroken
-from paxos.runtime.handshake import HandshakeRefused, Hello, Kind, decode_answer, encode
-from paxos.security.bearer import Bearer
+from paxos.net.handshake import HandshakeRefused, Hello, Kind, decode_answer, encode
+from paxos.net.peer_identity import Role
 from paxos.security.credentials import Credentials, day, warning
-from paxos.security.identity import Role
+from paxos.security.token_credentials import Bearer
 from paxos.security.tokens import frame_of, hash_of, new_token, shown_in
 from paxos.transport import Proven, TransportError
 from tests.security.certificates import CLUSTER, Certificates
 from tests.transports.test_tls_refusals import Log, Nobody, in_trio, refused, sides, still_serves
-from transports import refusals
+from transports import rejection_log as refusals
 
 HELLO = encode(Hello(CLUSTER, Kind.CLIENT))
 TOKEN = new_token()

@@ -10,11 +10,11 @@ import pytest
 import trio
 
 import transports
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.transport import Channel, TransportError
 from tests.transports.connect_proxy import LOGIN, connect_proxy
 from transports.address import Address
-from transports.tunnels import parse_proxy
+from transports.http_proxy import parse_proxy
 
 
 @pytest.fixture(autouse=True)

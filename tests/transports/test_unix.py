@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 from trio.testing import trio_test
 
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.testing.transport_suite import TransportSuite
 from paxos.transport import Channel, TransportError
 from transports.unix import UnixTransport

@@ -15,7 +15,7 @@ import trio_websocket
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos.doorbell import Doorbell
+from paxos.net.poller import Doorbell
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from transports import websocket
 from transports.framing import wrap

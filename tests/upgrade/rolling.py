@@ -19,15 +19,15 @@ import trio
 
 from paxos import service
 from paxos.client.client import Client
-from paxos.client.outcomes import OutcomeUnknown
 from paxos.core.config import FEATURE
+from paxos.errors import OutcomeUnknown
 from paxos.testing.processes import (
     ReplicaProcesses,
     free_base_port,
     replica_processes,
     serve_command,
 )
-from statemachines.edge_config_client import EdgeConfigClient
+from statemachines.edge_config.client import EdgeConfigClient
 from tests.golden import release
 
 NODES = (1, 2, 3)

@@ -14,7 +14,7 @@ import trio
 import paxos
 from jepsen_like import history
 from paxos import service
-from statemachines.edge_config import EdgeConfig
+from statemachines.edge_config.machine import EdgeConfig
 from tests.golden import release
 from tests.mutation.command import mutants_command
 from tests.upgrade import public_api, surface

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from paxos.client.admin import AdminRefused
+from paxos.client.admin.requests import AdminRefused
 from tests.upgrade.rolling import NODES, compacted, found_by_release_before, raise_feature, running
 
 pytestmark = pytest.mark.processes

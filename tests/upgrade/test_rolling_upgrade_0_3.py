@@ -12,10 +12,10 @@ import trio
 
 import paxos
 from paxos.client.access import Access
+from paxos.core.acl import Grant
 from paxos.core.config import FEATURE
-from paxos.core.rights import Grant
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
-from statemachines.edge_config_client import put_command
+from statemachines.edge_config.client import put_command
 from tests.golden import release
 from tests.upgrade import client_program
 from tests.upgrade.rolling import (

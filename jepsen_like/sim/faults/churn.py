@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from jepsen_like.sim.faults.site import Begin, Strike, Undo
-from jepsen_like.sim.tasks import TASKS
+from jepsen_like.sim.admin_steps import TASKS
+from jepsen_like.sim.faults.targets import Begin, Strike, Undo
 
 
 def _begin(kind: str, strike: Strike) -> Undo | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.faults.site import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import Begin, Strike, Undo
 
 MINUTE_US = 60 * 1_000_000
 YEAR_US = 365 * 24 * 60 * MINUTE_US

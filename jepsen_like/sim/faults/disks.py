@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.sim.faults.links import cut
-from jepsen_like.sim.faults.site import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import Begin, Strike, Undo
 from jepsen_like.sim.invariants import require
 from jepsen_like.sim.log_disk import LogDisk
 from jepsen_like.sim.node import SimNode

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from jepsen_like.sim.faults.links import cut
-from jepsen_like.sim.faults.site import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import Begin, Strike, Undo
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.partitions import between
 from paxos.core.records import IssuedRecord, Record

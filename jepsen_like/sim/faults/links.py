@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.faults.site import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import Begin, Strike, Undo
 from jepsen_like.sim.network import Cut, Link
 from jepsen_like.sim.partitions import SHAPES, every_link, links
 from jepsen_like.sim.plan import CUT_MODES

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from jepsen_like.sim.faults.site import Site
+from jepsen_like.sim.faults.targets import Site
 from jepsen_like.sim.network import Cut, Link
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.partitions import between

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen_like.sim.faults.site import Begin, Strike, Undo
+from jepsen_like.sim.faults.targets import Begin, Strike, Undo
 from jepsen_like.sim.node import SimNode
 
 

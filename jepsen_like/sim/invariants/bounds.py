@@ -6,9 +6,9 @@ Reads and watches that wait are counted here, from what came and what was answer
 
 from __future__ import annotations
 
-from jepsen_like.sim.invariants.asked import session_that_came_back
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.requests import session_that_came_back
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.limits import Limits
 from paxos.core.replica import Replica

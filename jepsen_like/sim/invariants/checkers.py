@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants import votes
-from jepsen_like.sim.invariants.ages import Ages
 from jepsen_like.sim.invariants.bounds import Bounds
 from jepsen_like.sim.invariants.confirmations import Confirmations
+from jepsen_like.sim.invariants.coverage import Sightings
 from jepsen_like.sim.invariants.elections import Elections
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.histories import Histories
@@ -22,12 +23,11 @@ from jepsen_like.sim.invariants.machines import StateMachines
 from jepsen_like.sim.invariants.memberships import Memberships
 from jepsen_like.sim.invariants.quorums import PhaseOne
 from jepsen_like.sim.invariants.recovery import Recovery
-from jepsen_like.sim.invariants.sightings import Sightings
 from jepsen_like.sim.invariants.snapshots import Snapshots
+from jepsen_like.sim.invariants.staleness import Ages
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.sim.invariants.watermarks import Watermarks
-from jepsen_like.sim.marks import Marks
 from paxos.core.config import Configuration, Configurations
 from paxos.core.effects import Reply
 from paxos.core.events import (

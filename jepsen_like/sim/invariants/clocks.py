@@ -11,7 +11,7 @@ from jepsen_like.sim.invariants.violation import require
 from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
-from paxos.core.stamps import CORRECTION_MIN
+from paxos.core.replicated_clock import CORRECTION_MIN
 from paxos.core.value import Value
 
 ROUNDING_US = 100

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from jepsen_like.sim.marks import Marks
+from jepsen_like.sim.coverage import Marks
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
 from paxos.core.ids import ClientId, Slot, Voter

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants.edge_events import EdgeEvents, Happened, Meaning
 from jepsen_like.sim.invariants.machines import StateMachines
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.sim.marks import Marks
 from paxos.core.ids import Slot
-from statemachines.edge_config_client import WatchBatch
+from statemachines.edge_config.client import WatchBatch
 
 
 class Histories:

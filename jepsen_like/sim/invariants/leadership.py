@@ -6,10 +6,10 @@ there must be one, and that it gets things done, is the simulation's to judge.
 
 from __future__ import annotations
 
+from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.quorums import PhaseOne
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.sim.marks import Marks
 from paxos.core.ballot import Ballot
 
 HEALED_LEADERS_MAX = 6

@@ -5,10 +5,10 @@ It counts the durable votes itself and never asks a learner.
 
 from __future__ import annotations
 
+from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants.clocks import Clocks
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.sim.marks import Marks
 from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId, Slot, Voter

@@ -10,9 +10,9 @@ from bisect import bisect_right
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from jepsen_like.sim.invariants.asked import request_of
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.requests import request_of
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.workload.registers import REGISTERS, SEPARATOR, operation
 from paxos.core.ids import Slot

@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.sim.marks import Marks
 from paxos.core.ballot import Ballot
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId, Slot, Voter

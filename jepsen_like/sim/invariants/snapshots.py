@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants.differences import difference
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.sim.marks import Marks
 from paxos.core.effects import StoreChunk
 from paxos.core.events import PeerDisconnected, SnapshotFetched
 from paxos.core.ids import NodeId, Slot, Voter

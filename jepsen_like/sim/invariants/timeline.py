@@ -9,9 +9,9 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable
 
+from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants.quorums import require_meeting
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.sim.marks import Marks
 from paxos.core.config import Configuration, Configurations, Governing, Part
 from paxos.core.ids import Slot, Voter
 from paxos.core.value import Value

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.raised import raised_by
+from jepsen_like.sim.exception_site import raised_by
 
 NAMES = {
     0: "a replica never raises",

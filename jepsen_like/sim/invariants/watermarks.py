@@ -11,12 +11,12 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any
 
+from jepsen_like.sim.coverage import Marks
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.machines import StateMachines
 from jepsen_like.sim.invariants.timeline import Timeline
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.sim.marks import Marks
 from paxos.core.config import Configurations
 from paxos.core.ids import Slot
 from paxos.core.messages import (

@@ -16,11 +16,11 @@ import click
 
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand, TaughtGroup
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, print_table, warn
-from paxos.cli.teaching import TaughtCommand, TaughtGroup
 from paxos.client.access import Access
-from paxos.core.rights import (
+from paxos.core.acl import (
     ACCESS,
     ADMINISTER,
     BEARER,

@@ -10,11 +10,11 @@ import click
 from paxos.cli.bench.load import COMMANDS_MADE, Workload, put_load
 from paxos.cli.bench.measure import Load, report
 from paxos.cli.connect import run
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Seconds, Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.cli.screen import progress_bar
-from paxos.cli.teaching import TaughtCommand
-from statemachines.edge_config_client import get_query, put_command
+from statemachines.edge_config.client import get_query, put_command
 
 KEYS = 1000
 """Keys that are written in turn: the state stays small, whatever the duration."""

@@ -20,8 +20,8 @@ from paxos.cli.bench.measure import Load, Tally, Window, server_cpu
 from paxos.cli.connect import ask_statuses, open_client
 from paxos.cli.options import Target
 from paxos.client.client import Client
-from paxos.client.outcomes import OutcomeUnknown, RequestFailed, RequestRefused
 from paxos.core.client import Done, Failed, Outcome, Refused, Unknown
+from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
 RETRY_S = 0.1
 """An operation that failed is followed by the next one this much later, not at once."""

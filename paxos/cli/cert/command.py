@@ -16,12 +16,13 @@ from typing import Any
 import click
 
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand, TaughtGroup
 from paxos.cli.options import config_option, json_option, read_cluster
 from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table
-from paxos.cli.teaching import TaughtCommand, TaughtGroup
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
 from paxos.core.errors import ConfigurationInvalid
 from paxos.input.text import read_text
+from paxos.net.peer_identity import Role, check_name
 from paxos.security.authority import (
     UPGRADE_SETTINGS,
     Authority,
@@ -29,9 +30,8 @@ from paxos.security.authority import (
     Issued,
     settings_for,
 )
+from paxos.security.certificates import DAYS
 from paxos.security.credentials import ENDS_SOON_S, day
-from paxos.security.identity import Role, check_name
-from paxos.security.making import DAYS
 
 EXAMPLES = [
     ("a client on another machine: hand it the directory", "paxos cert issue client alice ./alice"),

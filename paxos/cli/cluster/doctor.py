@@ -1,6 +1,6 @@
 """``paxos doctor``: looks for what would go wrong later, before a cluster runs and while it does.
 
-What is looked at is ``paxos.operations.checkup``'s; of the running cluster, ``findings``'.
+What is looked at is ``paxos.operations.preflight``'s; of the running cluster, ``findings``'.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ import click
 
 from paxos.cli.connect import ask_statuses, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import TROUBLE, Marked, print_json, print_table, warn
-from paxos.cli.teaching import TaughtCommand
 from paxos.cluster import ClusterFile
-from paxos.operations import checkup
-from paxos.operations.checkup import Check
-from paxos.operations.findings import different_states, findings
+from paxos.operations import preflight as checkup
+from paxos.operations.diagnostics import different_states, findings
 from paxos.operations.live import LiveCluster
-from paxos.operations.overview import NodeAnswer, cluster_document
+from paxos.operations.preflight import Check
+from paxos.operations.status import NodeAnswer, cluster_document
 from paxos.security.credentials import credentials_of
 from paxos.security.settings import CredentialsInvalid
 

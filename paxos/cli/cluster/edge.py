@@ -14,13 +14,13 @@ import trio
 
 from paxos.cli.cluster.serve import exit_statuses, is_open, log_options, stop_when_told
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import read_cluster, show_certificate, show_certificate_for
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
 from paxos.cli.task.options import SIZE
-from paxos.cli.teaching import TaughtCommand
 from paxos.edge import site
-from paxos.runtime import observe
+from paxos.logging import setup as observe
 from paxos.runtime.node import Node
 
 EXAMPLES = [

@@ -9,14 +9,14 @@ import click
 
 from paxos.cli.connect import ask_statuses, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line
-from paxos.cli.teaching import TaughtCommand
-from paxos.client.explanation import Explanation, waiting_lines
+from paxos.client.admin.explain import Explanation, waiting_lines
 from paxos.core.ids import RequestName
-from paxos.operations.findings import findings
+from paxos.operations.diagnostics import findings
 from paxos.operations.live import LiveCluster
-from paxos.operations.overview import cluster_document
+from paxos.operations.status import cluster_document
 
 EXAMPLES = [
     ("a write hangs: what does it wait for?", "paxos explain"),

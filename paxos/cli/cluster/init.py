@@ -8,9 +8,9 @@ from pathlib import Path
 import click
 
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import base_port_option, json_option, storage_option, transport_option
 from paxos.cli.output import print_json, print_line, serve_line
-from paxos.cli.teaching import TaughtCommand
 
 MACHINES = {
     "config": "statemachines.edge_config:EdgeConfig",
@@ -97,7 +97,7 @@ def init(
     """
     from paxos import cluster
     from paxos.core.errors import ConfigurationInvalid
-    from paxos.operations.machines import part_by_machine
+    from paxos.operations.host_bundles import part_by_machine
     from paxos.storage.base import StorageError
 
     if (replicas is None) is not bool(hosts):

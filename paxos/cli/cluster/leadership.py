@@ -5,16 +5,16 @@ from __future__ import annotations
 import click
 import trio
 
+from paxos.cli.admin_common import operate
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.operating import operate
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line
-from paxos.cli.teaching import TaughtCommand
 from paxos.core.config import Part
-from paxos.operations import plans
+from paxos.operations import membership_plans as plans
 from paxos.operations.changes import POLL_S
 from paxos.operations.live import LiveCluster
-from paxos.operations.plans import PlanRefused
+from paxos.operations.membership_plans import PlanRefused
 
 EXAMPLES = [
     ("before the leader's machine is worked on", "paxos transfer-leader"),

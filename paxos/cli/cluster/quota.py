@@ -6,14 +6,14 @@ import click
 
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, client_options
 from paxos.cli.outcomes import changes
 from paxos.cli.output import bytes_text, print_json, print_table
 from paxos.cli.task.options import SIZE
-from paxos.cli.teaching import TaughtCommand
 from paxos.core.config import FEATURE_QUOTAS
 from paxos.core.state_machine import CommandFailed
-from statemachines.quota import Usage, decode_usage, quota_command, quota_query
+from statemachines.common.quota import Usage, decode_usage, quota_command, quota_query
 
 EXAMPLES = [
     ("show the usage of the configuration store", "paxos quota"),

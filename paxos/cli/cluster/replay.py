@@ -12,10 +12,10 @@ import click
 
 from paxos.cli.data.backup import bar
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Seconds, json_option
 from paxos.cli.output import print_json, print_line
-from paxos.cli.teaching import TaughtCommand
-from paxos.runtime.flight import read_events
+from paxos.logging.flight_recorder import read_events
 
 EXAMPLES = [
     (

@@ -22,14 +22,14 @@ import trio
 
 from paxos import service
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import config_option, read_cluster, show_certificate
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
-from paxos.cli.teaching import TaughtCommand
 from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
-from paxos.runtime import observe
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
+from paxos.logging import setup as observe
 from paxos.runtime.node import Node
 from paxos.storage.base import DataDamaged, StorageError, StorageFailed, WrongIdentity
 from paxos.transport import TransportError

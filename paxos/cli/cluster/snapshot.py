@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import click
 
+from paxos.cli.admin_common import operate
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.operating import operate
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, operator_options
 from paxos.cli.output import bytes_text, print_json, print_line, warn
-from paxos.cli.teaching import TaughtCommand
-from paxos.client.admin import AdminRefused
-from paxos.client.outcomes import NoReplicaReachable
+from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import Member, Part
 from paxos.core.messages import SnapshotName
-from paxos.operations import plans
+from paxos.errors import NoReplicaReachable
+from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 
 EXAMPLES = [

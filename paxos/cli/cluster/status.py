@@ -1,6 +1,6 @@
 """``paxos status``: what is wrong with a cluster, and its replicas side by side.
 
-The document is ``paxos.operations.overview``'s, the findings are ``paxos.operations.findings``'. A
+The document is ``paxos.operations.status``'s, the findings are ``paxos.operations.diagnostics``'. A
 replica that does not answer is a row like the others: the command fails only if none answers.
 """
 
@@ -16,6 +16,7 @@ import click
 import transports
 from paxos.cli.connect import ask_statuses, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import (
     LEADING,
@@ -26,10 +27,9 @@ from paxos.cli.output import (
     print_table,
     warn,
 )
-from paxos.cli.teaching import TaughtCommand
-from paxos.operations.findings import Finding, different_states, findings
-from paxos.operations.overview import cluster_document
-from paxos.runtime.urls import troubles_text
+from paxos.net.urls import troubles_text
+from paxos.operations.diagnostics import Finding, different_states, findings
+from paxos.operations.status import cluster_document
 from paxos.security.credentials import warning
 
 COLUMNS = (

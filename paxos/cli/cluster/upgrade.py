@@ -7,14 +7,14 @@ from typing import Any
 
 import click
 
+from paxos.cli.admin_common import operate
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.operating import operate
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, operator_options
 from paxos.cli.output import print_json, print_line, print_table
-from paxos.cli.teaching import TaughtCommand
-from paxos.client.survey import Survey
+from paxos.client.admin.discovery import Survey
 from paxos.core.config import Configuration
-from paxos.operations import plans
+from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 
 EXAMPLES = [

@@ -11,7 +11,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from paxos.cli.config.store import (
+from paxos.cli.config.common import (
     item_fields,
     open_checked_store,
     open_store,
@@ -21,12 +21,12 @@ from paxos.cli.config.transaction_document import parse_transaction
 from paxos.cli.config.typed_values import difference, is_as_typed, other_spellings
 from paxos.cli.connect import run
 from paxos.cli.document_file import read_document, read_value
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.outcomes import Outcome, changes, tell_change
 from paxos.cli.output import print_json, print_line, warn
-from paxos.cli.teaching import TaughtCommand
 from paxos.core.errors import PaxosError
-from statemachines.edge_config_client import (
+from statemachines.edge_config.client import (
     CompareAndSetResult,
     DeleteResult,
     KeyValue,
@@ -34,7 +34,7 @@ from statemachines.edge_config_client import (
     RetentionResult,
     TransactionResult,
 )
-from statemachines.edge_config_format import BYTES, DEFAULT_LIMITS, TEXT
+from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, TEXT
 
 TAKE_IF_FREE = (
     """echo '{"if": [{"key": "owner", "absent": true}],"""

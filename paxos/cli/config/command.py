@@ -1,7 +1,7 @@
 """``paxos config``: the replicated configuration, one command per thing one can do with it.
 
 Only the group stands here. The commands translate arguments to requests of
-``statemachines.edge_config_client`` and answers to lines; how a request that failed is told is
+``statemachines.edge_config.client`` and answers to lines; how a request that failed is told is
 decided in ``connect``.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 import click
 
 from paxos.cli.config import changes, conflicts, effective, importing, reads, schema
-from paxos.cli.teaching import TaughtGroup
+from paxos.cli.help_examples import TaughtGroup
 
 EXAMPLES = [
     ("change a key", "paxos config put site-7/cam-3/fps 25"),

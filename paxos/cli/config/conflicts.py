@@ -1,6 +1,6 @@
 """``paxos config conflicts``: writes of edge sites that came too late, beside what there is now.
 
-Which keys keep them is laid down in ``paxos.edge.sender``.
+Which keys keep them is laid down in ``paxos.edge.uploader``.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ import re
 
 import click
 
-from paxos.cli.config.store import open_store, store_options
+from paxos.cli.config.common import open_store, store_options
 from paxos.cli.connect import run
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, value_fields, value_text
 from paxos.cli.standard_streams import is_heard
-from paxos.cli.teaching import TaughtCommand
-from statemachines.edge_config_client import Delete, EdgeConfigClient, KeyValue
+from statemachines.edge_config.client import Delete, EdgeConfigClient, KeyValue
 
 _is_conflict = re.compile(r"(?:.*/)?\.edge/[^/]+/conflicts/\d+-[0-9a-f]{8}").fullmatch
 

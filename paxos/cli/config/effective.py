@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from paxos.cli.config.store import (
+from paxos.cli.config.common import (
     item_fields,
     level_option,
     max_age_option,
@@ -13,12 +13,12 @@ from paxos.cli.config.store import (
 )
 from paxos.cli.connect import run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_table, value_text
-from paxos.cli.teaching import TaughtCommand
-from statemachines.config_levels import read_effective
-from statemachines.edge_config_client import KeyValue
-from statemachines.machine_client import Level
+from statemachines.common.client import Level
+from statemachines.edge_config.client import KeyValue
+from statemachines.edge_config.inheritance import read_effective
 
 
 @click.command(

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from paxos.cli.config import import_csv_headers as headers
 from paxos.cli.config.import_exports import Found, text_entry
 from paxos.input.text import InputInvalid
-from statemachines.edge_config_client import Put
+from statemachines.edge_config.client import Put
 
 _DELIMITERS = ",;\t|"
 

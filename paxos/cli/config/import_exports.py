@@ -14,8 +14,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from paxos.input.text import InputInvalid
-from statemachines.edge_config_client import Put
-from statemachines.edge_config_format import BYTES, TEXT
+from statemachines.edge_config.client import Put
+from statemachines.edge_config.format import BYTES, TEXT
 
 _OWN_FIELDS = {"key", "content_type", "revision"}
 

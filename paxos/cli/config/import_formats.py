@@ -18,8 +18,8 @@ from paxos.cli.config.import_exports import Found, known_export, text_entry
 from paxos.input.json_document import parse_json_lines, written_number
 from paxos.input.text import InputInvalid
 from paxos.input.toml_document import parse_toml
-from statemachines.edge_config_client import Put
-from statemachines.edge_config_document import flatten
+from statemachines.edge_config.client import Put
+from statemachines.edge_config.import_export import flatten
 
 _SUFFIXES: Final = {
     ".json": "json",

@@ -14,17 +14,17 @@ from typing import Any, BinaryIO
 import click
 
 from paxos.cli import screen
+from paxos.cli.config.common import open_checked_store, open_store, store_options
 from paxos.cli.config.import_exports import Found
 from paxos.cli.config.import_formats import FORMATS, read_entries
-from paxos.cli.config.store import open_checked_store, open_store, store_options
 from paxos.cli.connect import run
 from paxos.cli.document_file import read_document
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes, tell_change
 from paxos.cli.output import print_json, print_line, value_text, warn
-from paxos.cli.teaching import TaughtCommand
-from statemachines.edge_config_client import ImportResult, KeyValue, Put, import_commands
+from statemachines.edge_config.client import ImportResult, KeyValue, Put, import_commands
 
 
 @click.command(

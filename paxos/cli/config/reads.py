@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from paxos.cli.config.store import (
+from paxos.cli.config.common import (
     at_revision_option,
     item_fields,
     level_option,
@@ -19,6 +19,7 @@ from paxos.cli.config.store import (
 )
 from paxos.cli.connect import run, silence_option
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.output import (
     print_json,
@@ -30,8 +31,8 @@ from paxos.cli.output import (
     warn,
 )
 from paxos.cli.standard_streams import is_heard
-from paxos.cli.teaching import TaughtCommand
-from statemachines.edge_config_client import (
+from statemachines.common.client import Level
+from statemachines.edge_config.client import (
     EdgeConfigClient,
     Event,
     GetResult,
@@ -40,10 +41,9 @@ from statemachines.edge_config_client import (
     Page,
     SummaryPage,
 )
-from statemachines.edge_config_document import export_document
-from statemachines.edge_config_format import DEFAULT_LIMITS
-from statemachines.edge_config_keys import prefix_fault
-from statemachines.machine_client import Level
+from statemachines.edge_config.format import DEFAULT_LIMITS
+from statemachines.edge_config.import_export import export_document
+from statemachines.edge_config.keys import prefix_fault
 
 
 @click.command(

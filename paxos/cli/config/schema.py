@@ -9,15 +9,15 @@ from typing import BinaryIO
 
 import click
 
-from paxos.cli.config.store import store_options
+from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
 from paxos.cli.document_file import read_document
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand, TaughtGroup
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_value, warn
-from paxos.cli.teaching import TaughtCommand, TaughtGroup
-from paxos.fleet.checked_store import Misfit
 from paxos.fleet.schemas import Schemas
+from paxos.fleet.validating_store import Misfit
 from paxos.input.json_document import parse_json
 
 WHOLE_NUMBER = """echo '{"type": "integer", "minimum": 1}' | paxos config schema set"""

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 from paxos.input.json_document import line_of, parse_json
 from paxos.input.quantities import QuantityInvalid, parse_count
 from paxos.input.text import InputInvalid, decode_text
-from statemachines.edge_config_client import (
+from statemachines.edge_config.client import (
     Condition,
     Delete,
     Get,
@@ -23,7 +23,7 @@ from statemachines.edge_config_client import (
     RequestInvalid,
     json_value,
 )
-from statemachines.edge_config_format import BYTES, JSON, TEXT
+from statemachines.edge_config.format import BYTES, JSON, TEXT
 
 SECTIONS = ("if", "then", "else")
 NUMBERS = ("revision", "created", "version")

@@ -12,13 +12,13 @@ from dataclasses import astuple
 from paxos.cli.output import value_text
 from paxos.input.json_document import json_text, parse_json
 from paxos.input.text import InputInvalid
-from statemachines.edge_config_client import (
+from statemachines.edge_config.client import (
     Condition,
     EdgeConfigClient,
     KeyValue,
     TransactionResult,
 )
-from statemachines.edge_config_format import JSON
+from statemachines.edge_config.format import JSON
 
 SHOWN_MAX = 80
 """Characters of a value within a sentence."""

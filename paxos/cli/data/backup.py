@@ -10,12 +10,13 @@ from typing import Any
 
 import click
 
-from paxos.cli.data.founding_options import Wanted, founding_options, tell_founded
+from paxos.cli.admin_common import operate, operator_errors
+from paxos.cli.data.bootstrap_options import Wanted, founding_options, tell_founded
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.operating import operate, operator_errors
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import OPERATOR_TIMEOUT_S, Asked, asked_options, json_option, read_cluster
 from paxos.cli.output import bytes_text, print_json, print_line
-from paxos.cli.teaching import TaughtCommand
+from paxos.codec.snapshot import SnapshotInvalid
 from paxos.input.text import read_text
 from paxos.operations.backups import (
     BackupHead,
@@ -27,7 +28,6 @@ from paxos.operations.backups import (
 )
 from paxos.operations.live import LiveCluster
 from paxos.runtime.status import version
-from paxos.snapshot_format import SnapshotInvalid
 
 VERIFY_EXAMPLE = "paxos backup --verify monday.backup"
 
@@ -147,7 +147,7 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
     clients of the old cluster had open end as unknown.
     """
     from paxos import cluster as cluster_file
-    from paxos.operations.founding import found_from
+    from paxos.operations.bootstrap import found_from
 
     with damaged(file), operator_errors():
         found, _ = verify_backup(file)

@@ -11,9 +11,9 @@ from typing import Any
 import click
 
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import json_option
 from paxos.cli.output import bytes_text, print_json, print_line, print_table
-from paxos.cli.teaching import TaughtCommand
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.inspection import Inspection

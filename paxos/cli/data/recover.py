@@ -1,7 +1,7 @@
 """``paxos recover``: a new cluster from what is left, when the quorum is gone for good.
 
 Owns what is said before anything is done, and that it is done only by somebody who has read it: the
-cluster's id is asked for. Every judgement is that of ``paxos.operations.survivors``.
+cluster's id is asked for. Every judgement is that of ``paxos.operations.disaster_recovery``.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from typing import Any
 
 import click
 
+from paxos.cli.admin_common import operator_errors
 from paxos.cli.data.backup import bar
-from paxos.cli.data.founding_options import Wanted, founding_options, tell_founded
+from paxos.cli.data.bootstrap_options import Wanted, founding_options, tell_founded
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.operating import operator_errors
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import config_option, json_option, read_cluster
 from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import is_heard
-from paxos.cli.teaching import TaughtCommand
 from paxos.cluster import ClusterFile
-from paxos.operations.founding import found_from
-from paxos.operations.survivors import Remains, read_survivors, recovered_state, sum_up
-from paxos.snapshot_format import SnapshotInvalid
+from paxos.codec.snapshot import SnapshotInvalid
+from paxos.operations.bootstrap import found_from
+from paxos.operations.disaster_recovery import Remains, read_survivors, recovered_state, sum_up
 from paxos.storage.base import DataDamaged
 from paxos.storage.snapshots import SnapshotSpoilt
 

@@ -14,9 +14,9 @@ import click
 from paxos.cli.data.backup import bar
 from paxos.cli.data.inspection import name_fields, replace_hint
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import ENVIRONMENT, config_option, json_option, read_cluster
 from paxos.cli.output import bytes_text, print_json, print_line
-from paxos.cli.teaching import TaughtCommand
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.scrub import ScrubReport
 from paxos.storage.scrub import scrub as scrub_directory

@@ -20,19 +20,19 @@ from paxos import cluster, service
 from paxos.cli.cluster.init import MACHINES
 from paxos.cli.connect import ask_statuses, exit_statuses
 from paxos.cli.demo.narrator import Narrator
-from paxos.cli.demo.story import STEPS, Stage, Step, StoryFailed, tell
+from paxos.cli.demo.scenario import STEPS, Stage, Step, StoryFailed, tell
 from paxos.cli.exits import Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, target_of
-from paxos.cli.teaching import TaughtCommand
-from paxos.runtime.errors import plain_errors
+from paxos.exception_groups import plain_errors
 from paxos.testing.processes import (
     ReplicaProcessFailed,
     free_base_port,
     replica_processes,
     serve_command,
 )
-from statemachines.edge_config_client import EdgeConfigClient, Put
-from statemachines.edge_config_document import parse_document
+from statemachines.edge_config.client import EdgeConfigClient, Put
+from statemachines.edge_config.import_export import parse_document
 
 REPLICAS = 3
 STORY_TIMEOUT_S = 90.0

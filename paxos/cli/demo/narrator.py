@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from paxos.cli import screen
 from paxos.cli.output import print_line
-from paxos.runtime.visible import visible
+from paxos.logging.escape import visible
 
 if TYPE_CHECKING:
     from rich.console import Console

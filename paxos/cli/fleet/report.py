@@ -7,12 +7,12 @@ from typing import get_args
 import click
 import trio
 
-from paxos.cli.config.store import store_options
+from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes
 from paxos.cli.output import print_json, print_line
-from paxos.cli.teaching import TaughtCommand
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.reports import Health
 

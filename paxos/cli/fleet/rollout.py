@@ -13,12 +13,12 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from paxos.cli.config.store import store_options
+from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand, TaughtGroup
 from paxos.cli.options import Seconds, Target
 from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table, warn
-from paxos.cli.teaching import TaughtCommand, TaughtGroup
 from paxos.fleet.rollout_health import Health
 from paxos.fleet.rollout_plan import Phase
 from paxos.fleet.rollouts import Kept, Rollout, Rollouts

@@ -15,15 +15,15 @@ from typing import Any, Final
 import click
 import trio
 
-from paxos.cli.config.store import store_options
+from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table
 from paxos.cli.standard_streams import is_heard
 from paxos.cli.task.options import live_options
-from paxos.cli.teaching import TaughtCommand
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.sites import STATES, Site, site_fields
 from paxos.input.quantities import duration_text

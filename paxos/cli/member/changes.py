@@ -11,6 +11,8 @@ from pathlib import Path
 
 import click
 
+from paxos.cli.admin_common import operate
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.member.options import (
     NODES,
     PARTS,
@@ -24,16 +26,14 @@ from paxos.cli.member.options import (
     wait_option,
 )
 from paxos.cli.member.progress import Teller
-from paxos.cli.operating import operate
 from paxos.cli.options import Target, one_endpoint, operator_options
 from paxos.cli.output import print_json, print_line
-from paxos.cli.teaching import TaughtCommand
+from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
-from paxos.operations import plans
+from paxos.operations import membership_plans as plans
 from paxos.operations.changes import Changes, Joining
 from paxos.operations.live import LiveCluster
-from paxos.operations.plans import QuorumChoice, quorums_text
-from paxos.runtime.configuration_fields import configuration_fields
+from paxos.operations.membership_plans import QuorumChoice, quorums_text
 
 TWO_URLS = "--url tcp://127.0.0.1:7004 --url tcp://127.0.0.1:7005"
 NO_LIMIT_S = float("inf")

@@ -6,8 +6,8 @@ safe is decided by the leader.
 
 from __future__ import annotations
 
+from paxos.cli.help_examples import TaughtGroup
 from paxos.cli.member import changes, listing
-from paxos.cli.teaching import TaughtGroup
 
 EXAMPLES = [
     ("who is there?", "paxos member list"),

@@ -7,15 +7,15 @@ from typing import Any
 
 import click
 
-from paxos.cli.operating import operate
+from paxos.cli.admin_common import operate
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import LEADING, TROUBLE, Marked, print_json, print_line, print_table, warn
-from paxos.cli.teaching import TaughtCommand
-from paxos.client.survey import Survey
+from paxos.client.admin.discovery import Survey
+from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Member
 from paxos.operations.live import LiveCluster
-from paxos.operations.plans import quorums_text
-from paxos.runtime.configuration_fields import configuration_fields
+from paxos.operations.membership_plans import quorums_text
 
 FIELDS = ("role", "decided_through", "applied_through", "version", "feature_known")
 """What is shown of a member that answers."""

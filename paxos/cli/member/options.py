@@ -92,7 +92,7 @@ def quorum_options(command: Callable[..., Any]) -> Callable[..., Any]:
         phase2_sets: tuple[str, ...],
         **kwargs: Any,
     ) -> Any:
-        from paxos.operations.plans import QuorumChoice
+        from paxos.operations.membership_plans import QuorumChoice
 
         if (phase1 is None) != (phase2 is None):
             raise click.UsageError("--phase1 and --phase2 go together")

@@ -15,7 +15,7 @@ from paxos.cli.screen import progress_bar
 from paxos.core.config import Configuration, Member, Part
 
 if TYPE_CHECKING:
-    from paxos.operations.directories import NewNode
+    from paxos.operations.join_directory import NewNode
 
 
 class Teller:

@@ -15,17 +15,16 @@ import click
 from paxos.cli.connect import exit_statuses, run
 from paxos.cli.document_file import read_document, read_value
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes, tell_change
 from paxos.cli.output import print_json, print_line, print_value, value_text, warn
+from paxos.cli.task.common import open_log, wait_finished
 from paxos.cli.task.document import parse_tasks, with_durations
 from paxos.cli.task.fields import task_fields
 from paxos.cli.task.options import AMOUNT, DURATION, MOMENT, SIZE, labels, log_options
-from paxos.cli.task.store import open_log, wait_finished
-from paxos.cli.teaching import TaughtCommand
-from statemachines.task_log_answers import Changed, Submitted
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import (
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import (
     DEFAULT_LIMITS,
     DONE,
     NODE_KINDS,
@@ -34,7 +33,8 @@ from statemachines.task_log_format import (
     Task,
     TaskSpec,
 )
-from statemachines.task_log_requests import RequestInvalid, submit_command, task_spec
+from statemachines.task_log.requests import RequestInvalid, submit_command, task_spec
+from statemachines.task_log.responses import Changed, Submitted
 
 TWO_TASKS = (
     """echo '[{"id": "t-5", "kind": "echo"}, {"id": "t-6", "kind": "echo", "after": ["t-5"]}]'"""

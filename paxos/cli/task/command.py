@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import click
 
+from paxos.cli.help_examples import TaughtGroup
 from paxos.cli.task import changes, explain, reads, watch
-from paxos.cli.teaching import TaughtGroup
 
 EXAMPLES = [
     ("hand in a task, to be run once wherever it is cheapest", "paxos task submit t-1 --kind echo"),

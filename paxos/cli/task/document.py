@@ -23,8 +23,8 @@ from paxos.input.quantities import (
     parse_size,
 )
 from paxos.input.text import InputInvalid, decode_text
-from statemachines.task_log_format import TaskSpec
-from statemachines.task_log_requests import RequestInvalid, task_spec
+from statemachines.task_log.format import TaskSpec
+from statemachines.task_log.requests import RequestInvalid, task_spec
 
 EXPONENT_MAX = 30
 """Above it a number is no quantity that could be meant."""

@@ -10,18 +10,18 @@ from typing import Any, NamedTuple
 
 import click
 
-from paxos.cli.config.store import level_option
+from paxos.cli.config.common import level_option
 from paxos.cli.connect import run
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_table
+from paxos.cli.task.common import open_log
 from paxos.cli.task.fields import amount_number
 from paxos.cli.task.options import log_options
-from paxos.cli.task.store import open_log
-from paxos.cli.teaching import TaughtCommand
 from paxos.input.quantities import amount_text, duration_text, moment_text
-from statemachines.machine_client import Level
-from statemachines.task_log_answers import Candidate, TaskExplanation
-from statemachines.task_log_format import DONE, POLICIES, STATES, Task
+from statemachines.common.client import Level
+from statemachines.task_log.format import DONE, POLICIES, STATES, Task
+from statemachines.task_log.responses import Candidate, TaskExplanation
 
 COST_COLUMNS = (
     *("node", "cost", "wait", "transfer", "compute"),

@@ -10,7 +10,7 @@ from typing import Any
 
 from paxos.cli.output import bytes_text, value_fields, value_text
 from paxos.input.quantities import MICRO, amount_text, duration_text, moment_text
-from statemachines.task_log_format import (
+from statemachines.task_log.format import (
     CLAIMED,
     DONE,
     LIVE,

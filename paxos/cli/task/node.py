@@ -6,20 +6,20 @@ from itertools import count
 
 import click
 
-from paxos.cli.config.store import level_option
+from paxos.cli.config.common import level_option
 from paxos.cli.connect import run
+from paxos.cli.help_examples import TaughtCommand, TaughtGroup
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes, tell_change
 from paxos.cli.output import print_json, print_table
 from paxos.cli.standard_streams import is_heard
+from paxos.cli.task.common import open_log, wait_changed
 from paxos.cli.task.fields import NODE_COLUMNS, node_fields, node_row, stats_text
 from paxos.cli.task.options import check_live, live_options, log_options, now_us
-from paxos.cli.task.store import open_log, wait_changed
-from paxos.cli.teaching import TaughtCommand, TaughtGroup
-from statemachines.machine_client import Level
-from statemachines.task_log_answers import Changed, NodeList
-from statemachines.task_log_client import TaskLogClient
+from statemachines.common.client import Level
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.responses import Changed, NodeList
 
 SPARE = ("load", "speed", "price", "lease")
 """What a terminal of 80 columns does without, the first of them first."""

@@ -8,9 +8,10 @@ from typing import Any
 
 import click
 
-from paxos.cli.config.store import level_option
+from paxos.cli.config.common import level_option
 from paxos.cli.connect import run
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.output import (
@@ -23,6 +24,7 @@ from paxos.cli.output import (
     value_text,
 )
 from paxos.cli.standard_streams import is_heard
+from paxos.cli.task.common import open_log, wait_changed
 from paxos.cli.task.fields import (
     TASK_COLUMNS,
     stats_text,
@@ -32,12 +34,10 @@ from paxos.cli.task.fields import (
     task_row,
 )
 from paxos.cli.task.options import check_live, live_options, log_options, now_us
-from paxos.cli.task.store import open_log, wait_changed
-from paxos.cli.teaching import TaughtCommand
-from statemachines.machine_client import Level
-from statemachines.task_log_answers import TaskRead
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import DEAD, DONE, STATES, Task
+from statemachines.common.client import Level
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import DEAD, DONE, STATES, Task
+from statemachines.task_log.responses import TaskRead
 
 SPARE = ("priority", "age", "attempt")
 """What a terminal of 80 columns does without, the first of them first."""

@@ -6,16 +6,16 @@ import click
 
 from paxos.cli.connect import run, silence_option
 from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import is_heard
+from paxos.cli.task.common import is_finished, open_log
 from paxos.cli.task.fields import change_fields, change_text
 from paxos.cli.task.options import log_options
-from paxos.cli.task.store import is_finished, open_log
-from paxos.cli.teaching import TaughtCommand
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import DONE, STATES, NodeChange, Task, TaskChange
-from statemachines.task_log_requests import Scope
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import DONE, STATES, NodeChange, Task, TaskChange
+from statemachines.task_log.requests import Scope
 
 
 @click.command(

@@ -24,11 +24,11 @@ import trio
 
 from paxos.cli.connect import exit_statuses, open_client
 from paxos.cli.exits import INTERRUPTED, CommandError, Exit
+from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
 from paxos.cli.service_streams import TellLost, serve_streams
 from paxos.cli.task.options import AMOUNT, DURATION, SIZE, labels, log_options
-from paxos.cli.teaching import TaughtCommand
 from paxos.cli.worker.program import (
     ProgramFailed,
     ProgramLimits,
@@ -37,17 +37,17 @@ from paxos.cli.worker.program import (
 )
 from paxos.cli.worker.progress import progress_pipe
 from paxos.client.client import Client
-from paxos.client.outcomes import RequestRefused
+from paxos.errors import RequestRefused
+from paxos.exception_groups import plain_errors
 from paxos.input.quantities import MICRO, QuantityInvalid, parse_amount
-from paxos.runtime.errors import plain_errors
 from paxos.storage.base import StorageError
-from statemachines.task_handlers import Handler, Job, NodeUnable, TaskFailed, Work
-from statemachines.task_log_client import TaskLogClient
-from statemachines.task_log_format import DEFAULT_LIMITS, NodeSpec
-from statemachines.task_log_requests import node_spec
-from statemachines.task_outbox import FileOutbox, OutboxDamaged, OutboxFailed
-from statemachines.task_worker import ANY_KIND, TaskWorker, WorkerBroken, WorkerReplaced
-from statemachines.task_worker_events import RETRY_S, WorkerEvent
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import DEFAULT_LIMITS, NodeSpec
+from statemachines.task_log.requests import node_spec
+from statemachines.worker.events import RETRY_S, WorkerEvent
+from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, Work
+from statemachines.worker.outbox import FileOutbox, OutboxDamaged, OutboxFailed
+from statemachines.worker.worker import ANY_KIND, TaskWorker, WorkerBroken, WorkerReplaced
 
 UNATTENDED = 0.6
 """How long programs run on while the worker is stopped, as a fraction of the lease. Claims are

@@ -1,0 +1,197 @@
+"""The first question to a state machine: does the same command on the same state do the same?
+
+Two fresh machines run the same commands in turn. The one that waits must stay as it is, or they
+share something; then it must give the same, or ``apply`` depends on more than its arguments. All
+that is asked later rests on this, and would blame something else.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+
+from jepsen_like.harness import properties as promises
+from jepsen_like.harness.instrumented_machine import Answer, Factory, call, state_of
+from jepsen_like.harness.properties import Asked, Broken, beside
+from jepsen_like.harness.run import Line, Run
+from jepsen_like.harness.scenario import Ask, Scenario
+from jepsen_like.harness.shared_state import Outside, kept_by_both
+from paxos.core.state_machine import Stamp, StateMachine
+from paxos.testing.state_machine_suite import stamps
+
+_MEND = "; let each machine make its own in __init__"
+
+
+ROUNDS = 30
+"""For what does not happen at every command."""
+
+
+class Apart:
+    """Asks a state machine without a cluster.
+
+    Args:
+        factory: Makes it.
+    """
+
+    def __init__(self, factory: Factory) -> None:
+        self._factory = factory
+        self._outside = Outside(factory())
+        self._sound: list[Ask] | None = None  # what was asked last, and broke nothing
+
+    def before(self, run: Callable[[Scenario], Run]) -> Callable[[Scenario], Run]:
+        """Return a way to run scenarios that asks here first, and again if ``run`` finds anything.
+
+        What happens now and then may have been missed, and then breaks any other promise.
+        """
+
+        def run_both(scenario: Scenario) -> Run:
+            if asks_of(scenario) != self._sound:
+                first = self.run(scenario)
+                if first.promise:
+                    return first
+                self._sound = asks_of(scenario)
+            found = run(scenario)
+            again = self.run(scenario, ROUNDS) if found.promise else found
+            return again if again.promise else found
+
+        return run_both
+
+    def run(self, scenario: Scenario, rounds: int = 1) -> Run:
+        """Run the commands of a scenario, up to the first that breaks a promise.
+
+        Args:
+            scenario: Nothing else of it is looked at.
+            rounds: How often at most. Commands that draw random numbers always get ``ROUNDS``.
+        """
+        for number in range(ROUNDS):
+            run, draws = self._run_once(scenario, number)
+            if run.promise or (number + 1 >= rounds and not draws):
+                break
+        return run
+
+    def _run_once(self, scenario: Scenario, round_: int) -> tuple[Run, bool]:
+        """Return a run, and whether random numbers were drawn."""
+        asks = asks_of(scenario)
+        run = Run(scenario, [Line(0, 0.0, "machine", "two state machines are made")])
+        lots = _Lots(round_)
+        with lots:
+            try:
+                pair = _Pair(self._factory, self._outside, lots)
+                for number, (ask, at) in enumerate(zip(asks, stamps(), strict=False), 1):
+                    text = f"two machines in the same state are given {Asked(ask.command)}"
+                    run.lines.append(Line(number, 0.0, "machine", text))
+                    pair.run(ask.command, at, run.lines[-1].results)
+            except Broken as broken:
+                run.promise, run.text = broken.promise, broken.text
+                run.scenario = Scenario(1, 1, tuple(asks[: len(run.lines) - 1]))
+                run.lines[-1].wrong = True
+        return run, lots.drawn
+
+
+def asks_of(scenario: Scenario) -> list[Ask]:
+    """Return the commands of a scenario, all from one client."""
+    return [Ask(1, step.command) for step in scenario.steps if isinstance(step, Ask)]
+
+
+class _Lots:
+    """Python's random numbers: other ones for each machine, and the same in every run.
+
+    So what draws them differs, and does so again when the story is replayed.
+
+    Args:
+        round_: Chooses which.
+    """
+
+    def __init__(self, round_: int) -> None:
+        self.drawn = False
+        self._next = round_ << 32
+        self._dealt: object = None
+
+    def __enter__(self) -> None:
+        self._before = random.getstate()
+
+    def __exit__(self, *_: object) -> None:
+        random.setstate(self._before)
+
+    def deal(self) -> None:
+        """Let the next numbers be others than any before."""
+        self.look()
+        self._next += 1
+        random.seed(self._next)
+        self._dealt = random.getstate()
+
+    def look(self) -> None:
+        """See whether any were drawn since."""
+        self.drawn |= self._dealt is not None and random.getstate() != self._dealt
+
+
+class _Pair:
+    """Two machines in the same state."""
+
+    def __init__(self, factory: Factory, outside: Outside, lots: _Lots) -> None:
+        self._lots = lots
+        lots.deal()
+        self._one = factory()
+        lots.deal()
+        self._other = factory()
+        self._outside = outside
+        self._state = state_of(self._other)
+        self._compare_states("two fresh state machines have")
+
+    def run(self, command: bytes, at: Stamp, results: list[str]) -> None:
+        """Run a command on both.
+
+        Raises:
+            Broken: They share something, or differ.
+        """
+        self._lots.deal()
+        first = _apply(self._one, command, at, results)
+        self._see_other_unchanged(command)
+        self._lots.deal()
+        second = _apply(self._other, command, at, results)
+        self._lots.look()
+        self._state = state_of(self._other)
+        what = f"apply is not deterministic: on the same state {Asked(command)}"
+        if first != second:
+            text = f"{what} gave {first or None} once and {second or None} once"
+            changed = self._outside.changed()
+            if changed:
+                text = f"{text}. It changed {changed}, which all machines share{_MEND}"
+                raise Broken(promises.STATE_OF_ITS_OWN, text)
+            raise Broken(promises.DETERMINISTIC, text)
+        self._compare_states(f"{what} led to")
+
+    def _see_other_unchanged(self, command: bytes) -> None:
+        before, after = self._state, state_of(self._other)
+        if before == after:
+            return
+        self._compare_readings(after)
+        shared = self._outside.changed() or kept_by_both(self._one, self._other)
+        one, two = beside(before, after)
+        text = (
+            f"{Asked(command)} changed a machine that did not run it: its snapshot went from {one}"
+            f" to {two}. They share {shared or 'something outside of both'}{_MEND}"
+        )
+        raise Broken(promises.STATE_OF_ITS_OWN, text)
+
+    def _compare_states(self, what: str) -> None:
+        state = state_of(self._one)
+        if state != self._state:
+            self._compare_readings(self._state)
+            one, two = beside(state, self._state)
+            text = f"{what} the snapshot {one} once and {two} once"
+            raise Broken(promises.DETERMINISTIC, text)
+
+    def _compare_readings(self, state: bytes) -> None:
+        """See that the other machine's snapshot is still ``state``: nothing was applied since."""
+        again = state_of(self._other)
+        if again != state:
+            one, two = beside(state, again)
+            text = f"snapshot is not deterministic: of one state it gave {one}, then {two}"
+            raise Broken(promises.DETERMINISTIC, text)
+
+
+def _apply(machine: StateMachine, command: bytes, at: Stamp, results: list[str]) -> Answer | None:
+    answer = call(machine.apply, command, at)
+    results.append(str(answer))
+    return answer

@@ -1,0 +1,64 @@
+"""Import paths of earlier releases, which keep working after their modules have moved.
+
+An old path imports the same module object as the new one, so ``isinstance`` and monkeypatching work
+across both. There is no deprecation warning, because some programs treat warnings as errors. Type
+checkers cannot see import hooks, so the wheel contains a stub for each path (``hatch_build.py``).
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+ALIASES = {
+    "paxos.client.outcomes": "paxos.errors",
+    "paxos.core.rights": "paxos.core.acl",
+    "paxos.doorbell": "paxos.net.poller",
+    "paxos.edge.judging": "paxos.edge.conflicts",
+    "paxos.fleet.checked_store": "paxos.fleet.validating_store",
+    "paxos.fleet.fitting": "paxos.fleet.json_schema",
+    "paxos.operations.plans": "paxos.operations.membership_plans",
+    "paxos.runtime.admin": "paxos.client.admin.requests",
+    "paxos.runtime.client": "paxos.client._legacy",
+    "paxos.security.revoked": "paxos.security.revocation",
+    "statemachines.config_store": "statemachines.edge_config.json_client",
+    "statemachines.edge_config_client": "statemachines.edge_config.client",
+    "statemachines.edge_config_format": "statemachines.edge_config.format",
+    "statemachines.edge_config_lease_requests": "statemachines.edge_config.lease_requests",
+    "statemachines.machine_requests": "statemachines.common.requests",
+    "statemachines.placement_assignment": "statemachines.placement.assignment",
+    "statemachines.placement_shares": "statemachines.placement.load_split",
+    "statemachines.snapshot_records": "statemachines.common.snapshot_records",
+    "statemachines.task_handlers": "statemachines.worker.handlers",
+    "statemachines.task_log_answers": "statemachines.task_log.responses",
+    "statemachines.task_log_client": "statemachines.task_log.client",
+    "statemachines.task_log_format": "statemachines.task_log.format",
+    "statemachines.task_log_requests": "statemachines.task_log.requests",
+    "statemachines.task_outbox": "statemachines.worker.outbox",
+    "statemachines.task_pipelines": "statemachines.worker.pipelines",
+    "statemachines.task_worker": "statemachines.worker.worker",
+    "statemachines.task_worker_events": "statemachines.worker.events",
+}
+"""The current path for each old one. This project's own code must use the current paths."""
+
+
+class _AliasImporter:
+    """A finder and loader for the paths in ``ALIASES``."""
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        return ModuleSpec(name, self) if name in ALIASES else None  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        # The import system returns what is in ``sys.modules`` after this call, not ``module``.
+        sys.modules[module.__name__] = import_module(ALIASES[module.__name__])
+
+
+sys.meta_path.append(_AliasImporter())

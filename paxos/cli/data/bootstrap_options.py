@@ -1,0 +1,105 @@
+"""What ``paxos restore`` and ``paxos recover`` share: where the new cluster is, what is said."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from paxos.cli.options import base_port_option, storage_option, transport_option
+from paxos.cli.output import print_json, print_line, serve_line
+
+if TYPE_CHECKING:
+    from paxos.cluster import ClusterFile, StorageKind
+    from paxos.core.acl import Rights
+    from paxos.operations.bootstrap import Founding
+
+REPLICAS_MAX = 9
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """What the options say of the new cluster.
+
+    Attributes:
+        directory: Where it will be.
+        urls: Where its nodes listen.
+        storage: What keeps the logs.
+    """
+
+    directory: Path
+    urls: tuple[str, ...]
+    storage: str
+
+    def founding(self, like: ClusterFile) -> Founding:
+        """Return it as what ``paxos.operations.bootstrap`` takes."""
+        from paxos.operations.bootstrap import Founding
+        from transports.tls_only import encrypted
+
+        storage: StorageKind = "sqlite" if self.storage == "sqlite" else "segments"
+        urls = self.urls
+        if like.tls is not None:
+            urls = tuple(encrypted(url) for url in urls)
+        return Founding(self.directory, urls, like, storage)
+
+
+def founding_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a command ``DIR`` and who the nodes of the new cluster are, as one ``Wanted``."""
+
+    @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+    @click.option(
+        "--replicas",
+        type=click.IntRange(1, REPLICAS_MAX),
+        metavar="N",
+        help="How many replicas, on this machine.",
+    )
+    @transport_option
+    @base_port_option
+    @click.option(
+        "--url", "urls", multiple=True, metavar="URL", help="Where each node listens, instead."
+    )
+    @storage_option
+    @wraps(command)
+    def with_wanted(
+        *args: Any,
+        directory: Path,
+        replicas: int | None,
+        transport: str,
+        base_port: int,
+        urls: tuple[str, ...],
+        storage: str,
+        **kwargs: Any,
+    ) -> Any:
+        from paxos.operations.bootstrap import urls_from
+
+        if (replicas is None) == (not urls):
+            raise click.UsageError("give --replicas N, or one --url for each node")
+        given = urls or tuple(urls_from(transport, base_port, replicas or 0))
+        return command(Wanted(directory, given, storage), *args, **kwargs)
+
+    return with_wanted
+
+
+def tell_founded(made: ClusterFile, through: int, as_json: bool, rights: Rights) -> None:
+    """Say what was founded, how it is run, and which rights came back."""
+    if as_json:
+        nodes = [{"node": entry.id, "url": entry.url, "data": entry.data} for entry in made.nodes]
+        fields = {"cluster_id": made.cluster, "config": str(made.path), "through": through}
+        kept = [str(each) for each in sorted(rights.grants)] if made.tls is not None else []
+        print_json(fields | {"nodes": nodes} | ({"rights": kept} if rights.grants else {}))
+        return
+    print_line(f"founded cluster {made.cluster} in {made.path}; it goes on after slot {through}")
+    for entry in made.nodes:
+        print_line(f"  {serve_line(made.path, entry.id)}    # {entry.url}")
+    if rights.grants and made.tls is None:
+        print_line(
+            "  its rights are left out: nobody can prove a name here, and all may do everything"
+        )
+    elif rights.grants:
+        print_line("  these rights came back (`paxos access list`):")
+        for grant in sorted(rights.grants):
+            print_line(f"    {grant}")

@@ -1,0 +1,101 @@
+"""Commands whose help ends with examples that can be typed as they stand.
+
+The examples are data, not prose: a test runs every one of them against a cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from paxos.cli.dash_arguments import mark_values, unmark
+from paxos.cli.suggestions import meant
+
+Example = tuple[str, str]
+"""(what it does, the line to type)"""
+
+
+def _write_examples(formatter: click.HelpFormatter, examples: Sequence[Example]) -> None:
+    if not examples:
+        return
+    with formatter.section("Examples"):
+        for purpose, line in examples:
+            formatter.write(f"{'':{formatter.current_indent}}# {purpose}\n")
+            formatter.write(f"{'':{formatter.current_indent}}{line}\n")
+
+
+class TaughtCommand(click.Command):
+    """A command with examples.
+
+    Args:
+        examples: Shown at the end of ``--help``, as they stand.
+        any_text: How many of its arguments may be any text, even one that looks like an option.
+    """
+
+    def __init__(
+        self, *args: Any, examples: Sequence[Example] = (), any_text: int = 0, **kwargs: Any
+    ) -> None:
+        super().__init__(*args, **kwargs)
+        self.examples = examples
+        self.any_text = any_text
+
+    def make_parser(self, ctx: click.Context) -> Any:
+        """Return click's parser, to which an argument like -5 is no option."""
+        parser = super().make_parser(ctx)
+        parse = parser.parse_args
+
+        def parse_args(args: list[str]) -> Any:
+            try:
+                found, rest, order = parse(mark_values(self, args, self.any_text))
+            except click.NoSuchOption as error:
+                if not self.any_text:
+                    raise
+                text = f"{error.message} If it is a value, write -- in front of it."
+                raise click.NoSuchOption(
+                    error.option_name, text, error.possibilities, ctx
+                ) from None
+            return {name: unmark(value) for name, value in found.items()}, unmark(rest), order
+
+        parser.parse_args = parse_args  # type: ignore[method-assign]
+        return parser
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the examples, then what else there is to say."""
+        _write_examples(formatter, self.examples)
+        super().format_epilog(ctx, formatter)
+
+
+class TaughtGroup(click.Group):
+    """A group with examples; its commands have their own.
+
+    Args:
+        examples: Shown at the end of ``--help``, as they stand.
+    """
+
+    command_class = TaughtCommand
+
+    def __init__(self, *args: Any, examples: Sequence[Example] = (), **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.examples = examples
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        """Return the commands in the order they were made."""
+        return list(self.commands)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command, or say which one was probably meant."""
+        names = self.list_commands(ctx)
+        if args and args[0] not in names and not args[0].startswith("-"):
+            likely = " or ".join(f"`{line}`" for line in meant(args[0], names, ctx))
+            way = f"did you mean {likely}?" if likely else f"there are {', '.join(names)}"
+            ctx.fail(f"no command {args[0]!r}: {way}")
+        return super().resolve_command(ctx, args)
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the examples, then what else there is to say."""
+        _write_examples(formatter, self.examples)
+        super().format_epilog(ctx, formatter)

@@ -1,0 +1,1 @@
+"""The background thread that runs the trio client for asyncio and blocking callers."""

@@ -1,0 +1,1 @@
+"""The blocking client, a facade over the trio client in its own thread."""

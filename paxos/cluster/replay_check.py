@@ -1,0 +1,132 @@
+"""A start-up check that the current code can still decode the commands in a node's log.
+
+A replay treats a command that it cannot decode as refused. After a class or a state machine is
+renamed, a restart would therefore drop acknowledged writes without an error. But a log also holds
+commands that really were refused as unknown, and those must not block a start. To distinguish the
+two, the data directory keeps the command schemas of the last start in ``machines.json``.
+
+The check only reads the directory, and runs only when a schema has changed.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Protocol, runtime_checkable
+
+from paxos import codec
+from paxos.cluster import write_durably
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.ids import Slot
+from paxos.core.messages import Submit
+from paxos.core.records import replay
+from paxos.core.state_machine import StateMachine
+from paxos.core.value import Value
+from paxos.storage.base import StorageError
+from paxos.storage.read_only import read_directory
+
+SCHEMAS_NAME = "machines.json"
+
+Schemas = dict[str, dict[str, Any] | None]
+"""The command schema of each state machine; None for a machine that has none."""
+
+
+@runtime_checkable
+class HasCommandSchema(Protocol):
+    """A state machine that can describe the commands that it decodes."""
+
+    def command_schema(self) -> dict[str, Any]:
+        """Return a JSON description of all commands."""
+
+    def replay_error(self, command: bytes, previous: dict[str, Any] | None) -> str:
+        """Return why ``command`` cannot be decoded as under the ``previous`` schema, or ``""``."""
+
+
+def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> None:
+    """Check a locked data directory before its log is loaded, then record the schemas. Blocking.
+
+    Raises:
+        ConfigurationInvalid: The code cannot replay the log. Nothing was changed.
+        StorageError: The directory cannot be read or written.
+    """
+    current = _schemas_of(machines)
+    previous = _read_schemas(directory)
+    if previous == current:
+        return
+    if previous or (previous is None and any(current.values())):
+        loaded = read_directory(directory).loaded
+        held = replay(loaded.records, compacted_through=loaded.compacted_through).held
+        after = 0 if loaded.snapshot is None else loaded.snapshot.through
+        # Undecided slots count too: the last decisions of a run reach the disk only later.
+        values = {slot: each.value for slot, each in held.items() if slot > after}
+        check_values(directory, machines, values)
+    path = directory / SCHEMAS_NAME
+    try:
+        path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
+        write_durably(path, json.dumps(current))
+    except OSError as error:
+        raise StorageError(f"{path}: cannot be written: {error.strerror or error}") from error
+
+
+def check_values(
+    directory: Path, machines: Mapping[str, StateMachine], values: Mapping[Slot, Value]
+) -> None:
+    """Check that ``machines`` decode ``values`` as the code that last ran in ``directory`` did.
+
+    Raises:
+        ConfigurationInvalid: They do not. The text names the first such command.
+        StorageError: The recorded schemas cannot be read.
+    """
+    previous = _read_schemas(directory)
+    typed = {name: each for name, each in machines.items() if isinstance(each, HasCommandSchema)}
+    for slot, value in sorted(values.items()):
+        for submit in codec.unpack_batch(value.commands) if value.stamp is not None else ():
+            if not isinstance(submit, Submit):
+                continue
+            name = submit.machine
+            if previous is not None and name not in previous:
+                continue
+            if previous is not None and name not in machines:
+                raise _refusal(directory, name, slot, "this node does not run it", is_certain=True)
+            if name in typed:
+                schema = None if previous is None else previous[name]
+                for command in submit.commands:
+                    if why := typed[name].replay_error(command, schema):
+                        raise _refusal(directory, name, slot, why, is_certain=schema is not None)
+
+
+def _schemas_of(machines: Mapping[str, StateMachine]) -> Schemas:
+    return {
+        name: machine.command_schema() if isinstance(machine, HasCommandSchema) else None
+        for name, machine in machines.items()
+    }
+
+
+def _read_schemas(directory: Path) -> Schemas | None:
+    """Return the recorded schemas: None if the file is missing or corrupt, {} if it is empty."""
+    path = directory / SCHEMAS_NAME
+    try:
+        schemas: Schemas = json.loads(path.read_bytes().strip() or b"{}")
+    except (FileNotFoundError, ValueError):
+        return None  # without a usable record the check is stricter, and the file is rewritten
+    except OSError as error:
+        raise StorageError(f"{path}: cannot be read: {error.strerror or error}") from error
+    return schemas
+
+
+def _refusal(
+    directory: Path, machine: str, slot: Slot, why: str, *, is_certain: bool
+) -> ConfigurationInvalid:
+    text = (
+        f"state machine {machine!r} cannot replay slot {slot} of the log in {directory}: {why}."
+        " Running this code would lose acknowledged writes, so nothing was changed. Restore the"
+        " previous name and definition. To retire a command, stop using it and run `paxos snapshot`"
+        " with the previous code first"
+    )
+    if not is_certain:
+        text += (
+            ". If the state machine is unchanged, the command was refused when it was sent: confirm"
+            f" that by creating the empty file {directory / SCHEMAS_NAME}"
+        )
+    return ConfigurationInvalid(text)

@@ -1,0 +1,1 @@
+"""Detection of replicas whose states differ, and of the first command that differed."""

@@ -1,0 +1,1 @@
+"""Linearizable reads (the read barrier, ReadIndex in Raft) and bounded-staleness reads."""

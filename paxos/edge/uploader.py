@@ -1,0 +1,275 @@
+"""Sends a site's waiting writes up, in order, and finds out what became of each exactly once.
+
+One transaction is under way at a time. It holds if the site's *mark*, a key of its own in its
+scope, is that of the write before, and each key stands where the write was made on; it sets the
+mark to this write's. So whatever was lost, late or doubled on the way, the mark's history says what
+was judged. Where keys were changed meanwhile, a rule of the user's decides, and a second
+transaction on the same mark carries that out: it sets them as the rule says, or files what the site
+wanted under the site's conflicts.
+
+The value of the mark is the write's idempotency key, followed by one byte for the outcome.
+
+It knows no link: whoever runs it does so while there is one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from paxos.core.state_machine import CommandFailed
+from paxos.edge.conflicts import Conflict, Judged, Rules, value_of
+from paxos.edge.quota import retry_while_full
+from paxos.logging.setup import NodeLog
+from statemachines.common.client import MachineClient
+from statemachines.config_copy.requests import Item, decode_head, head_query, judge_command
+from statemachines.edge_config.client import (
+    Condition,
+    Delete,
+    EdgeConfigClient,
+    Event,
+    KeyValue,
+    Put,
+    json_value,
+)
+from statemachines.edge_config.format import JSON
+from statemachines.edge_config.json_client import plain
+
+DONE, OTHERWISE, ASIDE = b"w", b"o", b"a"
+"""How a mark ends: the cluster took a write, or what a rule made of it, or it was put aside."""
+
+
+class Head(NamedTuple):
+    """The first write that waits; see ``statemachines.config_copy.outbox.Write``."""
+
+    number: int
+    mark: bytes
+    time: int
+    changes: tuple[Item, ...]
+    is_plain: bool
+    bases: tuple[tuple[str, int | None], ...]
+    before: bytes | None
+
+    @property
+    def idempotency_key(self) -> bytes:
+        """Identifies this write in the cluster.
+
+        Equal writes in one batch have the same ``mark``, and copies of a directory reuse numbers.
+        Only the pair is unique.
+        """
+        return self.mark + self.number.to_bytes(8)
+
+    def operations(self) -> list[Put | Delete]:
+        """Return what it does."""
+        return [
+            Delete(key) if value is None else Put(key, value, content_type)
+            for key, value, content_type in self.changes
+        ]
+
+
+class _Refused(Exception):
+    """The cluster refuses a write whatever its keys are; the text says why."""
+
+
+class Sender:
+    """Sends the writes of one edge.
+
+    Args:
+        upstream: The cluster.
+        local: The edge's own replica.
+        machine: The name of the configuration, in both.
+        area: What the site's own keys begin with, in its scope.
+        log: Is told of conflicts.
+        rules: Decide them.
+        tell: Is told what became of each write, before the edge's own disk is. So after a crash it
+            may be told again, and it is never left out.
+    """
+
+    def __init__(
+        self,
+        upstream: MachineClient,
+        local: MachineClient,
+        machine: str,
+        area: str,
+        log: NodeLog,
+        rules: Rules,
+        tell: Callable[[Judged], object],
+    ) -> None:
+        self._config = EdgeConfigClient(upstream, machine)
+        self._local = local
+        self._machine = machine
+        self._area = area
+        self._mark = f"{area}mark"
+        self._log = log
+        self._rules = rules
+        self._tell = tell
+
+    async def run(self) -> None:
+        """Send for ever."""
+        while True:
+            _, data = await self._local.watch_once(self._machine, head_query())
+            await self.send(Head(*decode_head(data)))
+
+    async def send(self, head: Head) -> None:
+        """Have one write judged; whatever is left to do is found by the next try."""
+        try:
+            if all(base is not None for _, base in head.bases):
+                there = [Condition(key, "revision", "==", base) for key, base in head.bases]
+                if await self._try(head, there, head.operations(), DONE):
+                    return
+            if head.is_plain and await self._settle(head):
+                return
+        except _Refused as refusal:
+            self._log.warning("a write of this site was refused", why=str(refusal))
+        await self._try(head, [], self._filed(head), ASIDE)
+
+    async def _settle(self, head: Head) -> bool:
+        """Do what the rules say of keys that were changed; return whether they settle it."""
+        bases = dict(head.bases)
+        while True:
+            then: list[Put | Delete] = []
+            there: list[Condition] = []
+            for operation in head.operations():
+                key = operation.key
+                found = (await self._config.get(key)).item
+                at = 0 if found is None else found.mod_revision
+                there.append(Condition(key, "revision", "==", at))
+                settled: Put | Delete | None = operation
+                if bases[key] != at:
+                    settled = self._rules.settle(await self._conflict(head, operation, found))
+                if settled is None:
+                    return False
+                then.append(settled)
+            how = DONE if then == head.operations() else OTHERWISE
+            if await self._try(head, there, then, how):
+                return True
+
+    async def _conflict(
+        self, head: Head, operation: Put | Delete, found: KeyValue | None
+    ) -> Conflict:
+        changed = None if found is None else found.time / 1e6
+        if found is None:
+            for event in await self._history(operation.key):
+                changed = event.time / 1e6  # the last one deleted it
+        return Conflict(operation, _plain(found), head.time / 1e6, changed)
+
+    async def _try(
+        self, head: Head, there: Sequence[Condition], then: Sequence[Put | Delete], how: bytes
+    ) -> bool:
+        """Have the cluster do something for a write; return whether that write needs no more.
+
+        Raises:
+            _Refused: It will never do that.
+        """
+        # After an equal write of 0.3.0, the condition on the mark cannot detect a repeated upload.
+        if _key_in(head.before) == head.mark and await self._look(head):
+            return True
+        mark = head.idempotency_key + how
+        conditions = [Condition(self._mark, "value", "==", head.before), *there]
+        upload = partial(self._config.transaction, conditions, [*then, Put(self._mark, mark)])
+        try:
+            result = await retry_while_full(upload, self._log)
+        except CommandFailed as refusal:
+            if how == ASIDE:
+                raise
+            raise _Refused(str(refusal)) from None
+        if result.succeeded:
+            await self._judge(head, mark, result.revision)
+            return True
+        return await self._look(head)
+
+    async def _look(self, head: Head) -> bool:
+        """Say whether a write was judged already, or the mark changed: its history tells."""
+        events = await self._history(self._mark)
+        own = [event for event in events if _key_in(event.value) == head.idempotency_key]
+        if not own and await self._was_uploaded_by_0_3_0(head, events):
+            own = events[-1:]
+        if own:
+            assert own[0].value is not None
+            await self._judge(head, own[0].value, own[0].revision)
+            return True
+        now = events[-1].value if events else None
+        if now == head.before:
+            return False  # it is the keys that have changed
+        self._log.warning(
+            "this site's mark was changed: its directory was copied, or the cluster restored"
+        )
+        await self._note(0, None, now)
+        return True
+
+    async def _was_uploaded_by_0_3_0(self, head: Head, events: Sequence[Event]) -> bool:
+        """Return whether the last change of the mark is an upload of ``head`` by release 0.3.0.
+
+        That release used ``head.mark`` alone as the idempotency key, so a match may belong to an
+        equal earlier write. It had one write in flight at most, so only the last event can count.
+        If the evidence is ambiguous, the result is False: the write then meets the conflict rules
+        and is not dropped.
+        """
+        seen = max((base or 0 for _, base in head.bases), default=0)
+        matches = [e for e in events if e.revision > seen and _key_in(e.value) == head.mark]
+        if not matches or matches[-1] is not events[-1]:
+            return False
+        last = matches[-1]
+        if last.value == head.mark + ASIDE:  # the name of a saved conflict has the write's number
+            return (await self._config.get(self._file(head))).item is not None
+        # Each upload changes the mark once, so its version is the number of the last upload. It is
+        # lower if writes were skipped earlier; a single new match is unambiguous even then.
+        return last.version == head.number or (len(matches) == 1 and last.value != head.before)
+
+    async def _history(self, key: str) -> list[Event]:
+        events: list[Event] = []
+        after: int | None = 0
+        while after is not None:
+            page = await self._config.history(key, after)
+            events += page.events
+            after = page.next_after
+        return events
+
+    async def _judge(self, head: Head, mark: bytes, at: int) -> None:
+        """Tell, and then note, what a mark says of a write: it was set at this revision."""
+        wanted = {each.key: value_of(each) for each in head.operations()}
+        if mark.endswith(DONE):
+            self._tell(Judged(wanted, at, {}))
+            await self._note(head.number, at, mark)
+            return
+        found = {key: _plain((await self._config.get(key)).item) for key in wanted}
+        keys = ", ".join(wanted)
+        if mark.endswith(OTHERWISE):
+            self._log.info("a write came too late, and a rule settled it", keys=keys)
+            self._tell(Judged(wanted, at, found))
+        else:
+            kept_as = self._file(head)
+            self._log.warning("a write of this site was put aside", keys=keys, kept_as=kept_as)
+            self._tell(Judged(wanted, None, found, kept_as))
+        await self._note(head.number, None, mark)
+
+    async def _note(self, number: int, revision: int | None, before: bytes | None) -> None:
+        await self._local.execute(self._machine, judge_command(number, revision, before))
+
+    def _file(self, head: Head) -> str:
+        """Name where a conflict is kept; another copy of this site may have one of its number."""
+        return f"{self._area}conflicts/{head.number}-{head.mark.hex()[:8]}"
+
+    def _filed(self, head: Head) -> list[Put | Delete]:
+        """Return what keeps a write that came too late: its keys, and each value as it was."""
+        at = self._file(head)
+        names = {
+            key: None if value is None else f"{at}/{place}"
+            for place, (key, value, _) in enumerate(head.changes)
+        }
+        values = [
+            Put(f"{at}/{place}", value, content_type)
+            for place, (_, value, content_type) in enumerate(head.changes)
+            if value is not None
+        ]
+        return [Put(at, json_value(names), JSON), *values]
+
+
+def _key_in(mark: bytes | None) -> bytes | None:
+    """Return the idempotency key in a value of the site's mark."""
+    return None if mark is None else mark[:-1]
+
+
+def _plain(item: KeyValue | None) -> Any:
+    return None if item is None else plain(item.value, item.content_type)

@@ -1,0 +1,1 @@
+"""Structured logging: structlog setup, rate limits, escaping and the flight recorder."""

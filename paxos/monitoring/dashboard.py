@@ -1,0 +1,247 @@
+"""The page that shows a whole cluster, ``/``, and the document that it is drawn from.
+
+Owns what is asked for it, and that many who look cost no more than one. The page itself is a file
+beside this one; nothing that it shows can change anything.
+
+The node reads with its own permissions, and the port has no authentication. So unless the operator
+opts in, a cluster with TLS or ACLs has every stored value redacted here.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from base64 import b64encode
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from hashlib import sha256
+from importlib.resources import files
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from paxos import service
+from paxos.core.state_machine import StateMachine
+from paxos.errors import NoReplicaReachable, RequestFailed, RequestRefused
+from paxos.fleet.sites import STATES as SITE_STATES
+from paxos.fleet.sites import Sites, site_fields
+from paxos.monitoring.http import Page
+from paxos.operations.diagnostics import Finding, different_states, findings
+from paxos.operations.live import LiveCluster
+from paxos.operations.status import answers_of, cluster_document
+from paxos.runtime.options import HttpValues
+from paxos.runtime.redaction import HIDDEN, redacted_status
+from statemachines.edge_config.client import EdgeConfigClient
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import NODE_STATES, STATES
+from statemachines.task_log.machine import TaskLog
+
+if TYPE_CHECKING:
+    from paxos.client.client import Client
+    from paxos.runtime.node import Node
+
+EVERY_S = 1.0
+"""Whoever asks sooner after another is told the same."""
+
+SITES_EVERY_S = 10.0
+"""Likewise for the sites of a fleet: all keys are looked at for them."""
+
+PAUSE = 50
+"""How many times as long as a look at the sites took it is not repeated."""
+
+SITES_MAX = 100
+"""Sites that are shown, those with trouble first."""
+
+TIMEOUT_S = 2.0
+"""For a replica that hangs: the rest is shown without it."""
+
+
+class ClusterPage:
+    """What one node shows of its cluster.
+
+    Args:
+        node: The node.
+        machines: Its state machines.
+        client: A client of the cluster that reads this node's own state.
+        transport_for: Finds the transport for a URL.
+        values: Whether to show stored values; "auto" shows them until the cluster has ACLs.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        machines: Mapping[str, StateMachine],
+        client: Client,
+        transport_for: service.TransportFor,
+        values: HttpValues = "auto",
+    ) -> None:
+        self._values = values
+        self._node = node
+        self._machines = machines
+        self._client = client
+        self._transport_for = transport_for
+        self._html = files(__package__).joinpath("cluster.html").read_bytes()
+        self._policy = _policy(self._html.decode())
+        self._one_at_a_time = trio.Lock()
+        self._latest = b""
+        self._until = 0.0
+        self._fleets: dict[str, _Fleet] = {}
+
+    async def page(self) -> Page:
+        """Return the page; it asks for the document by itself."""
+        return Page(200, self._html, "text/html; charset=utf-8", self._policy)
+
+    async def document(self) -> Page:
+        """Return the state of the cluster as JSON: that of ``paxos status --json``, and more."""
+        async with self._one_at_a_time:
+            if trio.current_time() >= self._until:
+                self._latest = json.dumps(await self._look(), ensure_ascii=False).encode()
+                self._until = trio.current_time() + EVERY_S
+            return Page(200, self._latest, "application/json")
+
+    async def _look(self) -> dict[str, Any]:
+        own = self._node.status()
+        live = LiveCluster([self._node.url], own["cluster_id"], TIMEOUT_S, self._transport_for)
+        told = await live.ask_members()
+        machine_findings: list[Finding] = []
+        machines = await self._machines_document(machine_findings)
+        # Decided after all reads, so that nothing written after the first grant gets through.
+        hides = self._values == "hide" or (self._values == "auto" and self._node.has_acls)
+        if hides:
+            told = {
+                url: each if isinstance(each, str) else redacted_status(each)
+                for url, each in told.items()
+            }
+            machines["fleets"] = {
+                name: fleet | {"sites": [_redacted_site(site) for site in fleet["sites"]]}
+                for name, fleet in machines["fleets"].items()
+            }
+        answers = answers_of(told, {})
+        document = cluster_document(own["cluster_id"], answers)
+        found = findings(document, answers)
+        different = different_states(document)
+        if different:
+            found.insert(0, different)
+        found += machine_findings
+        return {
+            **document,
+            "asked": self._node.id,
+            "time": time.time(),
+            "values_hidden": hides,
+            "findings": [finding._asdict() for finding in found],
+            **machines,
+        }
+
+    async def _machines_document(self, found: list[Finding]) -> dict[str, Any]:
+        """Say what the configurations and task logs hold, as far as this node can tell now.
+
+        ``found`` gets what this node may not see, where the cluster has rights.
+        """
+        configurations: dict[str, Any] = {}
+        fleets: dict[str, Any] = {}
+        tasks: dict[str, Any] = {}
+        for name, machine in self._machines.items():
+            try:
+                if isinstance(machine, EdgeConfig):
+                    stats = await EdgeConfigClient(self._client, name).stats("local")
+                    configurations[name] = {"keys": stats.keys, "revision": stats.revision}
+                    fleet = self._fleets.setdefault(name, _Fleet(self._client, name))
+                    if sites := await fleet.document():
+                        fleets[name] = sites
+                elif isinstance(machine, TaskLog):
+                    tasks[name] = await _tasks(TaskLogClient(self._client, name))
+            except RequestFailed as error:  # no permission, or an edge that has only some keys
+                text, _, remedy = str(error).partition("; ")
+                found.append(Finding(f"{name} is not shown: {text}", remedy))
+            except (NoReplicaReachable, RequestRefused):
+                pass  # a replica that fetches its state has nothing to tell of it yet
+        return {"configurations": configurations, "fleets": fleets, "tasks": tasks}
+
+
+class _Fleet:
+    """The sites of one configuration, as this node's own state has them.
+
+    Args:
+        client: A client that reads this node's state.
+        machine: The name of the configuration.
+    """
+
+    def __init__(self, client: Client, machine: str) -> None:
+        # A hundred thousand keys take a quarter of a second, in which a node must not stand still.
+        self._sites = Sites(client, machine, "local", trio.to_thread.run_sync)
+        self._latest: dict[str, Any] = {}
+        self._until = 0.0
+
+    async def document(self) -> dict[str, Any]:
+        """Return how many sites are in which state, and those to show; empty if there are none."""
+        if trio.current_time() >= self._until:
+            began = trio.current_time()
+            found = await self._sites.read()
+            counts = Counter(site.state for site in found)
+            states = {state: counts[state] for state in SITE_STATES if counts[state]}
+            shown = [site_fields(site) for site in found[:SITES_MAX]]
+            self._latest = {"states": states, "sites": shown} if found else {}
+            now = trio.current_time()
+            self._until = now + max(SITES_EVERY_S, PAUSE * (now - began))
+        return self._latest
+
+
+def _redacted_site(site: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a site with the names of its settings, but no values and no text of its programs."""
+    return {
+        **site,
+        "detail": site["detail"] and HIDDEN,
+        "drifts": [drift | {"wanted": HIDDEN, "runs": HIDDEN} for drift in site["drifts"]],
+        "runs": dict.fromkeys(site["runs"], HIDDEN),
+    }
+
+
+async def _tasks(log: TaskLogClient) -> dict[str, Any]:
+    stats = await log.stats("local")
+    nodes = (await log.nodes("local")).nodes
+    return {
+        "states": dict(zip(STATES.values(), stats.states, strict=True)),
+        "nodes": [
+            {
+                "name": node.spec.name,
+                "state": NODE_STATES[node.state],
+                "drained": node.drained,
+                "claimed": node.claimed,
+                "queued": node.queued,
+            }
+            for node in nodes
+        ],
+    }
+
+
+def _policy(html: str) -> str:
+    """Allow the browser what stands in the page itself, and to ask this node: nothing else."""
+    allowed = {
+        part: " ".join(
+            f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
+            for text in re.findall(f"<{part}>(.*?)</{part}>", html, re.DOTALL)
+        )
+        for part in ("script", "style")
+    }
+    return (
+        f"default-src 'none'; connect-src 'self'; script-src {allowed['script']};"
+        f" style-src {allowed['style']}; frame-ancestors 'none'"
+    )
+
+
+@asynccontextmanager
+async def looking(
+    node: Node,
+    machines: Mapping[str, StateMachine],
+    transport_for: service.TransportFor,
+    values: HttpValues = "auto",
+) -> AsyncIterator[ClusterPage]:
+    """Have what a node shows of its cluster inside the context."""
+    cluster = node.status()["cluster_id"]
+    async with service.open_client(
+        [node.url], cluster=cluster, near=node.url, timeout=TIMEOUT_S, transport_for=transport_for
+    ) as client:
+        yield ClusterPage(node, machines, client, transport_for, values)

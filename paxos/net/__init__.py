@@ -1,0 +1,1 @@
+"""Networking shared by nodes and clients: poller, handshake, peer identity, connection quotas."""

@@ -1,0 +1,166 @@
+"""What is wrong with a cluster, in words, the worst first, each with what mends it.
+
+It is made of what the replicas say about themselves (``paxos.operations.status``), and of nothing
+else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS
+from paxos.net.handshake import MUST_BE_THE_SAME, WENT_BACK
+from paxos.operations.status import NodeAnswer, differing
+
+QUOTA_WARNING = 0.8
+"""The share of a state quota above which the status warns."""
+
+
+class Finding(NamedTuple):
+    """Something that a person should know.
+
+    Attributes:
+        text: What it is.
+        remedy: What to do about it, with the command; empty if it passes by itself.
+        is_urgent: Whether somebody must look at it now: ``paxos status --check`` fails.
+    """
+
+    text: str
+    remedy: str = ""
+    is_urgent: bool = False
+
+
+def findings(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> list[Finding]:
+    """Return what is wrong with a cluster.
+
+    Args:
+        document: Made by ``overview.cluster_document``.
+        answers: What it was made of.
+    """
+    found = [*_of_cluster(document, answers), *_of_limits(document), *_of_nodes(answers)]
+    return sorted(found, key=lambda each: not each.is_urgent)
+
+
+def different_states(document: Mapping[str, Any]) -> Finding | None:
+    """Return that replicas have different states, if they do: worse than all other findings."""
+    difference = differing(document["nodes"])
+    if not difference:
+        return None
+    remedy = (
+        "A state machine must give equal results on every node: no clock, no random numbers, the"
+        " same release everywhere. Mend it, then replace the nodes that are wrong with"
+        " `paxos member replace`."
+    )
+    return Finding(f"STATES DIFFER: {difference}", remedy, is_urgent=True)
+
+
+def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> Iterator[Finding]:
+    nodes = [node for node in document["nodes"] if node["reachable"]]
+    members = {each["node"]: each for each in (document["configuration"] or {}).get("members", ())}
+    silent = {answer.node: answer for answer in answers if answer.document is None}
+    if not any(node["role"] == "leader" for node in nodes):
+        remedy = (
+            "a quorum of the voters must run: start those that do not answer"
+            if silent
+            else "an election takes a moment; if it lasts, the replicas' logs say why"
+        )
+        yield Finding("no replica leads, so writes wait", remedy, is_urgent=True)
+    heard = {node["node"] for node in nodes}
+    for node in sorted(members.keys() - heard):
+        silent.setdefault(node, NodeAnswer(members[node].get("url", ""), node, None, ""))
+    for node, answer in silent.items():
+        part = members.get(node, {}).get("part", "")
+        yield _silent(answer, part)
+
+
+def _of_limits(document: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report a pending ``paxos upgrade``, and quotas that are full or nearly full."""
+    feature = (document["configuration"] or {}).get("feature")
+    nodes = [node for node in document["nodes"] if node["reachable"]]
+    if feature is None or any(node["is_edge"] for node in nodes):
+        return
+    if feature < FEATURE_OWNERS:
+        yield Finding(
+            f"the cluster is at feature level {feature}: leases have no owners, the permissions"
+            " `claim` and `submit` can read every state machine, and quotas are not enforced",
+            "upgrade every node, then run `paxos upgrade`",
+        )
+    latest = max(nodes, key=lambda node: (bool(node["quotas"]), node["applied_through"]))
+    for machine, usage in (latest["quotas"] or {}).items():
+        share = usage["state_bytes"] / usage["state_bytes_max"]
+        if share > QUOTA_WARNING:
+            is_full = share >= 1 and feature >= FEATURE_QUOTAS
+            yield Finding(
+                f"state machine {machine} uses {share:.0%} of its quota"
+                + (" and refuses new data" if is_full else ""),
+                f"delete data, or raise the quota: `paxos quota --machine {machine} --state SIZE`",
+                is_urgent=is_full,
+            )
+
+
+def _silent(answer: NodeAnswer, part: str) -> Finding:
+    node, url = answer.node, answer.url
+    who = url if node is None else f"{part or 'node'} {node}"
+    why = answer.reason.removeprefix(f"{url}: ")
+    text = f"{who} does not answer" + (f" at {url}" * (node is not None) if url else "")
+    return Finding(
+        f"{text}: {why}" if why else text,
+        ""
+        if node is None
+        else f"start it there: `paxos serve --node {node}`; if its machine or its data is lost:"
+        f" `paxos member replace {node} --url URL DIR`",
+        is_urgent=part in ("voter", "witness"),
+    )
+
+
+def _of_nodes(answers: Sequence[NodeAnswer]) -> Iterator[Finding]:
+    for answer in answers:
+        if answer.document is not None:
+            name = f"node {answer.document['node']}"
+            for finding in of_node(answer.document):
+                yield finding._replace(text=f"{name}: {finding.text}")
+
+
+def of_node(document: Mapping[str, Any]) -> Iterator[Finding]:
+    """Say what a person should know of a node that answers, beside its figures."""
+    node = document["node"]
+    if document["disk_full"]:
+        yield Finding(
+            "its disk is full, so it takes no writes",
+            "make room there, and it goes on by itself; `paxos snapshot` frees part of its log",
+            is_urgent=True,
+        )
+    if document.get("damage"):
+        ranges = ", ".join(f"{first} to {last}" for first, last in document["unknown"])
+        doubt = f"; slots in doubt: {ranges}" if ranges else ""
+        places = len(document["damage"])
+        yield Finding(
+            f"damaged in {places} place{'s' * (places > 1)}, and being mended{doubt}",
+            f"`paxos scrub --node {node}` there names them; replace a disk that is damaged twice",
+        )
+    certificate = document.get("certificate")
+    if certificate and certificate["warning"]:
+        yield Finding(certificate["warning"], "`paxos cert renew` where the authority's key is")
+    if document.get("snapshot_trouble"):
+        yield Finding(
+            f"it took no snapshot: {document['snapshot_trouble']}",
+            f"its log grows until it can: mend that, then `paxos snapshot --node {node}`",
+        )
+    for peer, why in (document.get("troubles") or {}).items():
+        # Of those that are merely out of reach the table tells.
+        is_refused = why.startswith(WENT_BACK) or why.endswith(MUST_BE_THE_SAME)
+        if is_refused or int(peer) in document["peers"]:
+            yield Finding(f"as to node {peer}: {why}")
+    fetching = document.get("fetching")
+    if fetching:
+        done = 100 * fetching["offset"] // max(1, fetching["size"])
+        yield Finding(f"it fetches a snapshot from node {fetching['from']}: {done} %")
+    if document.get("change"):
+        yield Finding(f"a change of members is under way: {document['change']}")
+    if document.get("removed"):
+        is_done = document.get("may_be_deleted")
+        then = (
+            "its directory may be deleted" if is_done else "it ends once nobody needs it any more"
+        )
+        yield Finding(f"it was removed from the cluster: {then}")

@@ -1,0 +1,227 @@
+"""Looks at a machine, and at what a cluster file says, for what would go wrong later.
+
+Each check says what it found, and what somebody should do about it. They read; only to measure a
+sync is something written, beside the data and gone afterwards.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+import resource
+import shutil
+import statistics
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+from paxos.cluster import ClusterFile
+from paxos.net.peer_identity import Identity
+from paxos.operations.diagnostics import Finding
+from paxos.security.credentials import day, warning
+from transports import ENCRYPTED
+
+IN_MEMORY = frozenset({"tmpfs", "ramfs"})
+OVER_A_NETWORK = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse.glusterfs"})
+
+MOUNTS = Path("/proc/self/mounts")
+"""Where Linux tells what lies on which file system."""
+
+SYNCS = 20
+SYNC_SLOW_S = 0.02
+"""Every write waits for a sync: 1 ms on a solid-state disk, 10 on one that spins."""
+
+ROOM_MIN = 1 << 30
+"""Bytes: a piece of log, and two snapshots of a small state."""
+
+FILES_SPARE = 256
+"""Open files of a node beside one for each client."""
+
+CLOCKS_APART_S = 1.0
+"""Agreement needs no clocks, but the dates that state machines see come from them."""
+
+
+class Check(NamedTuple):
+    """Something that was looked at: what, how it is, and what should be done about it."""
+
+    what: str
+    found: str
+    findings: tuple[Finding, ...] = ()
+
+
+# --- the file -----------------------------------------------------------------------------------
+
+
+def addresses(cluster: ClusterFile) -> Check:
+    """Look for addresses at which others cannot reach a node."""
+    parts = {entry.id: urlsplit(entry.url) for entry in cluster.nodes}
+    hosts = {node: part.hostname or "localhost" for node, part in parts.items()}
+    return Check(
+        "addresses",
+        ", ".join(dict.fromkeys(hosts.values())),
+        tuple(_wrong_addresses(cluster, hosts)),
+    )
+
+
+def _wrong_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator[Finding]:
+    for url, count in Counter(entry.url for entry in cluster.nodes).items():
+        if count > 1:
+            yield Finding(f"{count} nodes have the address {url}", "give each its own port")
+    for node, host in hosts.items():
+        if _is(host, "is_unspecified"):
+            yield Finding(
+                f"node {node} has the address {host}, which nobody can dial",
+                "name the machine; `paxos serve --url` says where it listens, if that is another",
+            )
+    local = [
+        node for node, host in hosts.items() if host == "localhost" or _is(host, "is_loopback")
+    ]
+    if len(local) == len(hosts):
+        return
+    if local:
+        yield Finding(
+            f"only its own machine reaches node {', '.join(map(str, local))} at a loopback address",
+            "name the machine; in a cluster that has run: `paxos member update N --url URL`",
+        )
+    if any(urlsplit(entry.url).scheme not in ENCRYPTED for entry in cluster.nodes):
+        yield Finding(
+            "nothing is encrypted between the machines, and whoever reaches a node gets in",
+            "docs/security.md has the way to certificates, also for a cluster that runs",
+        )
+
+
+def _is(host: str, quality: str) -> bool:
+    try:
+        return bool(getattr(ipaddress.ip_address(host), quality))
+    except ValueError:
+        return False  # a name
+
+
+# --- this machine -------------------------------------------------------------------------------
+
+
+def open_files(clients_max: int) -> Check:
+    """Look whether a process may open enough files for all clients."""
+    allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = clients_max + FILES_SPARE
+    if allowed == resource.RLIM_INFINITY:
+        return Check("open files", "any number")
+    finding = Finding(
+        f"a process may open {allowed} files, and a node with all its clients needs {needed}",
+        f"`ulimit -n {needed}` where it starts, or LimitNOFILE={needed} in its systemd unit",
+    )
+    return Check("open files", f"{allowed} allowed", (finding,) * (allowed < needed))
+
+
+def disk(what: str, directory: Path) -> Check:
+    """Look at the disk below a data directory: its kind, its room, and how long a sync takes."""
+    kind = _file_system(directory, MOUNTS)
+    free = shutil.disk_usage(directory).free
+    sync_s = _sync_s(directory)
+    found = []
+    if kind in IN_MEMORY:
+        found.append(
+            Finding(
+                "it is in memory: once the machine restarts, the node's data and votes are gone",
+                "put it on a disk",
+            )
+        )
+    if kind in OVER_A_NETWORK:
+        found.append(
+            Finding(
+                "it is a network file system, which may lose what it said was written",
+                "use a disk of the machine",
+            )
+        )
+    if free < ROOM_MIN:
+        remedy = "make room: a node with a full disk takes no writes"
+        found.append(Finding(f"{free >> 20} MiB are left", remedy))
+    if sync_s > SYNC_SLOW_S:
+        found.append(
+            Finding(
+                f"a sync takes {1000 * sync_s:.0f} ms, and every write waits for one",
+                "use a faster disk, or one that nothing else keeps busy",
+            )
+        )
+    told = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, a sync takes"
+    return Check(what, f"{told} {1000 * sync_s:.1f} ms", tuple(found))
+
+
+def _file_system(directory: Path, mounts: Path) -> str:
+    """Return the kind of file system below a directory; empty where the machine does not tell."""
+    try:
+        lines = mounts.read_bytes().split(b"\n")[:-1]
+    except OSError:
+        return ""
+    above = {directory.resolve(), *directory.resolve().parents}
+    found, depth = "", 0
+    for point, kind in map(_mount, lines):
+        # The deepest counts, and of several at one place the last.
+        if Path(point) in above and len(point) >= depth:
+            found, depth = kind, len(point)
+    return found
+
+
+def _mount(line: bytes) -> tuple[str, str]:
+    _, point, kind, *_ = line.split(b" ")
+    # Spaces and their like stand there as octal numbers, all other bytes as they are.
+    point = re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), point)
+    return os.fsdecode(point), kind.decode()
+
+
+def _sync_s(directory: Path) -> float:
+    """Return how long it takes until a small write is durable: the median of a few."""
+    took = []
+    with tempfile.TemporaryFile(dir=directory) as file:
+        for _ in range(SYNCS):
+            began = time.perf_counter()
+            file.write(bytes(4096))
+            file.flush()
+            os.fsync(file.fileno())
+            took.append(time.perf_counter() - began)
+    return statistics.median(took)
+
+
+# --- what the replicas say ----------------------------------------------------------------------
+
+
+def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
+    """Look whether all replicas run one release of Python."""
+    releases = {d["node"]: d.get("python") or "unknown" for d in documents}
+    kinds = {release.rpartition(".")[0] for release in releases.values()}
+    told = ", ".join(f"{release} on node {node}" for node, release in releases.items())
+    finding = Finding(
+        "the replicas run different releases of Python: only a node with the most common one leads",
+        "change node by node, without a long pause",
+    )
+    return Check("Python", told, (finding,) * (len(kinds) > 1))
+
+
+def certificate(own: Identity, now: float) -> Check:
+    """Look whether a certificate ends soon."""
+    told = warning(own, now)
+    finding = Finding(told, "`paxos cert renew` where the authority's key is")
+    return Check(f"certificate of {own}", f"until {day(own.ends)}", (finding,) * bool(told))
+
+
+def clocks(offsets: Mapping[int, float]) -> Check:
+    """Look whether the clocks of the replicas agree with this machine's.
+
+    Args:
+        offsets: By node, by how many seconds at the least its clock differs.
+    """
+    found = [
+        Finding(
+            f"the clock of node {node} differs from this machine's by {offset:+.1f} s",
+            "let a time service (chrony, systemd-timesyncd) set both",
+        )
+        for node, offset in offsets.items()
+        if abs(offset) > CLOCKS_APART_S
+    ]
+    within = max(map(abs, offsets.values()), default=0.0)
+    return Check("clocks", f"{len(offsets)} within {within:.1f} s of this one", tuple(found))

@@ -1,0 +1,1 @@
+"""Snapshot I/O: saving snapshots, serving them to peers, and downloading them."""

@@ -1,0 +1,162 @@
+"""Makes keys and certificates: an authority of a cluster's own, and what it issues.
+
+Owns what stands in a certificate. Knows no files. Needs the package ``cryptography``, which comes
+with the extra ``secure``; to use certificates takes the standard library only.
+"""
+
+from __future__ import annotations
+
+import datetime
+from typing import Any, NamedTuple
+
+from paxos.core.errors import ConfigurationInvalid
+from paxos.net.peer_identity import Role, uri
+
+AUTHORITY_DAYS = 3650
+DAYS = 365
+"""How long what it issues counts, unless somebody says otherwise."""
+
+_CLOCKS_DIFFER = datetime.timedelta(hours=1)
+"""Certificates count from a little before they are made: clocks of other machines are behind."""
+
+
+class MakingUnavailable(ConfigurationInvalid):
+    """The package that makes certificates is missing; the text says how to get it."""
+
+
+class Made(NamedTuple):
+    """A new certificate.
+
+    Attributes:
+        certificate: In PEM form.
+        key: Its private key, in PEM form, without a password.
+        serial: Its number, in hex.
+        ends: In seconds since 1970.
+    """
+
+    certificate: bytes
+    key: bytes
+    serial: str
+    ends: float
+
+
+def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> Made:
+    """Make an authority whose certificates speak for the members and clients of one cluster."""
+    c = _cryptography()
+    key = c.ec.generate_private_key(c.ec.SECP256R1())
+    name = _name(c, f"paxos cluster {cluster}")
+    only_sign = dict.fromkeys(_USES, False) | {"key_cert_sign": True, "crl_sign": True}
+    builder = (
+        _builder(c, name, name, key.public_key(), days)
+        .add_extension(c.x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(c.x509.KeyUsage(**only_sign), critical=True)
+    )
+    return _sign(c, builder, key, key)
+
+
+def issue(
+    authority: bytes, authority_key: bytes, cluster: str, role: Role, name: str, days: float = DAYS
+) -> Made:
+    """Make a certificate for ``name``, and a key of its own.
+
+    Args:
+        authority: The certificate of the authority, in PEM form.
+        authority_key: Its key, likewise.
+        cluster: The cluster's id.
+        role: What it speaks for.
+        name: Who that is; a node's id, if it is a node.
+        days: How long it counts; negative for one that has ended, in tests.
+    """
+    c = _cryptography()
+    above = c.x509.load_pem_x509_certificate(authority)
+    signing = c.serialization.load_pem_private_key(authority_key, None)
+    key = c.ec.generate_private_key(c.ec.SECP256R1())
+    sign = dict.fromkeys(_USES, False) | {"digital_signature": True}
+    # Only nodes and what stands in front of them are dialled: no other can pass for one.
+    uses = [c.oid.ExtendedKeyUsageOID.CLIENT_AUTH]
+    if role in (Role.NODE, Role.PROXY):
+        uses.append(c.oid.ExtendedKeyUsageOID.SERVER_AUTH)
+    identity = c.x509.UniformResourceIdentifier(uri(cluster, role, name))
+    subject = _name(c, f"{role.value} {name}")
+    builder = (
+        # Nothing counts for longer than the authority: so its end is told weeks before as well.
+        _builder(c, subject, above.subject, key.public_key(), days, above.not_valid_after_utc)
+        .add_extension(c.x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(c.x509.KeyUsage(**sign), critical=True)
+        .add_extension(c.x509.ExtendedKeyUsage(uses), critical=False)
+        .add_extension(c.x509.SubjectAlternativeName([identity]), critical=False)
+        .add_extension(
+            c.x509.AuthorityKeyIdentifier.from_issuer_public_key(signing.public_key()),
+            critical=False,
+        )
+    )
+    return _sign(c, builder, key, signing)
+
+
+_USES = (
+    "digital_signature",
+    "content_commitment",
+    "key_encipherment",
+    "data_encipherment",
+    "key_agreement",
+    "key_cert_sign",
+    "crl_sign",
+    "encipher_only",
+    "decipher_only",
+)
+
+
+def _builder(
+    c: Any, subject: Any, issuer: Any, public_key: Any, days: float, ends_max: Any = None
+) -> Any:
+    now = datetime.datetime.now(datetime.UTC)
+    ends = now + datetime.timedelta(days=days)
+    if ends_max is not None:
+        ends = min(ends, ends_max)
+    return (
+        c.x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(public_key)
+        .serial_number(c.x509.random_serial_number())
+        .not_valid_before(min(now, ends) - _CLOCKS_DIFFER)
+        .not_valid_after(ends)
+        .add_extension(c.x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
+    )
+
+
+def _sign(c: Any, builder: Any, key: Any, signing: Any) -> Made:
+    made = builder.sign(signing, c.hashes.SHA256())
+    pem = c.serialization.Encoding.PEM
+    private = key.private_bytes(
+        pem, c.serialization.PrivateFormat.PKCS8, c.serialization.NoEncryption()
+    )
+    ends = made.not_valid_after_utc.timestamp()
+    return Made(made.public_bytes(pem), private, f"{made.serial_number:x}", ends)
+
+
+def _name(c: Any, text: str) -> Any:
+    return c.x509.Name([c.x509.NameAttribute(c.oid.NameOID.COMMON_NAME, text[:64])])
+
+
+class _Cryptography(NamedTuple):
+    x509: Any
+    oid: Any
+    hashes: Any
+    serialization: Any
+    ec: Any
+
+
+def _cryptography() -> _Cryptography:
+    try:
+        from cryptography import x509
+        from cryptography.hazmat.primitives import hashes, serialization
+        from cryptography.hazmat.primitives.asymmetric import ec
+        from cryptography.x509 import oid
+    except ImportError as error:
+        raise MakingUnavailable(
+            f"certificates are made with the package 'cryptography' ({error}): install the extra,"
+            " pip install 'multipaxos[secure]', or 'pip install cryptography'; only the machine"
+            " that makes certificates needs it"
+        ) from error
+    return _Cryptography(x509, oid, hashes, serialization, ec)

@@ -1,0 +1,1 @@
+"""Building blocks of the built-in state machines: field parsing, indexes, quotas, snapshots."""

@@ -1,0 +1,360 @@
+"""A copy of a part of an edge configuration, kept where the cluster may be out of reach.
+
+The machine of an edge: it answers queries and watches like the configuration itself, with the same
+revisions, but only of keys in its *scope*. It owns what of that is let in. It guards that the copy
+never shows half a transaction, a gap or a repeat, and never goes back in the same *life* of a
+cluster (its id: a restored cluster has another one).
+
+From whoever follows the cluster for it (``paxos.edge``) it takes two things. ``TAKE`` says that in
+this life and scope, after one revision and through another, these are all changes. ``PART`` and
+``SWITCH`` bring a later state over in one step, however large it is: changed keys in parts, which
+are kept aside until the last has come. That is for a copy that was away for longer than history is
+kept, and for a new one.
+
+Writes wait in an outbox. They are shown over the copy by ``get`` and ``list``; watches and history
+tell what the cluster has. ``HEAD`` is watched by whoever sends them up, and ``JUDGE`` says what
+became of the first.
+
+    TAKE, life, scope, after, through, items -> revision
+    PART, number, items                      -> how many are kept aside
+    SWITCH, life, scope, through, parts, how -> revision
+    JUDGE, number, revision or nil, mark     -> how many wait
+    ABOUT (a query)            -> life, scope, revision, how many wait
+    HEAD (a watch)             -> number, mark, time, changes, whether plain, bases, mark before
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from hashlib import blake2b
+from itertools import chain
+from typing import Any, Final
+
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.common.watch_index import WatchIndex
+from statemachines.config_copy.outbox import Change, Outbox
+from statemachines.edge_config import format as form
+from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, WAITING, EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig, holds, summary_fields
+from statemachines.edge_config.mvcc import VALUE, Version, VersionedStore
+
+TAKE: Final = 40
+PART: Final = 41
+SWITCH: Final = 42
+ABOUT: Final = 43
+JUDGE: Final = 44
+HEAD: Final = 45
+
+GOES_ON: Final = 0
+ANEW: Final = 1
+CORRECTS: Final = 2
+"""How a ``SWITCH`` goes over: with what the copy has, from nothing, or from nothing because what
+the copy has was never so. Only then may it go back."""
+
+PART_ITEMS_MAX: Final = 1000
+"""Items in one command."""
+
+_SNAPSHOT_NAME = "config_copy"
+_SNAPSHOT_FORMAT = 1
+
+
+class ConfigCopy(EdgeConfig):
+    """The state machine of an edge.
+
+    Args:
+        limits: Bounds, as the followed configuration has them.
+    """
+
+    def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
+        super().__init__(limits)
+        # An edge has no peers to agree with, so it limits its history at any feature level.
+        self._enforces_quota = True
+        self._life = ""  # until the first state has come
+        self._scope: tuple[str, ...] = ()
+        self._parts: list[Fields] = []  # items that are kept aside
+        self._parts_count = 0
+        self._untrue_through = 0  # revisions up to here were told and never were
+        self._mark = b""  # of the present command
+        self._outbox = Outbox()
+        self._copying: dict[int, Callable[[Fields], Fields]] = {
+            TAKE: self._take,
+            PART: self._part,
+            SWITCH: self._switch,
+            JUDGE: self._judge,
+        }
+        self._writing: dict[int, Callable[[Fields, Stamp], Fields]] = {
+            form.PUT: self._put,
+            form.DELETE: self._delete,
+            form.COMPARE_AND_SET: self._compare_and_set,
+            form.TRANSACTION: self._transaction,
+        }
+
+    def apply(self, command: bytes, at: Stamp) -> bytes:
+        """Take what the followed cluster says, or let a write wait for it."""
+        fields = unpack_fields(command, FORMAT)
+        kind = fields[1]
+        if kind in self._copying:
+            return self._pack(self._copying[kind](fields))
+        if kind not in self._writing:
+            raise CommandFailed("an edge cannot do this: ask the cluster that it follows")
+        # Log replay must reproduce the marks of uploads in flight, so this formula is frozen. The
+        # sender adds the write's number to distinguish equal commands in one batch.
+        self._mark = blake2b(b"%d %d " % (at.slot, at.time) + command, digest_size=16).digest()
+        return self._pack(self._writing[kind](fields, at))
+
+    def query(self, query: bytes) -> bytes:
+        """Answer of keys in scope. Of others nothing is known, not even that they are absent."""
+        fields = unpack_fields(query, FORMAT)
+        if fields[1] == ABOUT:
+            about = (self._life, self._scope, self._store.revision, self._outbox.waiting)
+            return self._pack((FORMAT, *about))
+        if len(fields) > 2:
+            asked = fields[2] if fields[1] == form.SINCE else (fields[2],)
+            self._check_scope(asked)
+        return super().query(query)
+
+    def watch(self, query: bytes) -> bytes | None:
+        """As ``query``."""
+        fields = unpack_fields(query, FORMAT)
+        if fields[1] == HEAD:
+            return self._head()
+        self._check_scope(fields[2] if fields[1] == form.SINCE else fields[2:3])
+        return super().watch(query)
+
+    def stirs(self) -> bool:
+        """Always: what waits here to be sent up is watched, too."""
+        return True
+
+    def quota_usage(self) -> None:
+        """Return None: the cluster's quota limits the state of a copy."""
+
+    def _decode_watch(self, query: bytes) -> tuple[str | tuple[str, ...], bool, int]:
+        pattern, exact, after = super()._decode_watch(query)
+        if self._store.revision < after <= self._untrue_through:
+            raise form.compacted(after, self._store.oldest)
+        # Who waits for what comes after a waiting write waits for the next thing that is agreed.
+        return pattern, exact, self._store.revision if after >= WAITING else after
+
+    def _check_scope(self, asked: Any) -> None:
+        if not self._life:
+            raise CommandFailed("this edge has not reached the cluster that it follows yet")
+        for text in asked if type(asked) is tuple else ():
+            if type(text) is str and not text.startswith(self._scope):
+                told = ", ".join(self._scope)
+                if not text:
+                    raise CommandFailed(f"this edge has a part only: name a prefix, such as {told}")
+                raise CommandFailed(f"{text!r} is not in the scope of this edge, which is {told}")
+
+    # --- writes that wait -------------------------------------------------------------------------
+
+    def _put(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 5)
+        return FORMAT, self._write((), (fields[1:],), (), at)[1]
+
+    def _delete(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 3)
+        _, revision, results = self._write((), (fields[1:],), (), at)
+        return FORMAT, revision, results[0]
+
+    def _compare_and_set(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 7)
+        _, _, key, field, expected, value, content_type = fields
+        then = (form.PUT, key, value, content_type)
+        condition = (key, field, form.EQUAL, expected)
+        done, revision, results = self._write((condition,), (then,), ((form.GET, key),), at)
+        return FORMAT, done, revision, None if done else results[0]
+
+    def _transaction(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 5)
+        _, _, conditions, then, otherwise = fields
+        return FORMAT, *self._write(conditions, then, otherwise, at)
+
+    def _write(
+        self, conditions: Any, then: Any, otherwise: Any, at: Stamp
+    ) -> tuple[bool, int, list[object]]:
+        """Run a transaction on what is shown here; what it changes waits for the cluster."""
+        form.check_conditions(conditions, self._limits)
+        form.check_operations(then, self._limits, with_leases=False)
+        form.check_operations(otherwise, self._limits, with_leases=False)
+        asked = [each[0] for each in conditions]
+        self._check_scope((*asked, *(each[1] for each in (*then, *otherwise))))
+        done = all(
+            holds(self._shown(key), field, comparison, operand)
+            for key, field, comparison, operand in conditions
+        )
+        operations = then if done else otherwise
+        results: list[object] = []
+        changes: dict[str, Change] = {}
+        for kind, key, *rest in operations:
+            present = self._shown(key)
+            if kind == form.PUT:
+                changes[key] = key, rest[0], form.check_content_type(rest[1], self._limits)
+                results.append(True)
+            elif kind == form.DELETE:
+                results.append(present is not None)
+                if present is not None:
+                    changes[key] = key, None, ""
+            elif key in changes:
+                results.append(self._outbox.version(changes[key], at.calendar))
+            else:
+                results.append(present)
+        if not changes:
+            return done, self._store.revision, results
+        # It goes up as one transaction, with the site's mark; or is filed key by key.
+        if max(len(asked) + len(operations), len(changes)) > self._limits.operations_max - 2:
+            most = self._limits.operations_max - 2
+            raise CommandFailed(f"too many keys for a write at an edge: the limit is {most}")
+        if self._outbox.is_full:
+            raise CommandFailed(
+                f"{len(self._outbox)} writes wait for the cluster already: no more until it is"
+                " reached"
+            )
+        touched = dict.fromkeys((*asked, *(each[1] for each in operations)))
+        bases = {key: self._outbox.base(key, self._store.live(key)) for key in touched}
+        is_plain = not asked and touched.keys() == changes.keys()
+        added = self._outbox.add(
+            self._mark, at.calendar, tuple(changes.values()), bases, is_plain=is_plain
+        )
+        return done, added, results
+
+    def _shown(self, key: str) -> Version | None:
+        """Return a key as it is shown here: as a waiting write has it, or as the cluster has it."""
+        version = self._outbox.shown.get(key)
+        if version is None:
+            return self._store.live(key)
+        return None if version[VALUE] is None else version
+
+    def _get(self, fields: Fields) -> Fields:
+        if len(fields) == 4 and fields[3] is None and fields[2] in self._outbox.shown:
+            return FORMAT, self._store.revision, self._shown(fields[2])
+        return super()._get(fields)
+
+    def _range(self, fields: Fields) -> Fields:
+        """List what is agreed, and at the present revision what waits over it."""
+        _, revision, items, next_key = super()._range(fields)
+        shown = self._outbox.shown
+        if not shown or revision != self._store.revision:
+            return FORMAT, revision, items, next_key
+        _, _, prefix, start, stop, _, _, keys_only = fields
+        ends = [end for end in (stop, next_key) if end is not None]
+        over = {
+            key: version
+            for key, version in shown.items()
+            if key.startswith(prefix) and key >= start and all(key < end for end in ends)
+        }
+        merged = {item[0]: item for item in items if item[0] not in over}
+        for key, version in over.items():
+            if version[VALUE] is not None:
+                merged[key] = summary_fields(version) if keys_only else version
+        return FORMAT, revision, [merged[key] for key in sorted(merged)], next_key
+
+    def _head(self) -> bytes | None:
+        write = self._outbox.head
+        if write is None:
+            return None
+        bases = tuple(write.bases.items())
+        about = (write.number, write.mark, write.time, write.changes, write.is_plain, bases)
+        return self._pack((FORMAT, *about, self._outbox.before))
+
+    def _judge(self, fields: Fields) -> Fields:
+        expect_fields(fields, 5)
+        _, _, number, revision, before = fields
+        self._outbox.end(number, revision, before)
+        self._outbox.followed(self._store.revision)
+        return FORMAT, self._outbox.waiting
+
+    # --- what is taken over -----------------------------------------------------------------------
+
+    def _take(self, fields: Fields) -> Fields:
+        expect_fields(fields, 7)
+        _, _, life, scope, after, through, items = fields
+        form.check_count(after, "the revision")
+        form.check_count(through, "the revision")
+        store = self._store
+        if (life, scope) != (self._life, self._scope) or after > store.revision:
+            raise CommandFailed("this edge is not where these changes begin")
+        for item in items:
+            key, value, content_type, _, revision, _, time = item
+            if revision <= store.revision:
+                continue  # it is known
+            if revision > store.revision + 1:
+                store.commit()
+                self._skip_to(revision - 1)
+            if value is not None or store.live(key) is not None:
+                store.stage(key, value, content_type, time)
+        store.commit()
+        self._skip_to(through)
+        self._outbox.followed(store.revision)
+        return FORMAT, self._trim(store.revision)
+
+    def _skip_to(self, revision: int) -> None:
+        """Go on to a revision over others that changed nothing in scope, however many."""
+        store = self._store
+        self._watches.advance(store.keys_at, store.revision)
+        store.skip_to(revision)
+        self._watches.pass_over(revision)
+
+    def _part(self, fields: Fields) -> Fields:
+        expect_fields(fields, 4)
+        _, _, number, items = fields
+        form.check_count(number, "the number")
+        if number == 0:
+            self._parts, self._parts_count = [], 0
+        if number != self._parts_count or type(items) is not tuple:
+            fail_malformed("a part out of place")
+        self._parts.extend(items)
+        self._parts_count += 1
+        return FORMAT, self._parts_count
+
+    def _switch(self, fields: Fields) -> Fields:
+        expect_fields(fields, 7)
+        _, _, life, scope, through, parts, how = fields
+        form.check_prefixes(scope, self._limits)
+        form.check_count(through, "the revision")
+        form.check_count(how, "how it goes over")
+        if parts != self._parts_count:
+            raise CommandFailed("parts are missing: begin again with the first")
+        same = (life, scope) == (self._life, self._scope)
+        if how == GOES_ON and not same:
+            raise CommandFailed("this edge is not where these changes begin")
+        if same and through < self._store.revision:
+            if how != CORRECTS:
+                raise CommandFailed("this edge has a later revision")
+            self._untrue_through = self._store.revision
+        # Each item stands by itself from here on: what came before it is not known.
+        kept = self._store.latest.values() if how == GOES_ON else ()
+        items = {item[0]: item for item in chain(kept, self._parts)}
+        base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]
+        self._store = VersionedStore(self._store.keep, through, base)
+        self._watches = WatchIndex()
+        self._life, self._scope = life, scope
+        self._parts, self._parts_count = [], 0
+        self._outbox.followed(through)
+        return FORMAT, through
+
+    # --- snapshots --------------------------------------------------------------------------------
+
+    def _records(self) -> Iterator[Fields]:
+        parts = (self._parts_count, len(self._parts))
+        about = (self._life, self._scope, self._untrue_through, *parts)
+        head = (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *about)
+        return chain((head, *self._parts, *self._outbox.records()), super()._records())
+
+    def _take_records(self, records: Iterator[Fields], *, gaps: bool = True) -> None:
+        name, number, *about = next(records, (None, None))
+        if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT) or len(about) != 5:
+            raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
+        life, scope, untrue_through, parts_count, items_count = about
+        parts = [record for _, record in zip(range(items_count), records, strict=False)]
+        outbox = Outbox.restored(records)
+        super()._take_records(records, gaps=gaps)
+        self._life, self._scope, self._untrue_through = life, scope, untrue_through
+        self._parts, self._parts_count = parts, parts_count
+        self._outbox = outbox
+
+
+def _version(item: Fields) -> Version:
+    key, value, content_type, created, revision, version, time = item
+    return key, value, content_type, created, revision, version, time

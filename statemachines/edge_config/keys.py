@@ -1,0 +1,66 @@
+"""Why a text is no key of edge configuration, and which key was meant.
+
+The replicas' own check (``edge_config_format``) says the same few words on every release, because
+its text is replicated. What a person is told before anything is sent stands here. It guards that a
+key which cannot exist is refused where it is asked for, too: nothing would ever be found there.
+"""
+
+from __future__ import annotations
+
+import re
+
+from paxos.core.state_machine import CommandFailed
+from statemachines.edge_config.format import EdgeConfigLimits, check_key, check_pattern
+
+_UNSEEN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
+_UNDECODED = re.compile(r"[\udc80-\udcff]")  # as Python hands on bytes that are not UTF-8
+_SHOWN_MAX = 60
+
+
+def key_fault(key: str, limits: EdgeConfigLimits) -> str | None:
+    """Return why ``key`` is none and what to write, or None if it is one."""
+    try:
+        check_key(key, limits)
+    except CommandFailed as failure:
+        return _explained(key, str(failure), limits)
+    return None
+
+
+def prefix_fault(prefix: str, limits: EdgeConfigLimits) -> str | None:
+    """Return why no key begins with ``prefix`` and what to write, or None if one can."""
+    try:
+        check_pattern(prefix, limits)
+    except CommandFailed as failure:
+        return str(failure)
+    if prefix[:1] != "/" and "//" not in prefix:
+        return None
+    meant = re.sub("/+", "/", prefix).removeprefix("/")
+    advice = f"write {meant!r}" if meant else "leave it out for all keys"
+    return f"no key begins with {_shown(prefix)}: segments stand between single slashes; {advice}"
+
+
+def _explained(key: object, failure: str, limits: EdgeConfigLimits) -> str:
+    if not isinstance(key, str) or len(key) > limits.key_bytes_max:
+        return failure
+    if not key.strip("/"):
+        return "the key is empty: write a path like site-7/fps"
+    if _UNDECODED.search(key):
+        return (
+            f"bad key {_shown(key)}: it is not UTF-8; is the terminal or file in another encoding?"
+        )
+    meant = "/".join(segment for segment in _UNSEEN.sub("", key).split("/") if segment)
+    if _UNSEEN.search(key):
+        wrong = "it holds a line end or another control character"
+    elif key[0] == "/":
+        wrong = "it begins with a slash"
+    elif key[-1] == "/":
+        wrong = "it ends with a slash"
+    elif "//" in key:
+        wrong = "it holds two slashes in a row"
+    else:
+        return failure
+    return f"bad key {_shown(key)}: {wrong}; write {_shown(meant)}"
+
+
+def _shown(key: str) -> str:
+    return repr(key if len(key) <= _SHOWN_MAX else f"{key[:_SHOWN_MAX]}...")

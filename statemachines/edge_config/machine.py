@@ -1,0 +1,767 @@
+"""Edge configuration: a replicated map from paths to values, with history and watches.
+
+Keys are paths (``site-7/cam-3/fps``), values bytes with a content type. Every change has a global
+revision from 1; a transaction's changes share one. A key may hang on a lease, and is deleted when
+that ends. This file owns what commands and queries mean; history is kept by ``VersionedStore``,
+leases by ``Leases``, waiting watches by ``WatchIndex``, and the bytes are laid down in
+``edge_config_format``. It never knows who asks, or anything of the log beyond the ``Stamp``.
+
+It guards: equal commands give equal states and results on every replica; a command that fails
+leaves the state as it was (everything is checked before the first change); a watch sees every
+change after its revision once, in order, or is told that it cannot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from hashlib import blake2b
+from itertools import chain
+from typing import Any
+
+from msgpack import Packer
+
+from paxos.core.config import FEATURE_QUOTAS
+from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
+from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.common.quota import QUOTA, Quota, Usage
+from statemachines.common.snapshot_records import SnapshotDamaged, cut_records, read_records
+from statemachines.common.watch_index import WatchIndex
+from statemachines.edge_config import format as form
+from statemachines.edge_config import permissions as needs
+from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
+from statemachines.edge_config.leases import Leases
+from statemachines.edge_config.mvcc import (
+    CREATED,
+    KEY,
+    REVISION,
+    VALUE,
+    VERSION,
+    Capture,
+    Version,
+    VersionedStore,
+    entry_bytes,
+    version_bytes,
+)
+
+_COMMON_CONTENT_TYPES = form.COMMON_CONTENT_TYPES
+_SNAPSHOT_NAME = "edge_config"
+_SNAPSHOT_FORMAT = 1
+_CHANGE_FIELDS = 5  # (revision, key, value, content_type, time); a version of the base has 7
+_PUT = b"\x95\x01\x01"
+"""How a put begins, as every client of ours writes it."""
+_COMPARED = {
+    form.VALUE: VALUE,
+    form.REVISION: REVISION,
+    form.CREATED: CREATED,
+    form.VERSION: VERSION,
+}
+"""Where a version has what a condition compares."""
+
+
+class EdgeConfig:
+    """The state machine. Its client is ``statemachines.edge_config.client``.
+
+    Args:
+        limits: Bounds; must be equal on every node of a cluster.
+    """
+
+    def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
+        self._limits = limits
+        self._store = VersionedStore(limits.keep_revisions)
+        self._leases = Leases()
+        self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
+        self._enforces_quota = False  # follows the feature level of the slot that is being applied
+        self._watches = WatchIndex()
+        self._stirred_at = 0  # the revision at which all watches were asked last
+        self._pack: Callable[[object], bytes] = Packer().pack
+        self._commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
+            form.PUT: self._put,
+            form.DELETE: self._delete,
+            form.COMPARE_AND_SET: self._compare_and_set,
+            form.TRANSACTION: self._transaction,
+            form.COMPACT: self._compact,
+            form.RETAIN: self._retain,
+        }
+        # Unknown to releases that may still run beside this one before ``FEATURE_CALENDAR``.
+        self._later_commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
+            form.GRANT: self._grant,
+            form.RENEW: self._renew,
+            form.END: self._end,
+            form.ADD: self._add,
+            QUOTA: self._set_quota,
+        }
+        self._queries: dict[int, Callable[[Fields], Fields]] = {
+            form.GET: self._get,
+            form.RANGE: self._range,
+            form.HISTORY: self._history,
+            form.STATS: self._stats,
+            form.LEASE: self._lease,
+            form.SINCE: self._since,
+            form.NAMES: self._names,
+            form.DIGEST: self._digest,
+            QUOTA: self._usage,
+        }
+
+    # --- the port --------------------------------------------------------------------------------
+
+    def apply(self, command: bytes, at: Stamp) -> bytes:
+        """Run a command of ``edge_config_format``; see ``StateMachine.apply``."""
+        fields = unpack_fields(command, FORMAT)
+        self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        handler = self._commands.get(fields[1])
+        if handler is None and at.has_calendar:
+            handler = self._later_commands.get(fields[1])
+        if handler is None:
+            raise CommandFailed(form.UNKNOWN_COMMAND)
+        return self._pack(handler(fields, at))
+
+    def apply_all(self, commands: Sequence[bytes], at: Stamp) -> list[bytes | Exception]:
+        """Do as ``apply`` does, for half of what puts cost one by one; see ``Batched``."""
+        given: list[bytes | Exception] = []
+        pack, store, calendar = self._pack, self._store, at.calendar
+        self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        trimmed_at = store.revision  # as in ``apply``, only a write that succeeds trims history
+        for position, command in enumerate(commands, at.position):
+            try:
+                if command.startswith(_PUT):
+                    _, _, key, value, content_type = unpack_fields(command, FORMAT)
+                    content_type = self._check_put(key, value, content_type)
+                    if store.state_bytes >= self._quota.state_bytes:
+                        self._check_growth([(key, value)])
+                    if self._leases.lease_of:
+                        self._leases.untie(key)
+                    revision = store.put(key, value, content_type, calendar)
+                    given.append(pack((FORMAT, revision)))
+                else:
+                    if store.revision > trimmed_at:
+                        trimmed_at = self._trim(store.revision)
+                    given.append(self.apply(command, at.moved_to(position)))
+            except MemoryError:
+                raise
+            except Exception as error:  # noqa: BLE001 - the result, as of ``apply``
+                given.append(error)
+        if store.revision > trimmed_at:
+            self._trim(store.revision)
+        return given
+
+    def due(self) -> int | None:
+        """Return when the next lease ends; see ``Timed``."""
+        return self._leases.due() if self._leases.ends else None
+
+    def pass_time(self, at: Stamp) -> None:
+        """End the leases that are over, each with its keys at a revision of its own."""
+        self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        while (lease := self._leases.over(at.time)) is not None:
+            self._end_lease(lease, at)
+
+    def query(self, query: bytes) -> bytes:
+        """Answer a query of ``edge_config_format``; see ``StateMachine.query``."""
+        fields = unpack_fields(query, FORMAT)
+        handler = self._queries.get(fields[1])
+        if handler is None:
+            fail_malformed("unknown query")
+        return self._pack(handler(fields))
+
+    def watch(self, query: bytes) -> bytes | None:
+        """Return the events after the query's revision, or None while there are none.
+
+        Also answers, without events, when the query's revision would soon be compacted: whoever
+        watches a quiet prefix goes on from a newer revision and is never told "compacted" for it.
+        Revisions are never split. Quiet watches cost one lookup; events are found by looking at
+        each change once for all watches.
+        """
+        store = self._store
+        self._watches.advance(store.keys_at, store.revision)
+        waiting = self._watches.find(query)
+        touched_at = 0 if waiting is None else waiting.touched_at
+        if waiting is not None and not touched_at:
+            return self._progress(waiting.after)
+        pattern, exact, after = self._decode_watch(query)
+        if after > store.revision:
+            self._watches.stirred = True  # it is to be asked again
+            return None  # this replica lags behind the one that answered before
+        return self._events(query, pattern, exact, touched_at or after + 1)
+
+    def stirs(self) -> bool:
+        """Return whether a watch that had nothing to tell may have something now; see ``Stirring``.
+
+        That is also so from time to time for those that are quiet; see ``_progress``.
+        """
+        store, watches = self._store, self._watches
+        watches.advance(store.keys_at, store.revision)
+        if not watches.stirred and store.revision - self._stirred_at < self._window() // 4:
+            return False
+        watches.stirred, self._stirred_at = False, store.revision
+        return True
+
+    def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
+        """Return what a command could touch; see ``Guarded``."""
+        return needs.command_needs(command, self._leases, self._limits)
+
+    def query_needs(self, query: bytes) -> Iterator[Need]:
+        """Return what the answer to a query or watch could show; see ``Guarded``."""
+        return needs.query_needs(query, self._leases, self._limits)
+
+    def quota_usage(self) -> Usage | None:
+        """Return the size of the state and of its history; see ``HasQuota``."""
+        return Usage(*self._usage((FORMAT, QUOTA))[1:])
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the state as chunks: the base at the oldest revision in key order, then the log.
+
+        What is in it is settled when this is called, at hardly any cost; chunks are encoded as they
+        are taken, and later commands do not show in them. Several may be read at a time.
+        """
+        return cut_records(self._records())
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the state.
+
+        Raises:
+            SnapshotDamaged: The chunks are not a snapshot; the state is as it was.
+        """
+        self._take_records(read_records(chunks))
+
+    def _records(self) -> Iterator[Fields]:
+        tables = chain(self._quota.records(self._default_quota), self._leases.records())
+        return _snapshot_records(self._store.capture(), tables)
+
+    def _take_records(self, records: Iterator[Fields], *, gaps: bool = False) -> None:
+        self._store, self._leases, quota = _state_from(records, gaps)
+        self._quota = quota or self._default_quota
+        self._watches = WatchIndex()
+
+    def skip_numbers(self, least: int) -> None:
+        """Begin history anew at a later revision; see ``Numbered``. Keys keep their revisions."""
+        self._store.begin_at(least)
+        self._leases.given = max(self._leases.given, least)
+        self._watches = WatchIndex()
+
+    # --- commands: check everything, then change --------------------------------------------------
+
+    def _put(self, fields: Fields, at: Stamp) -> Fields:
+        if len(fields) != 5:
+            expect_fields(fields, 5)
+        _, _, key, value, content_type = fields
+        content_type = self._check_put(key, value, content_type)
+        if self._store.state_bytes >= self._quota.state_bytes:
+            self._check_growth([(key, value)])
+        if self._leases.lease_of:
+            self._leases.untie(key)
+        return FORMAT, self._trim(self._store.put(key, value, content_type, at.calendar))
+
+    def _delete(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 3)
+        key = fields[2]
+        form.check_key(key, self._limits)
+        deleted = self._store.live(key) is not None
+        if deleted:
+            self._leases.untie(key)
+            self._store.stage(key, None, "", at.calendar)
+        return FORMAT, self._commit(), deleted
+
+    def _compare_and_set(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 7)
+        _, _, key, field, expected, value, content_type = fields
+        content_type = self._check_put(key, value, content_type)
+        form.check_operand(field, expected, self._limits)
+        present = self._store.live(key)
+        if not holds(present, field, form.EQUAL, expected):
+            return FORMAT, False, self._store.revision, present
+        self._check_growth([(key, value)])
+        self._leases.untie(key)
+        self._store.stage(key, value, content_type, at.calendar)
+        return FORMAT, True, self._commit(), None
+
+    def _transaction(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 5)
+        _, _, conditions, then, otherwise = fields
+        form.check_conditions(conditions, self._limits)
+        form.check_operations(then, self._limits, with_leases=at.has_calendar)
+        form.check_operations(otherwise, self._limits, with_leases=at.has_calendar)
+        live = self._store.live
+        succeeded = all(
+            holds(live(key), field, comparison, operand)
+            for key, field, comparison, operand in conditions
+        )
+        operations = then if succeeded else otherwise
+        self._check_answer_bytes(operations)
+        self._check_leases(operations)
+        self._check_growth(
+            (key, rest[0] if rest else None) for kind, key, *rest in operations if kind != form.GET
+        )
+        results = [self._operate(operation, at) for operation in operations]
+        return FORMAT, succeeded, self._commit(), results
+
+    def _add(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 4)
+        _, _, key, digits = fields
+        form.check_key(key, self._limits)
+        present = self._store.live(key)
+        before = 0 if present is None else form.whole_number(present[VALUE], key)
+        total = b"%d" % (before + form.whole_number(digits, "the command"))
+        form.whole_number(total, "the sum")
+        return *self._put((FORMAT, form.PUT, key, total, form.JSON), at), total
+
+    def _compact(self, fields: Fields, _at: Stamp) -> Fields:
+        expect_fields(fields, 3)
+        revision = fields[2]
+        form.check_count(revision, "the revision")
+        if revision > self._store.revision:
+            raise form.future_revision(revision, self._store.revision)
+        self._forget_before(revision)
+        return FORMAT, self._store.oldest
+
+    def _retain(self, fields: Fields, _at: Stamp) -> Fields:
+        expect_fields(fields, 3)
+        form.check_count(fields[2], "the number of revisions", least=1)
+        self._store.keep = fields[2]
+        self._commit()
+        return FORMAT, self._store.oldest
+
+    def _set_quota(self, fields: Fields, _at: Stamp) -> Fields:
+        if not self._enforces_quota:
+            raise CommandFailed(form.UNKNOWN_COMMAND)
+        self._quota = self._quota.changed_by(fields)
+        self._commit()
+        return self._usage(fields[:2])
+
+    def _grant(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 3)
+        length = fields[2]
+        form.check_count(length, "the length", least=1)
+        if length > self._limits.lease_length_max:
+            seconds = self._limits.lease_length_max // 1_000_000
+            raise CommandFailed(f"lease too long: the limit is {seconds} seconds")
+        if len(self._leases) >= self._limits.leases_max:
+            raise CommandFailed(f"too many leases: the limit is {self._limits.leases_max}")
+        return FORMAT, self._store.revision, self._leases.grant(length, at.time, at.caller)
+
+    def _renew(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 3)
+        lease = fields[2]
+        form.check_count(lease, "the lease", least=1)
+        if lease not in self._leases:
+            raise form.lease_ended(lease)
+        self._leases.renew(lease, at.time)
+        return FORMAT, self._store.revision
+
+    def _end(self, fields: Fields, at: Stamp) -> Fields:
+        expect_fields(fields, 3)
+        lease = fields[2]
+        form.check_count(lease, "the lease", least=1)
+        count = self._end_lease(lease, at) if lease in self._leases else 0
+        return FORMAT, self._store.revision, count
+
+    def _end_lease(self, lease: int, at: Stamp) -> int:
+        """End a lease: delete its keys at one revision, and return how many there were."""
+        keys = self._leases.keys(lease)
+        self._leases.end(lease)
+        for key in keys:
+            self._store.stage(key, None, "", at.calendar)
+        self._commit()
+        return len(keys)
+
+    def _check_put(self, key: Any, value: Any, content_type: Any) -> str:
+        # The usual case is decided here, for a call costs more than the check: a key that is held
+        # was checked when it came, most values are short, and most content types well known.
+        if type(key) is not str or key not in self._store.latest:
+            form.check_key(key, self._limits)
+        if type(value) is not bytes or len(value) > self._limits.value_bytes_max:
+            form.check_value(value, self._limits)
+        if type(content_type) is str:
+            common = _COMMON_CONTENT_TYPES.get(content_type)
+            if common is not None:
+                return common
+        return form.check_content_type(content_type, self._limits)
+
+    def _check_growth(self, changes: Iterable[tuple[str, bytes | None]]) -> None:
+        """Refuse changes that would make a full state larger. A value of None deletes its key."""
+        store = self._store
+        if store.state_bytes >= self._quota.state_bytes and self._enforces_quota:
+            growth = (entry_bytes(k, value) - version_bytes(store.live(k)) for k, value in changes)
+            if sum(growth) > 0:
+                raise self._quota.exceeded()
+
+    def _check_answer_bytes(self, operations: Fields) -> None:
+        """Refuse operations whose gets return too much, before the first of them is run."""
+        sizes: dict[str, int] = {}
+        total = 0
+        for operation in operations:
+            kind, key = operation[:2]
+            if kind == form.PUT:
+                sizes[key] = len(operation[2])
+            elif kind == form.DELETE:
+                sizes[key] = 0
+            else:
+                present = self._store.live(key)
+                size = 0 if present is None else len(present[VALUE] or b"")
+                total += sizes.get(key, size)
+        if total > self._limits.answer_bytes_max:
+            raise CommandFailed(
+                f"the transaction reads too much: the limit is {self._limits.answer_bytes_max}"
+                " bytes of values"
+            )
+
+    def _check_leases(self, operations: Fields) -> None:
+        """Refuse a key on a lease that is over, or on one that would have too many."""
+        more: dict[int, int] = {}
+        for operation in operations:
+            if len(operation) == 5:
+                lease = operation[4]
+                if lease not in self._leases:
+                    raise form.lease_ended(lease)
+                if self._leases.lease_of.get(operation[1]) != lease:
+                    more[lease] = more.get(lease, 0) + 1
+        bound = self._limits.lease_keys_max
+        if any(self._leases.count(lease) + count > bound for lease, count in more.items()):
+            raise CommandFailed(f"too many keys on one lease: the limit is {bound}")
+
+    def _operate(self, operation: Fields, at: Stamp) -> object:
+        kind, key = operation[:2]
+        time = at.calendar
+        if kind == form.PUT:
+            if len(operation) == 5:
+                self._leases.tie(key, operation[4], at.caller)
+            elif self._leases.lease_of:
+                self._leases.untie(key)
+            content_type = form.check_content_type(operation[3], self._limits)
+            self._store.stage(key, operation[2], content_type, time)
+            return True
+        present = self._store.live(key)
+        if kind == form.GET:
+            return present
+        if present is None:
+            return False
+        self._leases.untie(key)
+        self._store.stage(key, None, "", time)
+        return True
+
+    def _commit(self) -> int:
+        return self._trim(self._store.commit())
+
+    def _trim(self, revision: int) -> int:
+        """Forget what is not kept any more at the present revision; return that."""
+        store = self._store
+        oldest = revision - store.keep
+        if store.history_bytes > self._quota.history_bytes and self._enforces_quota:
+            oldest = max(oldest, store.oldest_within(self._quota.history_bytes))
+        if oldest > store.oldest:
+            if oldest > self._watches.through:
+                self._forget_before(oldest)
+            else:
+                store.compact_to(oldest)
+        return revision
+
+    def _forget_before(self, oldest: int) -> None:
+        store = self._store
+        if oldest > self._watches.through:
+            # Waiting watches must see a change before it is forgotten, or they could not tell
+            # "nothing came" from "something is lost".
+            self._watches.advance(store.keys_at, store.revision)
+        self._watches.stirred = True
+        store.compact_to(oldest)
+
+    # --- queries ----------------------------------------------------------------------------------
+
+    def _get(self, fields: Fields) -> Fields:
+        expect_fields(fields, 4)
+        _, _, key, revision = fields
+        form.check_key(key, self._limits)
+        revision = self._check_revision(revision)
+        return FORMAT, revision, self._store.at(key, revision)
+
+    def _range(self, fields: Fields) -> Fields:
+        expect_fields(fields, 8)
+        _, _, prefix, start, stop, limit, revision, keys_only = fields
+        form.check_pattern(prefix, self._limits)
+        form.check_pattern(start, self._limits)
+        if stop is not None:
+            form.check_pattern(stop, self._limits)
+        form.check_count(limit, "the limit", least=1)
+        form.check_flag(keys_only, "keys_only")
+        revision = self._check_revision(revision)
+        room = _Room(self._limits, limit)
+        items: list[Fields | None] = []
+        for key in self._store.scan(max(start, prefix)):
+            if not key.startswith(prefix) or (stop is not None and key >= stop):
+                break
+            version = self._store.at(key, revision)
+            if not room.take(None if version is None else 0 if keys_only else _size(version)):
+                return FORMAT, revision, items, key
+            if version is not None:
+                items.append(summary_fields(version) if keys_only else version)
+        return FORMAT, revision, items, None
+
+    def _history(self, fields: Fields) -> Fields:
+        expect_fields(fields, 5)
+        _, _, key, after, limit = fields
+        form.check_key(key, self._limits)
+        form.check_count(after, "the revision")
+        form.check_count(limit, "the limit", least=1)
+        room = _Room(self._limits, limit)
+        items: list[Fields | None] = []
+        for version in self._store.history(key, after):
+            if not room.take(_size(version)):
+                return FORMAT, self._store.revision, items, after
+            items.append(version)
+            after = version[REVISION]
+        return FORMAT, self._store.revision, items, None
+
+    def _stats(self, fields: Fields) -> Fields:
+        expect_fields(fields, 2)
+        store = self._store
+        counts = (store.keys_count, store.versions_count, store.keep)
+        return (FORMAT, store.revision, store.oldest, *counts)
+
+    def _usage(self, fields: Fields) -> Fields:
+        expect_fields(fields, 2)
+        return FORMAT, self._store.state_bytes, self._store.history_bytes, *self._quota
+
+    def _lease(self, fields: Fields) -> Fields:
+        expect_fields(fields, 3)
+        form.check_count(fields[2], "the lease", least=1)
+        lease = self._leases.get(fields[2])
+        length = None if lease is None else lease.length
+        return FORMAT, self._store.revision, length, self._leases.keys(fields[2])
+
+    def _since(self, fields: Fields) -> Fields:
+        prefixes, _, after = self._decode_since(fields)
+        store = self._store
+        if after > store.revision:
+            raise form.future_revision(after, store.revision)
+        # Nearly always who asks has waited for the same, so that it is known from where on to look.
+        self._watches.advance(store.keys_at, store.revision)
+        waiting = self._watches.find(self._pack(fields))
+        if waiting is None:
+            return FORMAT, *self._changes(prefixes, False, after + 1)
+        touched_at = waiting.touched_at
+        if not touched_at:
+            return FORMAT, store.revision, ()
+        return FORMAT, *self._changes(prefixes, False, touched_at)
+
+    def _names(self, fields: Fields) -> Fields:
+        expect_fields(fields, 6)
+        _, _, prefix, start, limit, revision = fields
+        asked = (FORMAT, form.RANGE, prefix, start, None, limit, revision, True)
+        # Of what is agreed, also at an edge, which lists more.
+        _, revision, items, next_key = EdgeConfig._range(self, asked)
+        return FORMAT, revision, [(item[0], item[4], item[1]) for item in items], next_key
+
+    def _digest(self, fields: Fields) -> Fields:
+        expect_fields(fields, 6)
+        _, _, prefix, start, stop, revision = fields
+        asked = (FORMAT, form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
+        _, revision, items, next_key = EdgeConfig._range(self, asked)  # as above
+        digest = blake2b(self._pack(items), digest_size=32).digest()
+        return FORMAT, revision, digest, next_key
+
+    def _check_revision(self, revision: object) -> int:
+        """Return the revision to read at; nil means the present one."""
+        store = self._store
+        if revision is None:
+            return store.revision
+        form.check_count(revision, "the revision")
+        assert isinstance(revision, int)
+        if revision < store.oldest:
+            raise form.compacted(revision, store.oldest, store.begins)
+        if revision > store.revision:
+            raise form.future_revision(revision, store.revision)
+        return revision
+
+    # --- watches ----------------------------------------------------------------------------------
+
+    def _decode_watch(self, query: bytes) -> tuple[str | tuple[str, ...], bool, int]:
+        fields = unpack_fields(query, FORMAT)
+        if fields[1] == form.SINCE:
+            return self._decode_since(fields)
+        if fields[1] != form.WATCH:
+            fail_malformed("not a watch")
+        expect_fields(fields, 5)
+        _, _, pattern, exact, after = fields
+        form.check_flag(exact, "exact")
+        if exact:
+            form.check_key(pattern, self._limits)
+        else:
+            form.check_pattern(pattern, self._limits)
+        form.check_count(after, "the revision")
+        return pattern, exact, after
+
+    def _decode_since(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
+        expect_fields(fields, 4)
+        _, _, prefixes, after = fields
+        form.check_prefixes(prefixes, self._limits)
+        form.check_count(after, "the revision")
+        return prefixes, False, after
+
+    def _events(
+        self, query: bytes, pattern: str | tuple[str, ...], exact: bool, first: int
+    ) -> bytes | None:
+        """Answer a watch that has seen everything before revision ``first``."""
+        through, events = self._changes(pattern, exact, first)
+        if events or through < self._store.revision:
+            return self._pack((FORMAT, through, events))
+        # Who follows several prefixes asks now and then anyway, and need not be moved on.
+        after = first - 1 if isinstance(pattern, str) else form.WAITING
+        self._watches.wait(query, pattern, exact, after)
+        return self._progress(after)
+
+    def _changes(
+        self, pattern: str | tuple[str, ...], exact: bool, first: int
+    ) -> tuple[int, list[Fields | None]]:
+        """Return what fits into an answer of the changes from ``first`` on, and how far it goes."""
+        store = self._store
+        if first <= store.oldest:
+            raise form.compacted(first - 1, store.oldest, store.begins)
+        if self._watches.is_quiet(pattern, exact, first - 1):
+            # A thousand edges ask again and again: none need look through the others' changes.
+            return min(store.revision, first - 1 + self._limits.scan_max), []
+        room = _Room(self._limits, self._limits.answer_items_max)
+        events: list[Fields | None] = []
+        through = first - 1
+        for revision in range(first, store.revision + 1):
+            found = [
+                version
+                for version, _ in store.log[revision]
+                if (version[KEY] == pattern if exact else version[KEY].startswith(pattern))
+            ]
+            if not room.take(sum(map(_size, found)) if found else None, len(found)):
+                break
+            events.extend(found)
+            through = revision
+        return through, events
+
+    def _progress(self, after: int) -> bytes | None:
+        """Move a quiet watch on when half of what is kept has passed since its revision."""
+        store = self._store
+        passed = store.revision - after
+        if after < store.oldest or passed >= max(1, self._window() // 2):
+            return self._pack((FORMAT, store.revision, ()))
+        return None
+
+    def _window(self) -> int:
+        """Estimate how many revisions history will hold, by count and by bytes."""
+        store, history_bytes_max = self._store, self._quota.history_bytes
+        if 2 * store.history_bytes <= history_bytes_max:
+            return store.keep
+        kept = store.revision - store.oldest
+        return min(store.keep, kept * history_bytes_max // store.history_bytes)
+
+
+class _Room:
+    """What still fits into one answer. The first thing always does."""
+
+    __slots__ = ("_bytes", "_items", "_scan", "_taken")
+
+    def __init__(self, limits: EdgeConfigLimits, items: int) -> None:
+        self._items = min(items, limits.answer_items_max)
+        self._bytes = limits.answer_bytes_max
+        self._scan = limits.scan_max
+        self._taken = False
+
+    def take(self, size: int | None, items: int = 1) -> bool:
+        """Take room for ``items`` of ``size`` bytes in all (None: only looked at), if there is."""
+        if self._scan == 0:
+            return False
+        self._scan -= 1
+        if size is None:
+            return True
+        if self._taken and (items > self._items or size > self._bytes):
+            return False
+        self._taken = True
+        self._items -= items
+        self._bytes -= size
+        return True
+
+
+def _size(version: Version) -> int:
+    return len(version[KEY]) + len(version[VALUE] or b"")
+
+
+def summary_fields(version: Version) -> Fields:
+    """Return a version as it stands in answers without values: with its size in their place."""
+    key, value, *rest = version
+    return key, len(value or b""), *rest
+
+
+def holds(version: Version | None, field: int, comparison: int, operand: Any) -> bool:
+    """Whether a condition holds. An absent key has value None and 0 for everything else."""
+    present: Any
+    if version is None:
+        present = None if field == form.VALUE else 0
+    else:
+        present = version[_COMPARED[field]]
+    if comparison == form.EQUAL:
+        return bool(present == operand)
+    if comparison == form.NOT_EQUAL:
+        return bool(present != operand)
+    if present is None:
+        return False
+    return bool(present < operand if comparison == form.LESS else present > operand)
+
+
+# --- snapshots -----------------------------------------------------------------------------------
+
+
+def _snapshot_records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fields]:
+    retention = (capture.revision, capture.oldest, capture.keep_revisions)
+    begins = (capture.begins,) if capture.begins else ()
+    yield (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *retention, *begins)
+    yield from tables
+    yield from capture.base()
+    for key, value, content_type, _, revision, _, time in capture.log():
+        # What a change left beside these follows from the changes before it.
+        yield revision, key, value, content_type, time
+
+
+def _state_from(
+    records: Iterator[Fields], gaps: bool
+) -> tuple[VersionedStore, Leases, Quota | None]:
+    """Return what ``_snapshot_records`` was given. With gaps, some revisions changed nothing."""
+    leases, quota = Leases(), None
+    try:
+        name, number, revision, oldest, keep, *begins = next(records, ())
+        if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
+            raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
+        base: list[Version] = []
+        change: Fields | None = None
+        for record in records:
+            if len(record) == _CHANGE_FIELDS:
+                change = record
+                break
+            if leases.is_record(record):
+                if (found := Quota.from_record(record)) is None:
+                    leases.restore(record)
+                else:
+                    quota = found
+                continue
+            key, value, content_type, created, written, version, time = record
+            base.append((key, value, content_type, created, written, version, time))
+        store = VersionedStore(keep, oldest, base, *begins)
+        while change is not None:
+            if gaps and change[0] > store.revision + 1:
+                store.commit()
+                store.skip_to(change[0] - 1)
+            _replay(store, change)
+            change = next(records, None)
+        store.commit()
+        if gaps:
+            store.skip_to(revision)
+    except SnapshotDamaged:
+        raise
+    except (ValueError, TypeError) as error:
+        raise SnapshotDamaged("the snapshot holds records of another form") from error
+    if store.revision != revision:
+        raise SnapshotDamaged(f"the snapshot ends at {store.revision} instead of {revision}")
+    if any(store.live(key) is None for key in leases.lease_of):
+        raise SnapshotDamaged("the snapshot holds a lease on a key that is not there")
+    return store, leases, quota
+
+
+def _replay(store: VersionedStore, change: Fields) -> None:
+    revision, key, value, content_type, time = change
+    if revision == store.revision + 2:
+        store.commit()
+    if revision != store.revision + 1 or (value is None and store.live(key) is None):
+        raise SnapshotDamaged(f"the snapshot holds a change out of place, at revision {revision}")
+    store.stage(key, value, content_type, time)

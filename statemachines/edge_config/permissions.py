@@ -1,0 +1,113 @@
+"""What commands and queries of the edge configuration touch, for clusters that have rights.
+
+Paths are the keys themselves. A prefix that ends within a segment touches that segment's siblings
+too: ``site-7`` begins ``site-70/fps``, and needs the right to read all; ``site-7/`` does not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from paxos.core.state_machine import CommandFailed, Need, Ownership
+from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
+from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
+from statemachines.edge_config import format as form
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.leases import Leases
+
+
+def command_needs(
+    command: bytes, leases: Leases, limits: EdgeConfigLimits
+) -> Iterator[Need | Ownership]:
+    """Yield what a command could touch; ``leases`` are the present ones."""
+    fields = unpack_fields(command, form.FORMAT)
+    kind = fields[1]
+    if kind in (form.PUT, form.DELETE, form.COMPARE_AND_SET, form.ADD):
+        key = _key(fields, limits)
+        if kind in (form.COMPARE_AND_SET, form.ADD):
+            yield Need("read", key)
+        yield Need("write", key)
+    elif kind == form.TRANSACTION:
+        expect_fields(fields, 5)
+        yield from _transaction_needs(fields, leases, limits)
+    elif kind in (form.COMPACT, form.RETAIN):
+        yield Need("administer")
+    elif kind in (form.GRANT, form.RENEW, form.END):
+        yield Need("lease", None)
+        if kind != form.GRANT:
+            lease = _lease(fields)
+            if owner := leases.owner(lease):
+                yield Ownership(owner, f"lease {lease}")
+            right = "lease" if kind == form.RENEW else "write"
+            yield from (Need(right, key) for key in leases.own_keys(lease))
+    elif kind == QUOTA:
+        yield MAY_SET_QUOTA
+    else:
+        raise CommandFailed(form.UNKNOWN_COMMAND)
+
+
+def _transaction_needs(
+    fields: Fields, leases: Leases, limits: EdgeConfigLimits
+) -> Iterator[Need | Ownership]:
+    _, _, conditions, then, otherwise = fields
+    form.check_conditions(conditions, limits)
+    form.check_operations(then, limits)
+    form.check_operations(otherwise, limits)
+    yield from (Need("read", condition[0]) for condition in conditions)
+    for operation in (*then, *otherwise):
+        yield Need("read" if operation[0] == form.GET else "write", operation[1])
+        if len(operation) == 5:
+            yield Need("lease", operation[1])
+    for lease in dict.fromkeys(each[4] for each in (*then, *otherwise) if len(each) == 5):
+        owner = leases.owner(lease)
+        # A lease without an owner may be used by every client that is allowed to renew it.
+        renewal = () if owner else tuple(Need("lease", key) for key in leases.keys(lease))
+        yield Ownership(owner, f"lease {lease}", renewal)
+
+
+def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Iterator[Need]:
+    """Yield what the answer to a query or watch could show."""
+    fields = unpack_fields(query, form.FORMAT)
+    kind = fields[1]
+    if kind in (form.GET, form.HISTORY):
+        yield Need("read", _key(fields, limits))
+    elif kind in (form.STATS, QUOTA):
+        yield Need("read", None)
+    elif kind == form.LEASE:
+        yield Need("lease", None)
+        yield from (Need("read", key) for key in leases.keys(_lease(fields)))
+    elif kind == form.SINCE:
+        expect_fields(fields, 4)
+        form.check_prefixes(fields[2], limits)
+        yield from (Need("read", _whole(prefix)) for prefix in fields[2])
+    elif kind in (form.RANGE, form.NAMES, form.DIGEST):
+        expect_fields(fields, 8 if kind == form.RANGE else 6)
+        form.check_pattern(fields[2], limits)
+        yield Need("read", _whole(fields[2]))
+    elif kind == form.WATCH:
+        expect_fields(fields, 5)
+        _, _, pattern, exact, _ = fields
+        form.check_pattern(pattern, limits)
+        yield Need("read", pattern if exact is True else _whole(pattern))
+    else:
+        fail_malformed("unknown query")
+
+
+def _key(fields: Fields, limits: EdgeConfigLimits) -> str:
+    key = fields[2] if len(fields) > 2 else None
+    form.check_key(key, limits)
+    assert isinstance(key, str)
+    return key
+
+
+def _lease(fields: Fields) -> int:
+    """Return the number of the lease that a request names."""
+    expect_fields(fields, 3)
+    lease: int = fields[2]
+    form.check_count(lease, "the lease", least=1)
+    return lease
+
+
+def _whole(prefix: str) -> str:
+    """Return the whole segments of a prefix: the path below which is all that begins so."""
+    return prefix.rpartition("/")[0]

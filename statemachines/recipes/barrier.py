@@ -1,0 +1,108 @@
+"""A barrier: everybody waits until enough have come, and then all go on."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from statemachines.edge_config.client import (
+    Condition,
+    EdgeConfigClient,
+    KeySummary,
+    LeaseEnded,
+    Put,
+    RequestInvalid,
+)
+from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS
+from statemachines.recipes import SECONDS
+from statemachines.recipes.key_layout import place
+from statemachines.recipes.lease_holder import Held
+from statemachines.recipes.protocols import LeaseLost, RecipeClient
+from statemachines.recipes.wait_queue import changed, join, keys_below
+
+_MET = b"met"
+"""Value of the key of one who may go on: each learns it of its own key, whoever is gone by then."""
+
+
+class Meeting(Held):
+    """Is held once ``size`` have come. The next ``size`` make a meeting of their own.
+
+    Who dies while it waits is not counted, once its lease is over.
+
+    Args:
+        client: The connection.
+        name: What everybody waits for.
+        size: How many; the same for everybody who uses the name.
+        seconds: Length of the lease.
+        wait: How many seconds to wait for the others at most; None for ever.
+        machine: The name under which the cluster hosts the store.
+    """
+
+    def __init__(
+        self,
+        client: RecipeClient,
+        name: str,
+        size: int,
+        *,
+        seconds: float = SECONDS,
+        wait: float | None = None,
+        machine: str = "config",
+    ) -> None:
+        if not 1 <= size <= DEFAULT_LIMITS.operations_max:
+            raise RequestInvalid(
+                f"a meeting is of 1 to {DEFAULT_LIMITS.operations_max}, not of {size}"
+            )
+        super().__init__(
+            client, f"the meeting {name!r}", seconds=seconds, wait=wait, machine=machine
+        )
+        self._prefix = place("meeting", name)
+        self._size = size
+
+    async def _take(self, store: EdgeConfigClient, lease: int) -> None:
+        mine = await join(store, self._prefix, lease)
+        # The last to come sees all the others, as each looks after it has come.
+        while True:
+            present, _ = await keys_below(store, self._prefix)
+            if all(item.key != mine.key for item in present):
+                raise LeaseLost("the lease ended before all had come")
+            waiting = [item for item in present if item.version == 1]
+            if len(waiting) < self._size:
+                break
+            await self._open(store, waiting[: self._size])
+        await _met(store, mine.key, mine.revision)
+
+    async def _open(self, store: EdgeConfigClient, group: Sequence[KeySummary]) -> None:
+        """Let a group go on, unless one of it has left or others have let it go on."""
+        leases = [int(item.key.removeprefix(self._prefix)) for item in group]
+        with suppress(LeaseEnded):
+            await store.transaction(
+                [Condition(item.key, "revision", "==", item.mod_revision) for item in group],
+                [
+                    Put(item.key, _MET, BYTES, lease=lease)
+                    for item, lease in zip(group, leases, strict=True)
+                ],
+            )
+
+
+async def _met(store: EdgeConfigClient, key: str, after: int) -> None:
+    """Wait until the owner of ``key`` may go on.
+
+    Raises:
+        LeaseLost: The key is gone.
+    """
+    while True:
+        found = await store.get(key, level="session")
+        if found.item is None:
+            raise LeaseLost("the lease ended before all had come")
+        if found.item.value == _MET:
+            return
+        await changed(store, key, found.revision)
+
+
+async def meet(
+    client: RecipeClient, name: str, size: int, *, seconds: float, wait: float | None
+) -> None:
+    """Wait until ``size`` have come; see ``Meeting``."""
+    meeting = Meeting(client, name, size, seconds=seconds, wait=wait)
+    await meeting.acquire()
+    await meeting.release()

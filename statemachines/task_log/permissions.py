@@ -1,0 +1,89 @@
+"""What commands and queries of the task log touch, for clusters that have rights.
+
+The path of a task is its kind. Whoever may submit or claim may see. A worker must be allowed to
+claim all: which tasks come to its node is decided by labels, and only once it claims.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from paxos.core.state_machine import Need, Ownership
+from statemachines.common.fields import Fields, fail_malformed, unpack_fields
+from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
+from statemachines.task_log import format as form
+from statemachines.task_log import validation as checks
+from statemachines.task_log.format import TaskLogLimits
+from statemachines.task_log.store import TaskStore
+
+_WORK = (
+    form.REGISTER,
+    form.REPORT,
+    form.LEAVE,
+    form.CLAIM,
+    form.EXTEND,
+    form.PROGRESS,
+    form.COMPLETE,
+    form.FAIL,
+    form.GIVE_BACK,
+)
+
+
+def command_needs(
+    command: bytes, store: TaskStore, limits: TaskLogLimits
+) -> Iterator[Need | Ownership]:
+    """Yield what a command could touch; ``store`` holds the present tasks."""
+    fields = unpack_fields(command, form.FORMAT)
+    kind = fields[1]
+    if kind == form.SUBMIT:
+        specs = checks.check_submission(fields[2] if len(fields) == 3 else None, limits)
+        for spec in specs:
+            yield Need("submit", spec.kind)
+            for other in (spec.id, *spec.depends_on):
+                yield from (Need("read", known) for known in _kind(store, other))
+    elif kind in (form.CANCEL, form.RETRY):
+        yield Need("submit", next(_kind(store, _id(fields)), None))
+    elif kind in _WORK:
+        yield Need("claim")
+    elif kind == form.TICK:
+        yield Need("read", None)
+    elif kind in (form.DRAIN, form.REPLAN, form.RETAIN):
+        yield Need("administer")
+    elif kind == QUOTA:
+        yield MAY_SET_QUOTA
+    else:
+        fail_malformed("unknown command")
+
+
+def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
+    """Yield what the answer to a query or watch could show."""
+    fields = unpack_fields(query, form.FORMAT)
+    kind = fields[1]
+    if kind in (form.GET, form.EXPLAIN):
+        yield Need("read", next(_kind(store, _id(fields)), None))
+    elif kind == form.LIST:
+        yield Need("read", fields[3] if len(fields) > 3 and type(fields[3]) is str else "")
+    elif kind in (form.NODES, form.STATS, QUOTA):
+        yield Need("read", None)
+    elif kind == form.WATCH:
+        scope, name = fields[2:4] if len(fields) > 3 else (None, None)
+        if scope == form.ONE_TASK and type(name) is str:
+            yield Need("read", next(_kind(store, name), None))
+        else:
+            yield Need("claim") if scope == form.WORK else Need("read")
+    else:
+        fail_malformed("unknown query")
+
+
+def _id(fields: Fields) -> str:
+    task_id = fields[2] if len(fields) > 2 else None
+    checks.check_id(task_id)
+    assert isinstance(task_id, str)
+    return task_id
+
+
+def _kind(store: TaskStore, task_id: str) -> Iterator[str]:
+    """Yield the kind of a task, if it is there."""
+    task = store.find(task_id)
+    if task is not None:
+        yield task.spec.kind

@@ -1,0 +1,125 @@
+"""The task log as records of a snapshot, and back.
+
+It owns which records there are and their order; chunks and checksums are those of
+``snapshot_records``. It guards that equal states give equal records: nodes go by name, changes by
+revision, tasks by the order of submission, and nothing that follows from them is written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+
+from statemachines.common.fields import Fields
+from statemachines.common.quota import Quota
+from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.task_log import format as form
+from statemachines.task_log.clock import Reading, TaskClock
+from statemachines.task_log.format import (
+    NodeChange,
+    NodeSpec,
+    Task,
+    TaskChange,
+    TaskSpec,
+)
+from statemachines.task_log.nodes import NodeRecord, NodeTable
+from statemachines.task_log.store import Capture, TaskStore
+from statemachines.task_log.transitions import TaskRules
+
+_NAME = "task_log"
+_FORMAT = 1
+_FORMAT_DATED = 2
+"""Of a log that has a calendar: its head ends with that, and its jumps stand before the nodes."""
+
+
+def snapshot_records(
+    store: TaskStore, nodes: NodeTable, rules: TaskRules, clock: TaskClock
+) -> Iterator[Fields]:
+    """Return the records of a state as it is at this call; they are made as they are taken."""
+    records = nodes.records()
+    capture = store.capture()
+    jumps = tuple(clock.jumps) if clock.dated else ()
+    head = (
+        _NAME,
+        _FORMAT_DATED if clock.dated else _FORMAT,
+        store.revision,
+        store.oldest,
+        store.keep_finished,
+        store.keep_age,
+        clock.now,
+        rules.sweep,
+        len(records),
+        len(capture.changes),
+        *((clock.lead, len(jumps)) if clock.dated else ()),
+        *((store.begins,) if store.begins else ()),
+    )
+    return chain(_records(head, jumps, records, capture), store.quota.records(store.default_quota))
+
+
+def _records(
+    head: Fields, jumps: Iterable[Fields], nodes: list[NodeRecord], capture: Capture
+) -> Iterator[Fields]:
+    yield head
+    yield from jumps
+    yield from nodes
+    yield from capture.changes
+    yield from capture.tasks()
+
+
+def load_state(
+    records: Iterator[Fields],
+    store: TaskStore,
+    nodes: NodeTable,
+    rules: TaskRules,
+    clock: TaskClock,
+) -> None:
+    """Fill empty objects with what a snapshot's records say.
+
+    Raises:
+        SnapshotDamaged: They are not those of a task log.
+    """
+    try:
+        name, number, *head = next(records, ())
+        if name != _NAME or number not in (_FORMAT, _FORMAT_DATED):
+            raise SnapshotDamaged(f"not a snapshot of {_NAME}, format {_FORMAT}")
+        (
+            store.revision,
+            store.oldest,
+            store.keep_finished,
+            store.keep_age,
+            now,
+            rules.sweep,
+            nodes_count,
+            changes_count,
+            *more,
+        ) = head
+        dated = number == _FORMAT_DATED
+        lead, jumps_count, *more = more if dated else (0, 0, *more)
+        (store.begins,) = more or (0,)
+        clock.show(Reading(now, lead, dated))
+        if dated:
+            clock.jumps = [(since, led) for since, led in _take(records, jumps_count)]
+        for node in _take(records, nodes_count):
+            nodes.put(NodeRecord(NodeSpec(*node[0]), *node[1:]))
+        for change in _take(records, changes_count):
+            of_task = change[2] == form.TASK
+            store.changes[change[0]] = TaskChange(*change) if of_task else NodeChange(*change)
+        for record in records:
+            if (quota := Quota.from_record(record)) is None:
+                store.add(Task(TaskSpec(*record[0]), *record[1:]))
+            else:
+                store.quota = quota
+    except SnapshotDamaged:
+        raise
+    except (ValueError, TypeError, IndexError, KeyError, AttributeError) as error:
+        raise SnapshotDamaged("the snapshot holds records of another form") from error
+    if list(store.changes) != list(range(store.oldest + 1, store.revision + 1)):
+        raise SnapshotDamaged("the snapshot lacks changes")
+
+
+def _take(records: Iterator[Fields], count: int) -> Iterable[Fields]:
+    for _ in range(count):
+        record = next(records, None)
+        if record is None:
+            raise SnapshotDamaged("the snapshot holds too few records")
+        yield record

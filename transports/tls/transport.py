@@ -1,0 +1,208 @@
+"""TLS over TCP: encrypted frames between two sides that have proved who they are.
+
+A connection that others dial reaches the node only once its handshake is over. From then on all is
+as for TCP, and as cheap: no task per connection, one read and at most one write per channel and
+pass.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+from collections.abc import AsyncGenerator, Callable, Iterable
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, cast
+
+import trio
+
+from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed
+from transports import address
+from transports.framing import wrap
+from transports.tcp import BACKLOG, CONNECT_TIMEOUT_S, TcpChannel
+from transports.tls.accept_queue import Reception
+from transports.tls.session import (
+    WANTS_TLS,
+    Session,
+    reason,
+)
+from transports.tls.stream import introduce, watch_certificates
+
+if TYPE_CHECKING:
+    from paxos.net.peer_identity import Identity
+    from paxos.net.poller import Doorbell
+    from paxos.security.credentials import Credentials
+
+READ_BYTES = 64 * 1024
+"""What is read at once. The library keeps a buffer of that size for each connection that needs it,
+for as long as it lives."""
+
+
+class TlsChannel(TcpChannel):
+    """One encrypted connection.
+
+    Args:
+        sock: Connected.
+        session: Its handshake is over.
+        doorbell: Whom to ring.
+        buffer: What is read into; shared by all channels of a transport, empty between calls.
+        frame_bytes_max: The largest frame that is sent or taken.
+    """
+
+    def __init__(
+        self,
+        sock: socket.socket,
+        session: Session,
+        doorbell: Doorbell,
+        buffer: bytearray,
+        frame_bytes_max: int,
+    ) -> None:
+        super().__init__(sock, doorbell, buffer, frame_bytes_max)
+        self._session = session
+        self._wrap = self._wrap_sealed
+        self._ended = ""
+        """Why nothing more can be read; what came before is taken first."""
+        session.watch(self)
+        if session.arrived.pending:
+            doorbell.ring(self)  # what came with the end of the handshake rings for nobody
+
+    @property
+    def who(self) -> Identity:
+        """See ``paxos.transport.Proven``."""
+        return self._session.who
+
+    def receive_nowait(self) -> list[bytes]:
+        """See the port. One read: what does not fit in it rings again by itself."""
+        if not self._open:
+            raise ChannelClosed(f"{self._remote}: {self._mute}")
+        self._raise_fault()
+        if not self._ended:
+            self._read()
+        length = self._decrypt()
+        if self._ended and not length:
+            self._end(self._ended)
+            raise ChannelClosed(f"{self._remote}: {self._mute}")
+        frames = self._cutter.cut(self._buffer[:length]) if length else []
+        if not frames:
+            self._raise_fault()
+        if self._cutter.fault or self._ended or length == len(self._buffer):
+            self._doorbell.ring(self)  # the rest on the next pass
+        return self._session.believe(self, frames)
+
+    def expel(self, why: str) -> None:
+        """End it because the other side's certificate counts no more. It rings."""
+        self._ended = why
+        self._doorbell.ring(self)
+
+    def _read(self) -> None:
+        try:
+            length = self._sock.recv_into(self._buffer)
+        except BlockingIOError:
+            return
+        except OSError as error:
+            self._ended = error.strerror or str(error)
+            return
+        if length:
+            self._session.arrived.write(self._buffer[:length])
+        else:
+            self._ended = "closed by the other side"
+
+    def _decrypt(self) -> int:
+        """Put what has arrived into the buffer, which is free again; return how much it is."""
+        session, length = self._session, 0
+        try:
+            while length < len(self._buffer) and (session.arrived.pending or session.tls.pending()):
+                room = self._buffer[length:]
+                count = cast(int, session.tls.read(len(room), cast(bytearray, room)))
+                if not count:
+                    self._ended = self._ended or "closed by the other side"
+                    break
+                length += count
+        except ssl.SSLWantReadError:
+            pass  # the rest of a record is on its way
+        except ssl.SSLError as error:
+            self._ended = reason(error)
+        return length
+
+    def close(self) -> None:
+        """See the port. What has not left is lost."""
+        if self._open and not self._unsent:
+            with contextlib.suppress(OSError):
+                self._sock.send(self._session.farewell())
+        super().close()
+
+    def _wrap_sealed(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
+        data = wrap(frames, frame_bytes_max)
+        try:
+            return self._session.seal(data) if data else data
+        except ssl.SSLError as error:
+            self._fall_silent(error)
+            raise ChannelClosed(f"{self._remote}: {reason(error)}") from error
+
+
+class TlsTransport:
+    """Makes encrypted channels for ``tls://host:port``; for one thread.
+
+    Args:
+        credentials: What this side shows, and how it judges what it is shown.
+        frame_bytes_max: The largest frame that is sent or taken.
+        dial: Opens the connection below.
+    """
+
+    schemes: tuple[str, ...] = ("tls",)
+
+    def __init__(
+        self,
+        credentials: Credentials,
+        frame_bytes_max: int = FRAME_BYTES_MAX,
+        dial: address.Dial = address.dial,
+    ) -> None:
+        self._dial = dial
+        self._credentials = credentials
+        self._frame_bytes_max = frame_bytes_max
+        self._buffer = bytearray(READ_BYTES)
+
+    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+        """See the port."""
+        where = address.parse(url, *self.schemes)
+        session = Session(self._credentials, listening=False)
+        stream = await self._dial(url, where, CONNECT_TIMEOUT_S)
+        try:
+            await introduce(url, stream, session)
+        except BaseException:
+            stream.socket.close()
+            raise
+        sock = socket.socket(fileno=stream.socket.detach())
+        return self._channel(sock, session, doorbell)
+
+    def listen(
+        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+    ) -> AbstractAsyncContextManager[str]:
+        """See the port. Who is refused is told why, and so is the log."""
+        return self._listen(url, doorbell, accept)
+
+    @contextlib.asynccontextmanager
+    async def _listen(
+        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+    ) -> AsyncGenerator[str, None]:
+        listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
+        bound = address.bound_url("tls", listener)
+
+        async def welcome(
+            stream: trio.SocketStream, session: Session | None, _: Callable[[], None]
+        ) -> None:
+            sock = socket.socket(fileno=stream.socket.detach())
+            if session is None:
+                accept(TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max))
+            else:
+                accept(self._channel(sock, session, doorbell))
+
+        answer = wrap([self._credentials.refusal(WANTS_TLS)])
+        reception = Reception(self._credentials, answer, welcome)
+        async with reception.open(listener), trio.open_nursery() as nursery:
+            nursery.start_soon(watch_certificates, self._credentials, bound)
+            yield bound
+            nursery.cancel_scope.cancel()
+
+    def _channel(self, sock: socket.socket, session: Session, doorbell: Doorbell) -> TlsChannel:
+        return TlsChannel(sock, session, doorbell, self._buffer, self._frame_bytes_max)
