@@ -351,7 +351,7 @@ def test_found_that_fails_half_way_leaves_nothing(
         file.data_directory(node).mkdir()
         made.append(node)
 
-    monkeypatch.setattr(cluster, "create_data_directory", create)
+    monkeypatch.setattr(cluster.bootstrap, "create_data_directory", create)
     with pytest.raises(OSError, match="no space"):
         cluster.found(tmp_path / "new", replicas=3, machines=MACHINES)
     assert made == [1, 2]

@@ -1,0 +1,440 @@
+"""Parsing and validation of ``cluster.toml``."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import fields
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar, get_args
+from urllib.parse import urlsplit
+
+import transports
+from paxos.cluster.model import (
+    ALPHA,
+    FILE_NAME,
+    FOUNDERS_MAX,
+    FRAME_SLACK,
+    HOST_AND_PORT,
+    KEYS,
+    SECRET_KEYS,
+    ClusterFile,
+    ClusterFileInvalid,
+    NodeEntry,
+    PartName,
+    StorageKind,
+)
+from paxos.codec import SNAPSHOT_CHUNK_BYTES_MAX
+from paxos.core.config import (
+    FEATURE,
+    FEATURE_FIRST,
+    FEATURE_MEMBERSHIP,
+)
+from paxos.core.config import NODES_MAX as MEMBERS_MAX
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.limits import Limits, Timing
+from paxos.input.quantities import QuantityInvalid, parse_seconds, parse_size
+from paxos.input.text import InputInvalid, read_text
+from paxos.input.toml_document import parse_toml
+from paxos.runtime.options import HttpValues, NodeOptions, SyncMode
+from paxos.security.settings import TlsSettings, read_settings
+from paxos.transport import FRAME_BYTES_MAX
+from transports.address import WEB_PORTS
+from transports.forwarded_for import Forwarders
+from transports.http_proxy import parse_proxy
+
+T = TypeVar("T")
+
+
+# --- reading ------------------------------------------------------------------------------------
+
+
+def load(path: str | os.PathLike[str]) -> ClusterFile:
+    """Read and check a cluster file.
+
+    Raises:
+        ClusterFileInvalid: It cannot be read, is not TOML, or says something that cannot be run.
+    """
+    path = Path(path)
+    try:
+        text = read_text(path)
+    except OSError as error:
+        advice = "make one with 'paxos init DIR --replicas 3'"
+        if os.path.isfile(path / FILE_NAME):
+            advice = f"name {path / FILE_NAME}"
+        elif re.fullmatch(r"[^/]+:\d+", str(path)):
+            advice = f"a replica is named by a URL, like tcp://{path}"
+        raise ClusterFileInvalid(f"{path}: cannot be read ({error.strerror}); {advice}") from error
+    except InputInvalid as error:
+        raise ClusterFileInvalid(f"{path}: {error}") from error
+    return parse(text, path)
+
+
+def parse(text: str, path: Path) -> ClusterFile:
+    """Check the text of a cluster file; ``path`` is for messages and relative directories.
+
+    Raises:
+        ClusterFileInvalid: As ``load``.
+    """
+    try:
+        document = parse_toml(text)
+    except InputInvalid as error:
+        raise ClusterFileInvalid(f"{path}: {error}") from error
+    top = _Table(path, "", document)
+    top.refuse_unknown({*KEYS[""], *(name for name in KEYS if name), "tls"})
+    nodes = _nodes(top)
+    joined = _joined(top, nodes)
+    limits = top.dataclass("limits", Limits)
+    _check_sizes(path, limits)
+    made = ClusterFile(
+        path=path,
+        cluster=top.take("cluster", _cluster_id),
+        nodes=nodes,
+        machines=_machines(top),
+        alpha=top.take("alpha", partial(_whole, at_least=1), ALPHA),
+        limits=limits,
+        timing=top.dataclass("timing", Timing),
+        serving=top.dataclass("serving", NodeOptions),
+        storage=top.take("storage", partial(_one_of, StorageKind), "segments"),
+        # Who writes a file by hand may leave the key out: such a cluster begins with the first.
+        feature=top.take("feature", _feature, FEATURE_FIRST),
+        joined=joined,
+        tls=_tls(top),
+    )
+    _check_parts(top, made)
+    return made
+
+
+def _tls(top: _Table) -> TlsSettings | None:
+    table = top.table("tls")
+    if not table.values:
+        return None
+    try:
+        return read_settings(table.values)
+    except ValueError as error:
+        raise table.invalid(str(error)) from error
+
+
+def _check_parts(top: _Table, made: ClusterFile) -> None:
+    for entry in made.nodes:
+        if made.feature < FEATURE_MEMBERSHIP and entry.part != "voter":
+            raise top.invalid(
+                f"node {entry.id} is a {entry.part}, which a cluster of feature {made.feature}"
+                " does not know"
+            )
+    try:
+        made.configurations()
+    except ConfigurationInvalid as error:
+        raise top.invalid(f"the nodes cannot found a cluster: {error}") from error
+
+
+_REQUIRED: Any = object()
+
+
+class _Table:
+    """One table of the file, with its name for messages."""
+
+    def __init__(self, path: Path, name: str, values: dict[str, Any]) -> None:
+        self.values = values
+        self.path = path
+        self._name = name
+
+    def invalid(self, text: str) -> ClusterFileInvalid:
+        where = f"{self.path}: {self._name}" if self._name else f"{self.path}"
+        return ClusterFileInvalid(f"{where}: {text}")
+
+    def refuse_unknown(self, known: Iterable[str]) -> None:
+        names = sorted(known)
+        for key in self.values:
+            if key not in names:
+                near = difflib.get_close_matches(key, names, n=1)
+                hint = f"did you mean {near[0]!r}?" if near else f"known are: {', '.join(names)}"
+                raise self.invalid(f"unknown key {key!r}; {hint}")
+
+    def take(self, key: str, check: Callable[[Any], T], default: T = _REQUIRED) -> T:
+        """Return the checked value of ``key``; ``check`` raises ValueError with what is wanted."""
+        if key not in self.values:
+            if default is _REQUIRED:
+                raise self.invalid(f"key {key!r} is missing")
+            return default
+        value = self.values[key]
+        try:
+            return check(value)
+        except ValueError as error:
+            if key in SECRET_KEYS:
+                raise self.invalid(f"key {key!r} cannot be used; {error}") from None
+            raise self.invalid(f"key {key!r} is {value!r}; {error}") from error
+
+    def table(self, key: str) -> _Table:
+        value = self.values.get(key, {})
+        if not isinstance(value, dict):
+            raise self.invalid(f"{key!r} must be a table: write [{key}] on a line of its own")
+        return _Table(self.path, f"[{key}]", value)
+
+    def dataclass(self, key: str, kind: Callable[..., T]) -> T:
+        """Return a dataclass of bounds from the table ``key``; absent keys keep their defaults."""
+        table = self.table(key)
+        defaults = kind()
+        names = [item.name for item in fields(defaults)]  # type: ignore[arg-type]
+        table.refuse_unknown(names)
+        chosen = {
+            name: table.take(name, _check_like(name, getattr(defaults, name)))
+            for name in names
+            if name in table.values
+        }
+        try:
+            return kind(**chosen)
+        except ConfigurationInvalid as error:
+            raise table.invalid(str(error)) from error
+
+
+def _check_like(name: str, default: object) -> Callable[[Any], Any]:
+    special = {"http": _http, "forwarded_by": _forwarders, "connect_proxy": _connect_proxy}
+    if name in special:
+        return special[name]
+    if isinstance(default, str):
+        return partial(_one_of, HttpValues if name == "http_values" else SyncMode)
+    if isinstance(default, tuple):
+        return _origins
+    if isinstance(default, float):
+        return _seconds
+    return _bytes if "bytes" in name else partial(_whole, at_least=1)
+
+
+def _whole(value: object, at_least: int) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not at_least <= value < 2**63:
+        raise ValueError(f"it must be a whole number from {at_least} on")
+    return value
+
+
+def _feature(value: object) -> int:
+    feature = _whole(value, at_least=FEATURE_FIRST)
+    if feature > FEATURE:
+        raise ValueError(
+            f"this release understands features up to {FEATURE}: run a later release of it here"
+        )
+    return feature
+
+
+def _bytes(value: object) -> int:
+    if isinstance(value, str):
+        try:
+            value = parse_size(value)
+        except QuantityInvalid as error:
+            raise ValueError(str(error)) from error
+    return _whole(value, at_least=1)
+
+
+def _seconds(value: object) -> float:
+    if isinstance(value, str):
+        try:
+            value = parse_seconds(value)
+        except QuantityInvalid as error:
+            raise ValueError(str(error)) from error
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= 86_400:
+        raise ValueError("it must be a number of seconds, above 0 and at most 86400")
+    return float(value)
+
+
+def _text(value: object) -> str:
+    if not isinstance(value, str) or not value:
+        raise ValueError("it must be a text that is not empty")
+    return value
+
+
+def _origins(value: object) -> tuple[str, ...]:
+    wanted = 'it must be a list of origins as browsers name them, like ["https://console.example"]'
+    if not isinstance(value, list):
+        raise ValueError(wanted)
+    for each in value:
+        scheme, _, host = each.partition("://") if isinstance(each, str) else ("", "", "")
+        if not scheme or not host or "/" in host:
+            raise ValueError(f"{wanted}: scheme, host and port, nothing behind them")
+    return tuple(value)
+
+
+def _forwarders(value: object) -> tuple[str, ...]:
+    try:
+        if isinstance(value, list) and all(isinstance(each, str) for each in value):
+            Forwarders(value)
+            return tuple(value)
+    except ValueError:
+        pass  # said below, with what is wanted
+    raise ValueError('it must be a list of addresses, like ["10.0.0.5", "10.0.1.0/24"]')
+
+
+def _connect_proxy(value: object) -> str:
+    if not isinstance(value, str):
+        raise ValueError("it must be a text")
+    if value:
+        parse_proxy(value)
+    return value
+
+
+def _one_of(kind: Any, value: object) -> Any:
+    choices = get_args(kind)
+    if value not in choices:
+        raise ValueError(f"it must be one of: {', '.join(map(repr, choices))}")
+    return value
+
+
+def _cluster_id(value: object) -> str:
+    text = _text(value)
+    if len(text) != 32 or any(c not in "0123456789abcdef" for c in text):
+        raise ValueError("it must be 32 lower-case hex digits, as 'paxos init' draws them")
+    return text
+
+
+def _url(value: object) -> str:
+    text = _text(value)
+    wanted = "write it like tcp://127.0.0.1:7001"
+    parts = urlsplit(text)
+    known = transports.schemes()
+    if parts.scheme not in known:
+        raise ValueError(f"its scheme must be one of {', '.join(known)}: {wanted}")
+    if parts.scheme not in HOST_AND_PORT:
+        return text  # what stands behind the scheme is its transport's to judge
+    is_web = parts.scheme in WEB_PORTS
+    try:
+        port = parts.port
+    except ValueError as error:
+        raise ValueError(f"its port must lie between 1 and 65535: {wanted}") from error
+    if not parts.hostname or not (port or (is_web and port is None)):
+        raise ValueError(f"it needs a host and a port from 1 to 65535: {wanted}")
+    has_path = parts.path not in ("", "/") and not is_web
+    if has_path or parts.query or parts.fragment or parts.username:
+        raise ValueError(f"nothing may follow the port or precede the host: {wanted}")
+    return text
+
+
+def _http(value: object) -> str:
+    wanted = 'it must be a host and a port, like "127.0.0.1:9101" or "[::1]:9101"'
+    if not isinstance(value, str):
+        raise ValueError(wanted)
+    try:
+        parts = urlsplit(f"//{value}")
+        is_address = parts.hostname and parts.port and parts.netloc == value
+    except ValueError as error:
+        raise ValueError(wanted) from error
+    if value and not (is_address and "@" not in value):
+        raise ValueError(wanted)
+    return value
+
+
+def _machine_class(value: object) -> str:
+    text = _text(value)
+    module, _, name = text.partition(":")
+    parts = module.split(".")
+    if not name.isidentifier() or not all(part.isidentifier() for part in parts):
+        raise ValueError('it must be "module:Class", like "statemachines.edge_config:EdgeConfig"')
+    return text
+
+
+def _nodes(top: _Table) -> tuple[NodeEntry, ...]:
+    entries = top.values.get("nodes")
+    if not isinstance(entries, list) or not entries:
+        raise top.invalid("it names no nodes: write one [[nodes]] table for each")
+    if len(entries) > FOUNDERS_MAX:
+        raise top.invalid(
+            f"it has {len(entries)} nodes; more than {FOUNDERS_MAX} are not supported"
+        )
+    nodes = [_node(top, "nodes", position, entry) for position, entry in enumerate(entries, 1)]
+    _refuse_same(top, "nodes", "id", [node.id for node in nodes])
+    _refuse_same(top, "nodes", "url", [node.url.rstrip("/") for node in nodes])
+    _refuse_same(top, "nodes", "data", [os.path.normpath(node.data) for node in nodes])
+    missing = sorted(set(range(1, len(nodes) + 1)) - {node.id for node in nodes})
+    if missing:
+        raise top.invalid(
+            f"node {missing[0]} is missing: {len(nodes)} nodes need the ids 1 to {len(nodes)}"
+        )
+    return tuple(sorted(nodes, key=lambda node: node.id))
+
+
+def _joined(top: _Table, nodes: Sequence[NodeEntry]) -> tuple[NodeEntry, ...]:
+    entries = top.values.get("joined", [])
+    if not isinstance(entries, list):
+        raise top.invalid("'joined' must be tables: write [[joined]] on a line of its own")
+    if len(nodes) + len(entries) > MEMBERS_MAX:
+        raise top.invalid(f"it names more than {MEMBERS_MAX} nodes")
+    joined = [_node(top, "joined", position, entry) for position, entry in enumerate(entries, 1)]
+    _refuse_same(top, "joined", "id", [node.id for node in joined])
+    # A url may be that of a node which has left; a directory is one node's for ever.
+    directories = [os.path.normpath(node.data) for node in nodes]
+    _refuse_same(top, "joined", "data", [os.path.normpath(node.data) for node in joined])
+    for position, node in enumerate(joined, 1):
+        if node.id <= len(nodes):
+            raise top.invalid(
+                f"[[joined]] number {position} has the id {node.id} of a founding node;"
+                " an id is never used again"
+            )
+        if os.path.normpath(node.data) in directories:
+            raise top.invalid(
+                f"[[joined]] number {position} has the 'data' of a founding node, {node.data!r};"
+                " give it its own"
+            )
+    return tuple(sorted(joined, key=lambda node: node.id))
+
+
+def _node(top: _Table, kind: str, position: int, entry: object) -> NodeEntry:
+    name = f"[[{kind}]] number {position}"
+    if not isinstance(entry, dict):
+        raise top.invalid(f"{name} must be a table: write [[{kind}]] on a line of its own")
+    table = _Table(top.path, name, entry)
+    table.refuse_unknown(KEYS[kind])
+    return NodeEntry(
+        id=table.take("id", partial(_whole, at_least=1)),
+        url=table.take("url", _url),
+        data=table.take("data", _text),
+        incarnation=table.take("incarnation", partial(_whole, at_least=0)),
+        part=table.take("part", partial(_one_of, PartName), "voter"),
+        http=table.take("http", _http, ""),
+    )
+
+
+def _refuse_same(top: _Table, kind: str, key: str, values: list[Any]) -> None:
+    for position, value in enumerate(values):
+        if value in values[:position]:
+            first = values.index(value) + 1
+            raise top.invalid(
+                f"[[{kind}]] number {first} and number {position + 1} have the same {key!r},"
+                f" {value!r}; give each node its own"
+            )
+
+
+def _machines(top: _Table) -> dict[str, str]:
+    table = top.table("machines")
+    if not table.values:
+        raise table.invalid('it names no state machine: write name = "module:Class"')
+    return {name: table.take(name, _machine_class) for name in table.values}
+
+
+def _check_sizes(path: Path, limits: Limits) -> None:
+    def invalid(text: str) -> ClusterFileInvalid:
+        return ClusterFileInvalid(f"{path}: [limits]: {text}")
+
+    # A batch holds what fits, or one submission that is larger by itself.
+    largest = max(limits.batch_bytes_max, limits.submission_bytes_max)
+    if limits.promise_bytes_max + largest + FRAME_SLACK > FRAME_BYTES_MAX:
+        raise invalid(
+            "promise_bytes_max and the larger of batch_bytes_max and submission_bytes_max add up"
+            f" to {limits.promise_bytes_max + largest} bytes, which does not fit a frame of"
+            f" {FRAME_BYTES_MAX} bytes; lower one of them"
+        )
+    if limits.submission_bytes_max < limits.command_bytes_max + FRAME_SLACK:
+        raise invalid(
+            f"submission_bytes_max must be at least {FRAME_SLACK} bytes above command_bytes_max, so"
+            " that the largest command fits a submission; raise it"
+        )
+    if limits.pending_bytes_max < limits.submission_bytes_max:
+        raise invalid(
+            "pending_bytes_max is below submission_bytes_max, so that the largest submission would"
+            " always be refused; raise it"
+        )
+    if limits.snapshot_chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX:
+        raise invalid(
+            f"snapshot_chunk_bytes is above {SNAPSHOT_CHUNK_BYTES_MAX}, the largest piece of a"
+            " snapshot that fits a frame; lower it"
+        )
