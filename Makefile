@@ -81,6 +81,7 @@ check: $(VENV)/.dev  ## Format, lint, types, import contracts; changes no file.
 	$(VENV)/bin/ruff format --check $(CODE)
 	$(VENV)/bin/ruff check $(CODE)
 	$(VENV)/bin/mypy --strict $(TYPED)
+	$(VENV)/bin/lint-imports --no-cache
 	$(PY) -m pytest -q tests/architecture
 
 .PHONY: fix

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, NoReturn, cast
 from benchmarks import minimal_store
 from benchmarks.minimal_store import MinimalStore, put
 from paxos import codec
+from paxos.client.admin.discovery import node_status
 from paxos.cluster import ALPHA
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.config import FEATURE, Configuration, Configurations
@@ -174,6 +175,7 @@ class PassingNode(Node):
             _no_transport,
             Random(node),
             limits,
+            node_status=node_status,
         )
         super().__init__(setup, recover(storage, setup.identity), _Silent())
         self._links.events += [PeerUp(each, FEATURE) for each in VOTERS if each != self._me]

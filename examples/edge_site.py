@@ -11,8 +11,8 @@ import trio
 
 import paxos
 from paxos import cluster
+from paxos.cluster.credentials import transports_of
 from paxos.edge.site import open_edge
-from paxos.security.credentials import transports_of
 from paxos.testing.processes import free_base_port
 
 

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from paxos import blocking
     from paxos.client.client import Answer, Client
     from paxos.cluster import ClusterFile, ClusterFileInvalid
+    from paxos.cluster.machines import MachineInvalid
+    from paxos.connect import node_status, open_client
     from paxos.core.client import Done, Failed, Outcome, Refused, Unknown
     from paxos.core.errors import ConfigurationInvalid, InvariantBroken, PaxosError
     from paxos.core.state_machine import (
@@ -42,18 +44,11 @@ if TYPE_CHECKING:
         ResultTooLarge,
     )
     from paxos.runtime.node import Node
-    from paxos.service import (
-        MachineInvalid,
-        memory_cluster,
-        node_status,
-        open_client,
-        open_local,
-        serve,
-    )
+    from paxos.service import memory_cluster, open_local, serve
     from paxos.storage.base import StorageError
     from paxos.transport import TransportError
     from statemachines import typed
-    from statemachines.recipes.protocols import LeaseLost
+    from statemachines.common.errors import LeaseLost
 
 _HOME = {
     "Answer": "paxos.client.client",
@@ -67,7 +62,7 @@ _HOME = {
     "Failed": "paxos.core.client",
     "Guarded": "paxos.core.state_machine",
     "InvariantBroken": "paxos.core.errors",
-    "LeaseLost": "statemachines.recipes.protocols",
+    "LeaseLost": "statemachines.common.errors",
     "MachineInvalid": "paxos.service",
     "Need": "paxos.core.state_machine",
     "NoReplicaReachable": "paxos.errors",

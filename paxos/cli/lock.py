@@ -24,9 +24,9 @@ from paxos.cli.options import Seconds, Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.cli.supervised import StartFailed, Supervised, supervised
 from paxos.exception_groups import plain_errors
+from statemachines.common.errors import LeaseLost
 from statemachines.recipes import SECONDS
 from statemachines.recipes.lock import Lock
-from statemachines.recipes.protocols import LeaseLost
 
 VARIABLE = "PAXOS_LOCK_TOKEN"
 """Variable in which the program finds the fencing token."""

@@ -294,7 +294,7 @@ def show_certificate(cluster: ClusterFile, node: int | None = None) -> None:
     if cluster.tls is None:
         transports.show(None)
         return
-    from paxos.security.credentials import credentials_of
+    from paxos.cluster.credentials import credentials_of
 
     transports.show(credentials_of(cluster, node))
 

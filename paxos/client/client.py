@@ -77,8 +77,8 @@ from paxos.exception_groups import plain_errors
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Doorbell
+from paxos.net.status import NEWS, members_from
 from paxos.net.urls import distinct, plain, troubles_text
-from paxos.runtime.status import NEWS, members_from
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 if TYPE_CHECKING:

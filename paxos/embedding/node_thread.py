@@ -16,11 +16,11 @@ from typing import Any, Self, TypeVar, cast
 
 import trio
 
-from paxos.blocking import Client as BlockingClient
 from paxos.client.aio.client import AsyncioClient
 from paxos.client.bridge.requests import Call
 from paxos.client.bridge.thread import ClientThread
 from paxos.client.client import Client
+from paxos.client.sync.client import Client as BlockingClient
 from paxos.core.ids import NodeId, Slot
 from paxos.core.replica import ReplicaStatus
 from paxos.errors import OutcomeUnknown, RequestRefused

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from paxos import service
+from paxos import connect
 from paxos.core.state_machine import StateMachine
 from paxos.errors import NoReplicaReachable, RequestFailed, RequestRefused
 from paxos.fleet.sites import STATES as SITE_STATES
@@ -75,7 +75,7 @@ class ClusterPage:
         node: Node,
         machines: Mapping[str, StateMachine],
         client: Client,
-        transport_for: service.TransportFor,
+        transport_for: connect.TransportFor,
         values: HttpValues = "auto",
     ) -> None:
         self._values = values
@@ -236,12 +236,12 @@ def _policy(html: str) -> str:
 async def looking(
     node: Node,
     machines: Mapping[str, StateMachine],
-    transport_for: service.TransportFor,
+    transport_for: connect.TransportFor,
     values: HttpValues = "auto",
 ) -> AsyncIterator[ClusterPage]:
     """Have what a node shows of its cluster inside the context."""
     cluster = node.status()["cluster_id"]
-    async with service.open_client(
+    async with connect.open_client(
         [node.url], cluster=cluster, near=node.url, timeout=TIMEOUT_S, transport_for=transport_for
     ) as client:
         yield ClusterPage(node, machines, client, transport_for, values)

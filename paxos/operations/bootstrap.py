@@ -24,8 +24,9 @@ from operator import attrgetter
 from pathlib import Path
 
 from paxos import cluster as cluster_file
-from paxos import service
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, StorageKind
+from paxos.cluster.machines import load_machines
+from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
 from paxos.core.acl import ACCESS, Rights
 from paxos.core.config import FEATURE, Governing
@@ -143,7 +144,7 @@ def _founding_parts(
     cluster: ClusterFile, state: Snapshot, rights: Rights
 ) -> Iterator[SnapshotPart]:
     """Give what every node begins with; machines that the old cluster did not run begin empty."""
-    machines = service.load_machines(cluster.machines)
+    machines = load_machines(cluster.machines)
     ahead = sorted(machines)
     known = _without_sessions(state, rights, cluster.tls is not None)
     for section, parts in groupby(known, key=attrgetter("section")):
@@ -207,7 +208,7 @@ def _opened(path: Path, size: int) -> Snapshot:
 def _fill(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
     """Make ``state`` all that a fresh node knows: its snapshot, and a log compacted up to it."""
     through = state.head.through
-    storage = service.open_storage(cluster, node)
+    storage = open_storage(cluster, node)
     try:
         loaded = storage.load()
         ensure(not loaded.records and loaded.snapshot is None, "a fresh directory holds something")

@@ -18,8 +18,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from paxos import codec, service
+from paxos import codec
 from paxos.cluster import ClusterFile
+from paxos.cluster.machines import load_machines
 from paxos.cluster.replay_check import SCHEMAS_NAME, check_values
 from paxos.codec.snapshot import read
 from paxos.core.config import Configuration, Governing
@@ -260,7 +261,7 @@ def recovered_state(file: ClusterFile, remains: Remains) -> Snapshot:
         SnapshotInvalid: The survivor's snapshot is damaged after all.
     """
     limits = file.limits
-    machines = service.load_machines(file.machines)
+    machines = load_machines(file.machines)
     directories = [survivor.directory for survivor in remains.survivors]
     # A witness records no schemas; neither did release 0.3.0.
     for directory in [d for d in directories if (d / SCHEMAS_NAME).exists()] or directories[:1]:

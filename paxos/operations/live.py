@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from paxos import service
+from paxos import connect
 from paxos.client.admin import requests as admin
 from paxos.client.admin.discovery import Survey, Told, ask_members, node_status, survey
 from paxos.client.admin.explain import Explanation, explanation_of
@@ -43,12 +43,12 @@ class LiveCluster:
         endpoints: Sequence[str],
         cluster: str,
         timeout_s: float,
-        transport_for: service.TransportFor = transport_for,
+        transport_for: connect.TransportFor = transport_for,
     ) -> None:
         self._endpoints = tuple(endpoints)
         self._cluster = cluster
         self._timeout_s = timeout_s
-        self._transport_for = service.transports_for(self._endpoints, transport_for)
+        self._transport_for = connect.transports_for(self._endpoints, transport_for)
 
     async def survey(self) -> Survey:
         """Ask all members about themselves.
@@ -95,7 +95,7 @@ class LiveCluster:
 
     async def _ask(self, url: str) -> Mapping[str, Any]:
         timeout = min(self._timeout_s, STATUS_TIMEOUT_S)
-        return await service.node_status(
+        return await connect.node_status(
             url, cluster=self._cluster, timeout=timeout, transport_for=self._transport_for
         )
 
@@ -133,7 +133,7 @@ class LiveCluster:
             RequestRefused: No leader with a quorum answered in time.
         """
         timeout = min(self._timeout_s, BARRIER_TIMEOUT_S)
-        async with service.open_client(
+        async with connect.open_client(
             self._endpoints,
             cluster=self._cluster,
             timeout=timeout,

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, NoReturn, assert_never
@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, assert_never
 import trio
 
 from paxos import codec
-from paxos.client.admin.discovery import node_status
 from paxos.clocks import read_slept_us
 from paxos.core.client import Done
 from paxos.core.config import Configurations, Governing, Part
@@ -83,6 +82,7 @@ from paxos.net.handshake import machines_text
 from paxos.net.peer_identity import node_name
 from paxos.net.poller import Doorbell
 from paxos.net.shared_settings import settings_text
+from paxos.net.status import NEWS, members_document, status_document
 from paxos.runtime import connections as links
 from paxos.runtime.command_errors import MachineTroubles, difference_fields, difference_text
 from paxos.runtime.connections import ClientDown, ClientUp, Links, Member, PeerDown, PeerUp, Taken
@@ -98,13 +98,7 @@ from paxos.runtime.redaction import redacted_status
 from paxos.runtime.removal import Departure, Removal
 from paxos.runtime.request_lookup import find_request
 from paxos.runtime.snapshots.tasks import SnapshotTasks
-from paxos.runtime.status import (
-    NEWS,
-    ShellStatus,
-    members_document,
-    status_document,
-    status_fields,
-)
+from paxos.runtime.status import ShellStatus, status_fields
 from paxos.security.credentials import listening
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.rollback_detection import KnowsItsPast
@@ -159,6 +153,7 @@ class NodeSetup:
             proposes. It may jump; deadlines are on trio's clock alone.
         recorder: Writes down what the node logs, if anything does.
         prepare: Called with the node before it listens.
+        node_status: Requests another node's status. The node uses it to learn of its own removal.
     """
 
     identity: Identity
@@ -175,6 +170,7 @@ class NodeSetup:
     wall_clock_us: Callable[[], int] = read_wall_clock_us
     recorder: FlightRecorder | None = None
     prepare: Callable[[Node], None] = lambda _: None
+    node_status: Callable[..., Awaitable[dict[str, Any]]] = field(kw_only=True)
 
 
 @asynccontextmanager
@@ -771,7 +767,7 @@ class Node(Passes):
 
     async def _ask_member(self, url: str) -> dict[str, Any] | None:
         try:
-            return await node_status(
+            return await self._setup.node_status(
                 url,
                 self._setup.transport_for,
                 cluster=self._setup.identity.cluster,

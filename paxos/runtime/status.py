@@ -6,7 +6,6 @@ Fields are only ever added; scripts rely on them.
 
 from __future__ import annotations
 
-import json
 import platform
 import time
 from collections.abc import Mapping
@@ -28,11 +27,8 @@ if TYPE_CHECKING:
     from paxos.runtime.snapshots.store import Progress
     from statemachines.common.quota import Usage
 
-DISTRIBUTION = "multipaxos"
 
-NEWS = 0
-"""Number of a StatusAnswer that nobody asked for: only the members, because they have changed. A
-client that knows nothing of that takes it for an answer to somebody else."""
+DISTRIBUTION = "multipaxos"
 
 
 @cache
@@ -191,25 +187,6 @@ def _snapshot_fields(replica: ReplicaStatus, shell: ShellStatus) -> dict[str, An
         "snapshot_trouble": shell.trouble,
         "snapshot_served_bytes": shell.served_bytes,
     }
-
-
-def status_document(fields: Mapping[str, Any]) -> bytes:
-    """Return a status as JSON in UTF-8."""
-    return json.dumps(fields, separators=(",", ":")).encode()
-
-
-def members_document(urls: Mapping[NodeId, str]) -> bytes:
-    """Return who the members are and where they listen, as JSON in UTF-8."""
-    return status_document({"members": {str(node): url for node, url in sorted(urls.items())}})
-
-
-def members_from(document: bytes) -> dict[NodeId, str] | None:
-    """Return what ``members_document`` was told; None if this is no such document."""
-    try:
-        members = json.loads(document)["members"]
-        return {int(node): str(url) for node, url in members.items()}
-    except (ValueError, LookupError, TypeError, AttributeError):
-        return None
 
 
 def _sum(*counters: Mapping[str, int]) -> dict[str, int]:

@@ -9,32 +9,30 @@ refused at the start. Later it leaves what was there before in force, is logged,
 from __future__ import annotations
 
 import math
-import os
 import ssl
 import time
-from collections.abc import Callable, Iterable, Mapping
-from functools import cache, partial
+from collections.abc import Iterable, Mapping
+from functools import partial
+from importlib import import_module
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import WeakSet
 
-import transports
 from paxos.net import handshake
 from paxos.net.peer_identity import Identity, Role, identify
 from paxos.security.reloading import Reloading
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
-from paxos.security.tokens import ENVIRONMENT, shown_in
-from transports.tls_only import tls_only
+from paxos.security.tokens import shown_in
 
 if TYPE_CHECKING:
-    from paxos.cluster import ClusterFile
-    from paxos.core.ids import NodeId
-    from paxos.transport import Transport
+    pass
+
 
 LOOK_INTERVAL_S = 1.0
 """How often the files are looked at, at the most."""
+
 
 ENDS_SOON_S = 30 * 86_400.0
 """From so long before its end a certificate is spoken of."""
@@ -42,6 +40,7 @@ ENDS_SOON_S = 30 * 86_400.0
 
 _SHOWN = "paxos token"
 """What a token stands under where a certificate would."""
+
 
 listening: dict[str, Credentials] = {}
 """By URL, what the nodes of this process show where they listen encrypted."""
@@ -194,53 +193,6 @@ class Credentials:
         return identify(certificate, self._files.cluster, self._files.names, self._revoked.value)
 
 
-def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[[], Credentials]:
-    """Return what gives the credentials that a cluster file names, read when they are first asked.
-
-    A client shows the token in the variable ``PAXOS_TOKEN`` instead, if there is one.
-
-    Args:
-        cluster: The cluster file.
-        node: Which node shows them; None for a client.
-    """
-
-    @cache
-    def read() -> Credentials:
-        if cluster.tls is None:
-            raise CredentialsInvalid(
-                f"{cluster.path}: it names no certificates, and an encrypted connection needs them:"
-                " `paxos init --secure` writes a file whose [tls] does"
-            )
-        token = os.environ.get(ENVIRONMENT, "").strip() if node is None else ""
-        files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
-        if token:
-            from paxos.security.token_credentials import Bearer  # it stands on this module
-
-            return Bearer(files, token)
-        return Credentials(files)
-
-    return read
-
-
-def transports_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[[str], Transport]:
-    """Return what finds the transport for a URL, and shows the certificate that a file names.
-
-    For ``transport_for`` of ``open_client`` and ``open_node``, in programs.
-
-    Args:
-        cluster: The cluster file.
-        node: Which node shows its certificate; None for a client.
-    """
-    found = partial(
-        transports.transport_for,
-        origins=cluster.serving.origins,
-        credentials=credentials_of(cluster, node),
-        forwarders=cluster.serving.forwarded_by,
-        proxy=cluster.serving.connect_proxy,
-    )
-    return tls_only(found) if cluster.requires_tls else found
-
-
 def day(moment: float) -> str:
     """Return the day of a moment in seconds since 1970, as people write it."""
     if moment == math.inf:
@@ -344,3 +296,10 @@ def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]
             f"{files.certificate}: a TLS 1.3 handshake with this certificate fails: {error.reason}"
         ) from error
     return judging.getpeercert() or {}
+
+
+def __getattr__(name: str) -> Any:
+    """Provide the two functions that release 0.3.0 had here. They belong to a higher layer."""
+    if name in ("credentials_of", "transports_of"):
+        return getattr(import_module("paxos.cluster.credentials"), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, cast
 
 from statemachines.common.client import AgedClient, Level, MachineClient
+from statemachines.common.errors import LeaseLost
 from statemachines.common.requests import age_of, names
 from statemachines.edge_config.client import (
     Condition,
@@ -35,7 +36,6 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import BYTES, JSON, TEXT
 from statemachines.edge_config.inheritance import read_effective
-from statemachines.recipes.protocols import LeaseLost
 
 _BYTES = (bytes, bytearray, memoryview)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
+from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import (
     Condition,
     EdgeConfigClient,
@@ -17,7 +18,7 @@ from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS
 from statemachines.recipes import SECONDS
 from statemachines.recipes.key_layout import place
 from statemachines.recipes.lease_holder import Held
-from statemachines.recipes.protocols import LeaseLost, RecipeClient
+from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import changed, join, keys_below
 
 _MET = b"met"

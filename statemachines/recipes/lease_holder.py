@@ -15,10 +15,11 @@ from typing import Self
 
 from paxos.core.errors import PaxosError
 from statemachines.common.client import Level
+from statemachines.common.errors import LeaseLost
 from statemachines.common.requests import check_seconds
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes import SECONDS
-from statemachines.recipes.protocols import Cleanup, KeptLease, LeaseLost, RecipeClient, Renewed
+from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient, Renewed
 
 HASTY_MAX = 10
 """After so many leases in a row that were over within a second, no further one is tried."""

@@ -11,16 +11,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from typing import Protocol
 
-from paxos.core.errors import PaxosError
 from statemachines.common.client import MachineClient
 from statemachines.edge_config.client import EdgeConfigClient
 
 Renewed = Callable[[EdgeConfigClient, int], Awaitable[object]]
 """Writes under a new lease what hung on the one before; awaited in the client's own task."""
-
-
-class LeaseLost(PaxosError):
-    """What was held is held no more: its lease was not renewed in time. It never comes back."""
 
 
 class Cleanup(Protocol):

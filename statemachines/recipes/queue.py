@@ -9,13 +9,14 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient, Get, KeyValue, Put
 from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain, stored
 from statemachines.recipes import SECONDS
 from statemachines.recipes.fenced import Fenced, Place
 from statemachines.recipes.key_layout import place
-from statemachines.recipes.protocols import LeaseLost, RecipeClient
+from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import changed, join, wait_for_turn
 
 _TAKEN = "/taken"

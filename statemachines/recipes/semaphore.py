@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient, Put
 from statemachines.edge_config.format import BYTES
 from statemachines.recipes import SECONDS
 from statemachines.recipes.fenced import Fenced, Place
 from statemachines.recipes.key_layout import place
-from statemachines.recipes.protocols import LeaseLost, RecipeClient
+from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import changed, join, keys_below, wait_for_turn
 
 

@@ -7,10 +7,10 @@ as its key is there. Each waits for the one before it alone: nobody's end wakes 
 
 from __future__ import annotations
 
+from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient, KeySummary, RevisionCompacted
 from statemachines.edge_config.format import BYTES
 from statemachines.recipes.fenced import Place
-from statemachines.recipes.protocols import LeaseLost
 
 SHARED = "shared-"
 """How the last segment of a key begins whose owner lets others have the same beside it."""

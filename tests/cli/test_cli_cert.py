@@ -10,9 +10,9 @@ import pytest
 
 from paxos import cluster
 from paxos.cli.options import ENVIRONMENT
+from paxos.cluster.credentials import credentials_of
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
-from paxos.security.credentials import credentials_of
 from paxos.security.revocation import read_revoked
 from tests.cli.replicas import objects, paxos
 

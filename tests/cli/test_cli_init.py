@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from paxos import cluster
-from paxos.security.credentials import credentials_of
+from paxos.cluster.credentials import credentials_of
 from paxos.storage.directory import read_identity
 from paxos.storage.disk import RealDisk
 from tests.cli.replicas import objects, paxos

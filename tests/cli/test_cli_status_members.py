@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from paxos import service
+from paxos import connect
 from paxos.cli.connect import ask_statuses
 from paxos.cli.options import Target
 from paxos.codec.configuration_json import configuration_fields
@@ -52,7 +52,7 @@ def shown(
             raise NoReplicaReachable("refused")
         return {"node": running[url], **told}
 
-    monkeypatch.setattr(service, "node_status", node_status)
+    monkeypatch.setattr(connect, "node_status", node_status)
     named = {} if endpoints else urls
     target = Target(endpoints or tuple(named.values()), 1.0, True, None, named, None)
     answers = trio.run(ask_statuses, target)

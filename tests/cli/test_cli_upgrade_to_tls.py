@@ -12,8 +12,8 @@ import trio
 
 import paxos as library
 from paxos.cluster import ClusterFile, load
+from paxos.cluster.credentials import transports_of
 from paxos.exception_groups import plain_errors
-from paxos.security.credentials import transports_of
 from tests.cli.replicas import Replicas, paxos, replicas, wait_until
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")

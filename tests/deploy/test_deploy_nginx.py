@@ -16,8 +16,8 @@ import trio
 import paxos as library
 from paxos.cli.options import ENVIRONMENT
 from paxos.cluster import load
+from paxos.cluster.credentials import transports_of
 from paxos.security import certificates as making
-from paxos.security.credentials import transports_of
 from paxos.testing.processes import free_base_port
 from paxos.transport import Transport
 from tests.cli.replicas import Replicas, objects, paxos, replicas, wait_until

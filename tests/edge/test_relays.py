@@ -10,11 +10,11 @@ from trio.testing import trio_test
 
 import paxos
 from paxos import cluster, service
+from paxos.cluster.credentials import transports_of
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge import digest_check as checking
 from paxos.edge import follower, site
 from paxos.edge.site import open_edge
-from paxos.security.credentials import transports_of
 from paxos.testing.processes import free_base_port
 from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, holds, settled
 

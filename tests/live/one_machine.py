@@ -21,10 +21,10 @@ from jepsen_like.live.generator import TimeLimit
 from jepsen_like.live.plan import Plan
 from jepsen_like.live.recorder import Clock, Recorder
 from paxos.client.client import Answer, Client
+from paxos.cluster.machines import load_machines
 from paxos.core.client import Done
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, pass_time
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
-from paxos.service import load_machines
 
 
 class OneMachine:

@@ -257,8 +257,8 @@ def test_reply_of_each_workload_to_its_own_final_read_is_what_the_model_begins_w
 
 
 def _replies(workload: Workload, f: str, value: object) -> list[Reply]:
+    from paxos.cluster.machines import load_machines
     from paxos.core.state_machine import Stamp
-    from paxos.service import load_machines
 
     (machine,) = load_machines({"m": workload.machine}).values()
     request = workload.request(f, "k", value)

@@ -13,8 +13,8 @@ import trio
 import paxos
 from paxos import blocking
 from paxos.client.sync.wrappers import Port, finished
+from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient
-from statemachines.recipes.protocols import LeaseLost
 from tests.client.ways import MACHINES
 
 SECONDS = 0.9

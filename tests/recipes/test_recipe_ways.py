@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import RequestInvalid
-from statemachines.recipes.protocols import LeaseLost
 from tests.client.ways import WAYS
 
 pytestmark = pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)

@@ -29,8 +29,8 @@ from paxos.core.messages import (
 from paxos.net import handshake
 from paxos.net.handshake import Welcome
 from paxos.net.poller import Doorbell
+from paxos.net.status import NEWS, members_document
 from paxos.operations.live import LiveCluster
-from paxos.runtime.status import NEWS, members_document
 from paxos.transport import Channel, ChannelClosed
 from transports import transport_for
 

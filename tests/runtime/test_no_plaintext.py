@@ -16,11 +16,11 @@ import paxos
 import transports
 from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
+from paxos.cluster.credentials import credentials_of
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.relay_proxy import COPY
 from paxos.edge.site import open_edge
 from paxos.operations.live import LiveCluster
-from paxos.security.credentials import credentials_of
 from paxos.testing.processes import free_base_port
 from transports import address
 from transports.http_proxy import Proxy, dial_by

@@ -16,10 +16,10 @@ import transports
 from paxos import cluster as cluster_file
 from paxos.client.access import Access
 from paxos.cluster import ClusterFile
+from paxos.cluster.credentials import credentials_of
 from paxos.core.acl import Grant
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.site import open_edge
-from paxos.security.credentials import credentials_of
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.client import get_query
 

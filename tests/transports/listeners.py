@@ -24,11 +24,11 @@ import transports
 from paxos import cluster as cluster_file
 from paxos import codec, service
 from paxos.cluster import ClusterFile
+from paxos.cluster.credentials import credentials_of
 from paxos.core.messages import Level, Read
 from paxos.edge.relay_proxy import COPY
 from paxos.edge.site import open_edge
 from paxos.net import handshake
-from paxos.security.credentials import credentials_of
 from paxos.testing.processes import free_base_port
 from transports import address
 from transports.framing import wrap

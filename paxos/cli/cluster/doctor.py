@@ -17,12 +17,12 @@ from paxos.cli.help_examples import TaughtCommand
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import TROUBLE, Marked, print_json, print_table, warn
 from paxos.cluster import ClusterFile
+from paxos.cluster.credentials import credentials_of
 from paxos.operations import preflight as checkup
 from paxos.operations.diagnostics import different_states, findings
 from paxos.operations.live import LiveCluster
 from paxos.operations.preflight import Check
 from paxos.operations.status import NodeAnswer, cluster_document
-from paxos.security.credentials import credentials_of
 from paxos.security.settings import CredentialsInvalid
 
 EXAMPLES = [

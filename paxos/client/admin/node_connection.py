@@ -21,7 +21,7 @@ from paxos.exception_groups import plain_errors
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Welcome
 from paxos.net.poller import Doorbell
-from paxos.runtime.status import NEWS
+from paxos.net.status import NEWS
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 

@@ -11,7 +11,7 @@ from paxos.core.client import Outcome
 from paxos.fleet import fleet, rollouts, schemas
 
 if TYPE_CHECKING:
-    from paxos.blocking import Client
+    from paxos.client.sync.client import Client
 
 
 class _FleetPort(Port):

@@ -19,8 +19,8 @@ from paxos.client.undoable import execute_or_undo
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
-    from paxos.blocking import Client
     from paxos.client.leases import Leases
+    from paxos.client.sync.client import Client
     from statemachines.common.client import Undo
     from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient
 

@@ -1,0 +1,66 @@
+"""The TLS credentials and transports that a cluster file names."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import cache, partial
+from typing import TYPE_CHECKING
+
+import transports
+from paxos.security.credentials import Credentials
+from paxos.security.settings import CredentialsInvalid
+from paxos.security.tokens import ENVIRONMENT
+from transports.tls_only import tls_only
+
+if TYPE_CHECKING:
+    from paxos.cluster import ClusterFile
+    from paxos.core.ids import NodeId
+    from paxos.transport import Transport
+
+
+def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[[], Credentials]:
+    """Return what gives the credentials that a cluster file names, read when they are first asked.
+
+    A client shows the token in the variable ``PAXOS_TOKEN`` instead, if there is one.
+
+    Args:
+        cluster: The cluster file.
+        node: Which node shows them; None for a client.
+    """
+
+    @cache
+    def read() -> Credentials:
+        if cluster.tls is None:
+            raise CredentialsInvalid(
+                f"{cluster.path}: it names no certificates, and an encrypted connection needs them:"
+                " `paxos init --secure` writes a file whose [tls] does"
+            )
+        token = os.environ.get(ENVIRONMENT, "").strip() if node is None else ""
+        files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
+        if token:
+            from paxos.security.token_credentials import Bearer  # it stands on this module
+
+            return Bearer(files, token)
+        return Credentials(files)
+
+    return read
+
+
+def transports_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[[str], Transport]:
+    """Return what finds the transport for a URL, and shows the certificate that a file names.
+
+    For ``transport_for`` of ``open_client`` and ``open_node``, in programs.
+
+    Args:
+        cluster: The cluster file.
+        node: Which node shows its certificate; None for a client.
+    """
+    found = partial(
+        transports.transport_for,
+        origins=cluster.serving.origins,
+        credentials=credentials_of(cluster, node),
+        forwarders=cluster.serving.forwarded_by,
+        proxy=cluster.serving.connect_proxy,
+    )
+    return tls_only(found) if cluster.requires_tls else found

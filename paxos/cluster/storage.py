@@ -1,0 +1,66 @@
+"""Opening the storage back end that a cluster file names."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from paxos.cluster import ClusterFile
+from paxos.core.ids import NodeId
+from paxos.core.state_machine import StateMachine
+
+if TYPE_CHECKING:
+    from paxos.storage.base import Identity, Storage
+    from paxos.storage.memory import MemoryStorage
+
+
+# --- storage ------------------------------------------------------------------------------------
+
+
+def open_storage(cluster: ClusterFile, node: NodeId) -> Storage:
+    """Open the log of ``node`` for writing. Blocking.
+
+    Raises:
+        StorageError: It is not there, somebody else's, in use, or damaged.
+    """
+    identity = cluster.identity(node)
+    if cluster.storage == "memory":
+        return _open_memory(identity)
+    directory = cluster.data_directory(node)
+    if cluster.storage == "sqlite":
+        from paxos.storage.sqlite import open_sqlite
+
+        return open_sqlite(directory, identity)
+    from paxos.storage.segments import open_segments
+
+    return open_segments(directory, identity)
+
+
+def open_checked(
+    cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
+) -> Storage:
+    """Open the log of ``node``, unless ``machines`` cannot replay it. Blocking."""
+    from paxos.cluster.replay_check import check_directory
+
+    storage = open_storage(cluster, node)
+    if cluster.storage != "memory" and cluster.node(node).part != "witness":
+        try:
+            check_directory(cluster.data_directory(node), machines)
+        except BaseException:
+            storage.close()
+            raise
+    return storage
+
+
+_memory_logs: dict[Identity, MemoryStorage] = {}
+"""The logs of all clusters in memory: what a disk is to other clusters. A node that was opened anew
+with an empty log would have forgotten its votes, and could undo decisions."""
+
+
+def _open_memory(identity: Identity) -> Storage:
+    from paxos.storage.memory import MemoryStorage
+
+    before = _memory_logs.get(identity)
+    log = MemoryStorage(identity) if before is None else before.reopen(identity)
+    _memory_logs[identity] = log
+    return log
