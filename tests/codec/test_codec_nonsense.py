@@ -35,7 +35,7 @@ FRAMES = [
     for message in (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_AGES, *MESSAGES_4)
 ]
 ENTRIES = [codec.encode_record(record) for record in (*RECORDS, *RECORDS_2, *RECORDS_3)]
-TAGS = sorted(codec._DECODE)
+TAGS = sorted(codec.messages._DECODE)
 
 # Anything that msgpack can say, and then some: what a hostile peer would put behind a tag.
 wire_scalars = st.one_of(

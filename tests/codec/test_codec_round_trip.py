@@ -110,17 +110,17 @@ def test_message_with_items_is_what_packing_each_alone_gives(session: int, count
 
 
 def test_tables_as_listed_cover_every_type_once() -> None:
-    assert set(codec._ENCODE) == set(MESSAGE_TYPES)
-    assert set(codec._ENCODE_RECORD) == set(RECORD_TYPES)
+    assert set(codec.messages._ENCODE) == set(MESSAGE_TYPES)
+    assert set(codec.records._ENCODE_RECORD) == set(RECORD_TYPES)
     tags = {
         type(each): codec.encode(each)[0]
         for each in (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_AGES, *MESSAGES_4)
     }
     assert len(set(tags.values())) == len(MESSAGE_TYPES)
-    assert sorted([*tags.values(), codec.SUBMIT_NAMED]) == sorted(codec._DECODE)
+    assert sorted([*tags.values(), codec.SUBMIT_NAMED]) == sorted(codec.messages._DECODE)
     records = (*RECORDS, *RECORDS_2, *RECORDS_3, *RECORDS_DATED)
     entries = {codec.encode_record(each)[0] for each in records}
-    assert entries == set(codec._DECODE_RECORD)
+    assert entries == set(codec.records._DECODE_RECORD)
 
 
 @pytest.mark.parametrize(

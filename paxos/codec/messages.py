@@ -1,0 +1,570 @@
+"""The byte format of messages between replicas, and between clients and replicas."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from paxos.codec.fields import (
+    INTEGER_MAX,
+    SNAPSHOT_CHUNK_BYTES_MAX,
+    STATE_DIGEST_BYTES_MAX,
+    STATUS_MAX,
+    TEXT_BYTES_MAX,
+    ProtocolError,
+    Row,
+    Wire,
+    check_ballot,
+    check_bytes,
+    check_configuration,
+    check_integer,
+    check_level,
+    check_log_end,
+    check_name,
+    check_positive,
+    check_status,
+    check_text,
+    check_truth,
+    check_value,
+    decode_tagged,
+    new_result,
+    pack_items,
+    read_fields,
+    read_fields_and_items,
+    table_decoders,
+    table_encoders,
+    truncate_text,
+    wire_value,
+    wrong_field,
+)
+from paxos.codec.packer import packer
+from paxos.codec.submissions import (
+    OPEN_SESSION,
+    SUBMIT,
+    SUBMIT_NAMED,
+    decode_open_session,
+    decode_submit,
+    encode_open_session,
+    encode_submit,
+)
+from paxos.core.ids import Slot
+from paxos.core.messages import (
+    NO_DIGEST,
+    NO_LOG_END,
+    Accept,
+    Accepted,
+    AdminAnswer,
+    BarrierAnswer,
+    BarrierRequest,
+    CancelWatch,
+    CatchUp,
+    ClientAnswer,
+    ClientMessage,
+    Compacted,
+    Decided,
+    FindRequest,
+    FreshAnswer,
+    FreshRead,
+    GaveResults,
+    Heartbeat,
+    HeartbeatAnswer,
+    Level,
+    LogEnd,
+    Message,
+    Nack,
+    OpenSession,
+    Overloaded,
+    PeerMessage,
+    Prepare,
+    Promise,
+    Read,
+    ReadAnswer,
+    Reconfigure,
+    Redirect,
+    Report,
+    Result,
+    Results,
+    SessionOpened,
+    Settle,
+    Settled,
+    SnapshotChunk,
+    SnapshotName,
+    SnapshotOffer,
+    SnapshotRequest,
+    StateDigest,
+    StatusAnswer,
+    StatusRequest,
+    Submit,
+    TakeOver,
+    TakeSnapshot,
+    TransferLeader,
+    Watch,
+)
+
+PROTOCOL_VERSION = 1
+"""Number of the message format. Features add to it; what they add is sent to nobody without."""
+
+
+def _within(offset: Wire, name: SnapshotName) -> int:
+    if check_integer(offset) > name.size:
+        raise ProtocolError(f"byte {offset} of a snapshot of {name.size} bytes")
+    return int(offset)
+
+
+def _wire_digests(m: Heartbeat | HeartbeatAnswer) -> tuple[object, ...]:
+    """Return what stands at the end of a heartbeat or its answer: nothing if it has no digest."""
+    snapshot = None if m.snapshot == NO_DIGEST else m.snapshot
+    if m.results == NO_DIGEST:
+        return () if snapshot is None else (snapshot,)
+    return (snapshot, m.results)
+
+
+def _wire_tail(m: Heartbeat) -> tuple[object, ...]:
+    """Return what stands at the end of a heartbeat: digests, and how far the log reaches."""
+    digests = _wire_digests(m)
+    if m.log_end == NO_LOG_END:
+        return digests
+    return (*digests, *(None,) * (2 - len(digests)), m.log_end)
+
+
+def _tail(found: Sequence[Wire]) -> tuple[StateDigest, StateDigest, LogEnd]:
+    if len(found) < 3:
+        return (*_digests(found), NO_LOG_END)
+    snapshot, results, end = found
+    return (
+        NO_DIGEST if snapshot is None else _state_digest(snapshot),
+        NO_DIGEST if results is None else _state_digest(results),
+        check_log_end(end),
+    )
+
+
+def _digests(found: Sequence[Wire]) -> tuple[StateDigest, StateDigest]:
+    if not found:
+        return NO_DIGEST, NO_DIGEST
+    if len(found) == 1:
+        return _state_digest(found[0]), NO_DIGEST
+    snapshot, results = found
+    return NO_DIGEST if snapshot is None else _state_digest(snapshot), _state_digest(results)
+
+
+def _state_digest(found: Wire) -> StateDigest:
+    if type(found) is not tuple:
+        raise wrong_field("a state digest", found)
+    slot, digest = found
+    if not 1 <= len(check_bytes(digest)) <= STATE_DIGEST_BYTES_MAX:
+        raise ProtocolError(f"a state digest of {len(digest)} bytes")
+    return StateDigest(check_positive(slot), digest)
+
+
+_RANGE = struct.Struct(">QQ")
+
+
+def _wire_ranges(ranges: Sequence[tuple[Slot, Slot]]) -> tuple[bytes, ...]:
+    """Return what stands at the end of a promise: nothing if there is no slot in doubt."""
+    return (b"".join(_RANGE.pack(*each) for each in ranges),) if ranges else ()
+
+
+def _ranges(found: Sequence[Wire]) -> tuple[tuple[Slot, Slot], ...]:
+    if not found:
+        return ()
+    (packed,) = found
+    if not check_bytes(packed) or len(packed) % _RANGE.size:
+        raise ProtocolError(f"ranges of slots in {len(packed)} bytes")
+    ranges = tuple(_RANGE.iter_unpack(packed))
+    below = 0
+    for first, last in ranges:
+        if not below < first <= last <= INTEGER_MAX:
+            raise ProtocolError(f"slots {first} to {last} after {below}: not ranges in order")
+        below = last
+    return ranges
+
+
+def _report(found: Wire) -> Report:
+    if type(found) is not tuple:
+        raise wrong_field("a report", found)
+    slot, ballot, value = found
+    return Report(
+        check_positive(slot), None if ballot is None else check_ballot(ballot), check_value(value)
+    )
+
+
+def _results(found: list[Wire]) -> tuple[Result, ...]:
+    for result in found:
+        if type(result) is not tuple:
+            raise wrong_field("a result", result)
+        request, status, slot, data = result
+        if (
+            type(request) is not int
+            or type(status) is not int
+            or type(slot) is not int
+            or type(data) is not bytes
+            or (request | slot) >> 63
+            or not 0 <= status <= STATUS_MAX
+        ):
+            raise wrong_field("a result", result)
+    return tuple(map(new_result, found))
+
+
+# What is sent or written for every command has functions of its own below: they take about half the
+# time, 1 to 2 us less for each message.
+
+_SNAPSHOT_ROWS: dict[int, Row] = {0x1B: (SnapshotOffer, (check_name, check_integer))}
+
+
+_PEER_ROWS: dict[int, Row] = {
+    0x10: (TakeOver, (check_ballot,)),
+    0x11: (Prepare, (check_ballot, check_integer)),
+    0x15: (Nack, (check_ballot, check_ballot, check_ballot, check_integer)),
+    0x18: (CatchUp, (check_integer,)),
+    0x1A: (Compacted, (check_ballot, check_ballot, check_integer, check_integer)),
+    0x1E: (Settle, (check_integer,)),
+    0x1F: (Settled, (check_integer,)),
+    0x30: (BarrierRequest, (check_integer, check_ballot)),
+    0x31: (BarrierAnswer, (check_integer, check_ballot, check_integer)),
+    0x32: (GaveResults, (check_positive, check_bytes, check_integer, check_bytes)),
+    **_SNAPSHOT_ROWS,
+}
+
+
+_CLIENT_ROWS: dict[int, Row] = {
+    0x04: (Watch, (check_integer, check_text, check_bytes, check_integer)),
+    0x05: (CancelWatch, (check_integer,)),
+    0x06: (StatusRequest, (check_integer,)),
+    0x07: (Reconfigure, (check_integer, check_configuration)),
+    0x08: (TransferLeader, (check_integer, check_integer)),
+    0x09: (TakeSnapshot, (check_integer,)),
+    0x0C: (FindRequest, (check_integer, check_integer, check_integer)),
+}
+
+
+_ANSWER_ROWS: dict[int, Row] = {
+    0x21: (SessionOpened, (check_integer, check_integer)),
+    0x23: (Redirect, (check_integer,)),
+    0x24: (Overloaded, (check_integer, check_integer, check_integer, check_text)),
+    0x26: (StatusAnswer, (check_integer, check_bytes)),
+    **_SNAPSHOT_ROWS,
+}
+
+
+# --- between replicas ---------------------------------------------------------------------------
+
+
+def _encode_promise(m: Promise) -> bytes:
+    fields = (m.ballot, m.above, m.through)
+    marks = (m.decided_through, m.compacted_through, m.clock)
+    reports = [(r.slot, r.ballot, wire_value(r.value)) for r in m.reports]
+    doubt = _wire_ranges(m.unknown)
+    return b"".join((b"\x12", packer.pack(fields + marks + doubt), pack_items(reports)))
+
+
+def _decode_promise(payload: bytes) -> Promise:
+    fields, items = read_fields_and_items(payload)
+    ballot, above, through, decided_through, compacted_through, clock, *doubt = fields
+    if through is not None and check_integer(through) <= check_integer(above):
+        raise ProtocolError(f"a part of a promise that covers nothing above {above}")
+    return Promise(
+        check_ballot(ballot),
+        check_integer(above),
+        through,
+        check_integer(decided_through),
+        check_integer(compacted_through),
+        check_integer(clock),
+        tuple(map(_report, items)),
+        _ranges(doubt),
+    )
+
+
+def _encode_accept(m: Accept) -> bytes:
+    return b"\x13" + packer.pack((m.ballot, m.slot, wire_value(m.value), m.decided_through))
+
+
+def _decode_accept(payload: bytes) -> Accept:
+    ballot, slot, value, decided_through = read_fields(payload)
+    return Accept(
+        check_ballot(ballot),
+        check_positive(slot),
+        check_value(value),
+        check_integer(decided_through),
+    )
+
+
+def _encode_accepted(m: Accepted) -> bytes:
+    return b"\x14" + packer.pack((m.ballot, m.slot, m.decided_through))
+
+
+def _decode_accepted(payload: bytes) -> Accepted:
+    ballot, slot, decided_through = read_fields(payload)
+    return Accepted(check_ballot(ballot), check_positive(slot), check_integer(decided_through))
+
+
+def _encode_heartbeat(m: Heartbeat) -> bytes:
+    fields = (m.number, m.ballot, m.connected, m.decided_through)
+    return b"\x16" + packer.pack(fields + _wire_tail(m))
+
+
+def _decode_heartbeat(payload: bytes) -> Heartbeat:
+    number, ballot, connected, decided_through, *tail = read_fields(payload)
+    return Heartbeat(
+        check_integer(number),
+        check_ballot(ballot),
+        check_truth(connected),
+        check_integer(decided_through),
+        *_tail(tail),
+    )
+
+
+def _encode_heartbeat_answer(m: HeartbeatAnswer) -> bytes:
+    fields = (m.number, m.promised, m.leader, m.sound, m.decided_through, m.clock)
+    return b"\x17" + packer.pack(fields + _wire_digests(m))
+
+
+def _decode_heartbeat_answer(payload: bytes) -> HeartbeatAnswer:
+    number, promised, leader, sound, decided_through, clock, *digests = read_fields(payload)
+    return HeartbeatAnswer(
+        check_integer(number),
+        check_ballot(promised),
+        check_ballot(leader),
+        check_truth(sound),
+        check_integer(decided_through),
+        check_integer(clock),
+        *_digests(digests),
+    )
+
+
+def _encode_decided(m: Decided) -> bytes:
+    values = [wire_value(value) for value in m.values]
+    return b"".join((b"\x19", packer.pack((m.first, m.decided_through)), pack_items(values)))
+
+
+def _decode_decided(payload: bytes) -> Decided:
+    (first, decided_through), items = read_fields_and_items(payload)
+    if len(items) > INTEGER_MAX - check_positive(first):
+        raise ProtocolError(f"{len(items)} slots from {first} on are more than can be numbered")
+    return Decided(first, tuple(map(check_value, items)), check_integer(decided_through))
+
+
+# --- snapshots, to replicas and clients alike -----------------------------------------------------
+
+
+def _encode_snapshot_request(m: SnapshotRequest) -> bytes:
+    return b"\x1c" + packer.pack((m.name, m.offset))
+
+
+def _decode_snapshot_request(payload: bytes) -> SnapshotRequest:
+    fields, offset = read_fields(payload)
+    name = check_name(fields)
+    return SnapshotRequest(name, _within(offset, name))
+
+
+def _encode_snapshot_chunk(m: SnapshotChunk) -> bytes:
+    if len(m.data) > SNAPSHOT_CHUNK_BYTES_MAX:
+        raise ValueError(f"{len(m.data)} bytes are too many for a piece of a snapshot")
+    return b"\x1d" + packer.pack((m.name, m.offset, m.data))
+
+
+def _decode_snapshot_chunk(payload: bytes) -> SnapshotChunk:
+    fields, offset, data = read_fields(payload)
+    name = check_name(fields)
+    if len(check_bytes(data)) > SNAPSHOT_CHUNK_BYTES_MAX:
+        raise ProtocolError(f"a piece of a snapshot of {len(data)} bytes")
+    _within(check_integer(offset) + len(data), name)
+    return SnapshotChunk(name, offset, data)
+
+
+def _encode_read(m: Read) -> bytes:
+    fields = (m.number, m.level, truncate_text(m.machine), m.query, m.at_least)
+    return b"\x03" + packer.pack(fields)
+
+
+def _decode_read(payload: bytes) -> Read:
+    number, level, machine, query, at_least = read_fields(payload)
+    return Read(
+        check_integer(number),
+        check_level(level),
+        check_text(machine),
+        check_bytes(query),
+        check_integer(at_least),
+    )
+
+
+def _encode_fresh_read(m: FreshRead) -> bytes:
+    fields = (m.number, m.max_age, truncate_text(m.machine), m.query, m.at_least)
+    return b"\x0a" + packer.pack(fields)
+
+
+def _decode_fresh_read(payload: bytes) -> FreshRead:
+    number, max_age, machine, query, at_least = read_fields(payload)
+    return FreshRead(
+        check_integer(number),
+        Level.LINEARIZABLE,
+        check_text(machine),
+        check_bytes(query),
+        check_integer(at_least),
+        check_integer(max_age),
+    )
+
+
+# --- from a replica to a client -----------------------------------------------------------------
+
+
+def _encode_results(m: Results) -> bytes:
+    return b"".join((b"\x22", packer.pack((m.session,)), pack_items(m.results)))
+
+
+def _decode_results(payload: bytes) -> Results:
+    (session,), items = read_fields_and_items(payload)
+    return Results(check_integer(session), _results(items))
+
+
+def _encode_read_answer(m: ReadAnswer) -> bytes:
+    return b"\x25" + packer.pack((m.number, m.status, m.slot, m.data))
+
+
+def _decode_read_answer(payload: bytes) -> ReadAnswer:
+    number, status, slot, data = read_fields(payload)
+    return ReadAnswer(
+        check_integer(number), check_status(status), check_integer(slot), check_bytes(data)
+    )
+
+
+def _encode_fresh_answer(m: FreshAnswer) -> bytes:
+    return b"\x28" + packer.pack((m.number, m.status, m.slot, m.data, m.age))
+
+
+def _decode_fresh_answer(payload: bytes) -> FreshAnswer:
+    number, status, slot, data, age = read_fields(payload)
+    return FreshAnswer(
+        check_integer(number),
+        check_status(status),
+        check_integer(slot),
+        check_bytes(data),
+        check_integer(age),
+    )
+
+
+def _encode_admin_answer(m: AdminAnswer) -> bytes:
+    # Cut rather than refused: it is for a person, and may name a hundred nodes.
+    text = m.text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
+    return b"\x27" + packer.pack((m.number, m.status, m.slot, text))
+
+
+def _decode_admin_answer(payload: bytes) -> AdminAnswer:
+    number, status, slot, text = read_fields(payload)
+    return AdminAnswer(
+        check_integer(number), check_status(status), check_integer(slot), check_text(text)
+    )
+
+
+# --- the tables ---------------------------------------------------------------------------------
+
+_ENCODE: dict[type[Message], Callable[[Any], bytes]] = {
+    Promise: _encode_promise,
+    Accept: _encode_accept,
+    Accepted: _encode_accepted,
+    Heartbeat: _encode_heartbeat,
+    HeartbeatAnswer: _encode_heartbeat_answer,
+    Decided: _encode_decided,
+    SnapshotRequest: _encode_snapshot_request,
+    SnapshotChunk: _encode_snapshot_chunk,
+    OpenSession: encode_open_session,
+    Submit: encode_submit,
+    Read: _encode_read,
+    FreshRead: _encode_fresh_read,
+    Results: _encode_results,
+    ReadAnswer: _encode_read_answer,
+    FreshAnswer: _encode_fresh_answer,
+    AdminAnswer: _encode_admin_answer,
+    **table_encoders(_PEER_ROWS),
+    **table_encoders(_CLIENT_ROWS),
+    **table_encoders(_ANSWER_ROWS),
+}
+
+
+_DECODE_CLIENT: dict[int, Callable[[bytes], ClientMessage]] = {
+    **table_decoders(_CLIENT_ROWS),
+    SUBMIT: decode_submit,
+    SUBMIT_NAMED: decode_submit,
+    OPEN_SESSION: decode_open_session,
+    0x03: _decode_read,
+    0x0A: _decode_fresh_read,
+    0x1C: _decode_snapshot_request,
+}
+
+
+_DECODE_PEER: dict[int, Callable[[bytes], PeerMessage]] = {
+    **table_decoders(_PEER_ROWS),
+    0x12: _decode_promise,
+    0x13: _decode_accept,
+    0x14: _decode_accepted,
+    0x16: _decode_heartbeat,
+    0x17: _decode_heartbeat_answer,
+    0x19: _decode_decided,
+    0x1C: _decode_snapshot_request,
+    0x1D: _decode_snapshot_chunk,
+}
+
+
+_DECODE_ANSWER: dict[int, Callable[[bytes], ClientAnswer]] = {
+    **table_decoders(_ANSWER_ROWS),
+    0x22: _decode_results,
+    0x25: _decode_read_answer,
+    0x27: _decode_admin_answer,
+    0x28: _decode_fresh_answer,
+    0x1D: _decode_snapshot_chunk,
+}
+
+
+_DECODE: dict[int, Callable[[bytes], Message]] = {
+    **_DECODE_CLIENT,
+    **_DECODE_PEER,
+    **_DECODE_ANSWER,
+}
+
+
+# --- what others call ---------------------------------------------------------------------------
+
+
+def encode(message: Message) -> bytes:
+    """Return a message as bytes, which ``decode`` turns into an equal message.
+
+    Raises:
+        ValueError: A text over ``TEXT_BYTES_MAX`` (our own mistake).
+    """
+    return _ENCODE[type(message)](message)
+
+
+def decode(payload: bytes) -> Message:
+    """Return the message that ``payload`` holds, of whatever family.
+
+    Raises:
+        ProtocolError: It holds none. Nothing else is ever raised, whatever the bytes.
+    """
+    return decode_tagged(_DECODE, payload, "message")
+
+
+def decode_peer(payload: bytes) -> PeerMessage:
+    """Return a message between replicas. Anything else, a client's message too, is refused.
+
+    Raises:
+        ProtocolError: ``payload`` holds none.
+    """
+    return decode_tagged(_DECODE_PEER, payload, "message between replicas")
+
+
+def decode_client(payload: bytes) -> ClientMessage:
+    """Return a message of a client to a replica. Anything else is refused.
+
+    Raises:
+        ProtocolError: ``payload`` holds none.
+    """
+    return decode_tagged(_DECODE_CLIENT, payload, "message of a client")
+
+
+def decode_answer(payload: bytes) -> ClientAnswer:
+    """Return a message of a replica to a client. Anything else is refused.
+
+    Raises:
+        ProtocolError: ``payload`` holds none.
+    """
+    return decode_tagged(_DECODE_ANSWER, payload, "answer to a client")

@@ -1,0 +1,145 @@
+"""The byte format of write-ahead log records."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from paxos.codec.fields import (
+    ProtocolError,
+    Row,
+    Wire,
+    check_ballot,
+    check_integer,
+    check_log_end,
+    check_peer,
+    check_positive,
+    check_value,
+    decode_tagged,
+    read_fields,
+    table_decoders,
+    table_encoders,
+    wire_value,
+)
+from paxos.codec.packer import packer
+from paxos.core.records import (
+    AcceptedRecord,
+    DecidedRecord,
+    IssuedRecord,
+    PeerLogRecord,
+    PromisedRecord,
+    Record,
+    WatermarkRecord,
+)
+from paxos.core.value import Value
+
+RECORD_VERSION = 1
+"""Number of the record format, 1 to 15. Stands in every record."""
+
+
+RECORD_VERSION_CHANGES = 2
+"""Number of the format of records that hold a change of the configuration, and only of those."""
+
+
+RECORD_VERSION_PEER_LOGS = 3
+"""Number of the format of records that say how far another node's log reached."""
+
+
+RECORD_VERSION_CALENDAR = 3
+"""Number of the format of records that hold a value with a calendar, or a change with a name."""
+
+
+_RECORD_ROWS: dict[int, Row] = {
+    0x11: (PromisedRecord, (check_ballot,)),
+    0x12: (IssuedRecord, (check_ballot,)),
+    0x36: (PeerLogRecord, (check_peer, check_log_end)),
+}
+
+
+# --- records ------------------------------------------------------------------------------------
+
+
+def _encode_accepted_record(r: AcceptedRecord) -> bytes:
+    return _tag(r.value, 0x3) + packer.pack((r.ballot, r.slot, wire_value(r.value)))
+
+
+def _decode_accepted_record(payload: bytes) -> AcceptedRecord:
+    ballot, slot, found = read_fields(payload)
+    return AcceptedRecord(
+        check_ballot(ballot), check_positive(slot), _value_in_record(payload, found)
+    )
+
+
+def _encode_decided_record(r: DecidedRecord) -> bytes:
+    return _tag(r.value, 0x4) + packer.pack((r.slot, wire_value(r.value)))
+
+
+def _decode_decided_record(payload: bytes) -> DecidedRecord:
+    slot, found = read_fields(payload)
+    return DecidedRecord(check_positive(slot), _value_in_record(payload, found))
+
+
+def _value_in_record(payload: bytes, found: Wire) -> Value:
+    # A format says what its records may hold: a release that reads only the first must find all
+    # that it cannot understand under another number.
+    value = check_value(found)
+    if payload[0] >> 4 != _version_of(value):
+        raise ProtocolError(f"{value} does not belong into a record of this format")
+    return value
+
+
+def _version_of(value: Value) -> int:
+    if value.calendar is not None:
+        return RECORD_VERSION_CALENDAR
+    if value.change is None:
+        return RECORD_VERSION
+    return RECORD_VERSION_CALENDAR if value.commands else RECORD_VERSION_CHANGES
+
+
+def _tag(value: Value, kind: int) -> bytes:
+    """Return the first byte of a record of this kind that holds a value."""
+    return bytes((_version_of(value) << 4 | kind,))
+
+
+def _encode_watermark_record(r: WatermarkRecord) -> bytes:
+    return b"\x15" + packer.pack((r.ballot, r.through))
+
+
+def _decode_watermark_record(payload: bytes) -> WatermarkRecord:
+    ballot, through = read_fields(payload)
+    return WatermarkRecord(check_ballot(ballot), check_integer(through))
+
+
+_ENCODE_RECORD: dict[type[Record], Callable[[Any], bytes]] = {
+    **table_encoders(_RECORD_ROWS),
+    AcceptedRecord: _encode_accepted_record,
+    DecidedRecord: _encode_decided_record,
+    WatermarkRecord: _encode_watermark_record,
+}
+
+
+# The upper half of the tag is the format's number: all formats that can be read stand here.
+_DECODE_RECORD: dict[int, Callable[[bytes], Record]] = {
+    **table_decoders(_RECORD_ROWS),
+    0x13: _decode_accepted_record,
+    0x14: _decode_decided_record,
+    0x15: _decode_watermark_record,
+    0x23: _decode_accepted_record,
+    0x24: _decode_decided_record,
+    0x33: _decode_accepted_record,
+    0x34: _decode_decided_record,
+}
+
+
+def encode_record(record: Record) -> bytes:
+    """Return a record as bytes: of the first format that has it."""
+    return _ENCODE_RECORD[type(record)](record)
+
+
+def decode_record(payload: bytes) -> Record:
+    """Return the record that ``payload`` holds, in any format that can still be read.
+
+    Raises:
+        ProtocolError: It holds none. Nothing else is ever raised, whatever the bytes.
+    """
+    return decode_tagged(_DECODE_RECORD, payload, "record")

@@ -1,0 +1,221 @@
+"""The byte format of client submissions, which a leader puts into batches without decoding."""
+
+from __future__ import annotations
+
+import struct
+
+from msgpack import Unpacker
+
+from paxos.codec.fields import (
+    BYTES_ONLY,
+    INTEGER_MAX,
+    NIL,
+    NONSENSE,
+    ProtocolError,
+    Wire,
+    check_integer,
+    check_positive,
+    check_text,
+    new_unpacker,
+    pack_items,
+    read_objects,
+    truncate_text,
+    wrong_field,
+)
+from paxos.codec.packer import packer
+from paxos.core.acl import ACCESS
+from paxos.core.ids import RequestNumber, SessionId
+from paxos.core.messages import (
+    Malformed,
+    OpenSession,
+    Proved,
+    Submit,
+)
+
+SUBMIT = 0x01
+"""First byte of a Submit. It and OPEN_SESSION are what a leader takes without decoding."""
+
+
+OPEN_SESSION = 0x02
+"""First byte of an OpenSession."""
+
+
+SUBMIT_NAMED = 0x0B
+"""First byte of a Submit about rights: a leader puts the name of who sent it in front, always."""
+
+
+# --- from a client to a replica -----------------------------------------------------------------
+
+_HEADER = struct.Struct(">BQQ")
+
+
+def encode_open_session(m: OpenSession) -> bytes:
+    """Encode a request to open a session."""
+    return _HEADER.pack(OPEN_SESSION, m.nonce, 0)
+
+
+def decode_open_session(payload: bytes) -> OpenSession:
+    """Decode a request to open a session."""
+    nonce, zero = submission_header(payload)
+    if len(payload) != _HEADER.size or zero:
+        raise ProtocolError("a request for a session has nothing behind its nonce")
+    return OpenSession(check_integer(nonce))
+
+
+def encode_submit(m: Submit) -> bytes:
+    """Encode a submission of commands."""
+    head = _HEADER.pack(SUBMIT if m.machine != ACCESS else SUBMIT_NAMED, m.session, m.first)
+    return b"".join(
+        (
+            head,
+            packer.pack(m.acked_through),
+            packer.pack(truncate_text(m.machine)),
+            pack_items(m.commands),
+        )
+    )
+
+
+def decode_submit(payload: bytes) -> Submit:
+    """Decode a submission of commands."""
+    return _submit(payload, new_unpacker(len(payload)))
+
+
+def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
+    session, first = submission_header(payload)
+    objects = read_objects(unpacker, memoryview(payload)[_HEADER.size :])
+    acked_through, machine, *rest = objects
+    commands = tuple(rest)
+    if not commands:
+        raise ProtocolError("a Submit needs a command")
+    if len(commands) > INTEGER_MAX - check_positive(first):
+        raise ProtocolError(f"{len(commands)} requests from {first} on cannot be numbered")
+    if set(map(type, commands)) != BYTES_ONLY:
+        other = next(each for each in commands if type(each) is not bytes)
+        raise wrong_field("a command as bytes", other)
+    return Submit(
+        check_integer(session), first, check_integer(acked_through), check_text(machine), commands
+    )
+
+
+# --- submissions: bytes from the client to the executor -----------------------------------------
+
+
+def encode_submission(submission: Submit | OpenSession) -> bytes:
+    """Return a client's submission as the payload of its frame (the same as ``encode``)."""
+    if isinstance(submission, Submit):
+        return encode_submit(submission)
+    return encode_open_session(submission)
+
+
+def submission_header(payload: bytes) -> tuple[SessionId, RequestNumber]:
+    """Return (session, first request) of a Submit, (nonce, 0) of an OpenSession, for routing.
+
+    Only the length is checked: the caller has looked at the first byte, and the executor checks
+    the rest, on every replica alike.
+
+    Raises:
+        ProtocolError: The header is cut short.
+    """
+    if len(payload) < _HEADER.size:
+        raise ProtocolError(f"a submission of {len(payload)} bytes is shorter than its header")
+    _, session, first = _HEADER.unpack_from(payload)
+    return session, first
+
+
+def wrap_submission(payload: bytes) -> bytes:
+    """Return a submission's payload as a batch holds it. A batch is these, one behind another."""
+    return packer.pack(payload)
+
+
+def name_mark(name: str) -> bytes:
+    """Return what stands in a batch in front of a submission that ``name`` sent.
+
+    Raises:
+        ValueError: The name is over ``TEXT_BYTES_MAX``.
+    """
+    return packer.pack(truncate_text(name))
+
+
+def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved]:
+    """Return the submissions of a decided batch, in order. Never raises.
+
+    Every replica must find the same ones, so what makes no sense has a fixed reading too: a
+    submission whose body is nonsense becomes Malformed and harms no other; bytes that are not
+    even a row of wrapped submissions end the batch there, as one Malformed(0, 0).
+    """
+    payloads, whole = _payloads(commands)
+    unpacker = new_unpacker(len(commands))
+    found: list[Submit | OpenSession | Malformed | Proved] = []
+    is_named = False
+    for payload in payloads:
+        if type(payload) is str:
+            found.append(Proved(payload))
+            is_named = True
+            continue
+        if type(payload) is not bytes:
+            whole = False
+            break
+        try:
+            found.append(_submission(payload, unpacker))
+        except NONSENSE:
+            found.append(_malformed(payload))
+            unpacker = new_unpacker(len(commands))
+    if is_named and type(found[-1]) is Proved:
+        found.pop()  # in front of nothing
+        whole = False
+    if not whole:
+        found.append(Malformed(0, 0))
+    return found
+
+
+def submits_of(session: SessionId, commands: bytes) -> list[Submit]:
+    """Return the Submits of one session in a batch, in order."""
+    found = unpack_batch(commands)
+    return [each for each in found if isinstance(each, Submit) and each.session == session]
+
+
+def first_requests(mark: bytes, commands: bytes) -> list[RequestNumber]:
+    """Return the first request of each Submit of a session in a batch, and perhaps other numbers.
+
+    Quick, as nothing is decoded: most batches have none.
+
+    Args:
+        mark: The session's id, as 8 bytes.
+        commands: The batch.
+    """
+    found, at = [], commands.find(mark)
+    while at >= 0:
+        found.append(int.from_bytes(commands[at + 8 : at + 16], "big"))
+        at = commands.find(mark, at + 1)
+    return found
+
+
+def _payloads(commands: bytes) -> tuple[list[Wire], bool]:
+    """Return the objects of a batch up to the first that cannot be read, and whether none was."""
+    unpacker = new_unpacker(len(commands))
+    unpacker.feed(commands)
+    payloads: list[Wire] = []
+    try:
+        payloads.extend(unpacker)  # what came before an error stays
+        # If the batch ends within an object, a nil behind it is not seen as one.
+        unpacker.feed(NIL)
+        return payloads, list(unpacker) == [None]
+    except NONSENSE:
+        return payloads, False
+
+
+def _submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
+    """Decode one submission with an Unpacker that is empty, and stays so unless this raises."""
+    tag = payload[0] if payload else None
+    if tag in (SUBMIT, SUBMIT_NAMED):
+        return _submit(payload, unpacker)
+    if tag == OPEN_SESSION:
+        return decode_open_session(payload)
+    raise ProtocolError("not a submission")
+
+
+def _malformed(payload: bytes) -> Malformed:
+    """Name a submission that makes no sense, as far as its header goes."""
+    if len(payload) < _HEADER.size or payload[0] not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
+        return Malformed(0, 0)
+    return Malformed(*submission_header(payload))
