@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from paxos.cluster import ClusterFile, ClusterFileInvalid
     from paxos.cluster.machines import MachineInvalid
     from paxos.connect import node_status, open_client
-    from paxos.core.client import Done, Failed, Outcome, Refused, Unknown
+    from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
     from paxos.core.errors import ConfigurationInvalid, InvariantBroken, PaxosError
     from paxos.core.state_machine import (
         Batched,
@@ -58,8 +58,8 @@ _HOME = {
     "ClusterFileInvalid": "paxos.cluster",
     "CommandFailed": "paxos.core.state_machine",
     "ConfigurationInvalid": "paxos.core.errors",
-    "Done": "paxos.core.client",
-    "Failed": "paxos.core.client",
+    "Done": "paxos.core.client_events",
+    "Failed": "paxos.core.client_events",
     "Guarded": "paxos.core.state_machine",
     "InvariantBroken": "paxos.core.errors",
     "LeaseLost": "statemachines.common.errors",
@@ -68,10 +68,10 @@ _HOME = {
     "NoReplicaReachable": "paxos.errors",
     "Node": "paxos.runtime.node",
     "Numbered": "paxos.core.state_machine",
-    "Outcome": "paxos.core.client",
+    "Outcome": "paxos.core.client_events",
     "OutcomeUnknown": "paxos.errors",
     "PaxosError": "paxos.core.errors",
-    "Refused": "paxos.core.client",
+    "Refused": "paxos.core.client_events",
     "RequestFailed": "paxos.errors",
     "RequestForbidden": "paxos.errors",
     "RequestRefused": "paxos.errors",
@@ -81,7 +81,7 @@ _HOME = {
     "StorageError": "paxos.storage.base",
     "Timed": "paxos.core.state_machine",
     "TransportError": "paxos.transport",
-    "Unknown": "paxos.core.client",
+    "Unknown": "paxos.core.client_events",
     "Watchable": "paxos.core.state_machine",
     "memory_cluster": "paxos.service",
     "node_status": "paxos.service",

@@ -44,7 +44,7 @@ from jepsen_like.sim.invariants import NAMES, Violation
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import Plan, draw_plan
 from jepsen_like.sim.world import Sink, World
-from paxos.core.client import Done, Failed, Outcome, Refused
+from paxos.core.client_events import Done, Failed, Outcome, Refused
 from paxos.core.ids import Slot
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import Level

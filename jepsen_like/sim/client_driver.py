@@ -15,12 +15,11 @@ from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import JOINERS_MAX
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
-from paxos.core.client import (
+from paxos.core.client import Client, ClientOptions
+from paxos.core.client_events import (
     Answered,
-    Client,
     ClientEffect,
     ClientEvent,
-    ClientOptions,
     Connect,
     Connected,
     DeadlinePassed,

@@ -18,7 +18,7 @@ from jepsen_like.sim.pacer import Pacer
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import LOCKS, numbered
-from paxos.core.client import Done, Failed, Outcome
+from paxos.core.client_events import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from statemachines.edge_config.client import (
     Condition,

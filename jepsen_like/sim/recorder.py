@@ -14,7 +14,7 @@ from jepsen_like.history import Entry, EntryType
 from jepsen_like.sim.invariants import require
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import SEPARATOR
-from paxos.core.client import Done, Failed, Outcome, Refused
+from paxos.core.client_events import Done, Failed, Outcome, Refused
 
 BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
 """For one kind of object of one run, which has a few hundred operations."""

@@ -19,7 +19,7 @@ from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import LOCKS, numbered
 from paxos.core.acl import ACCESS, Grant, change
-from paxos.core.client import Done, Failed, Outcome, Unknown
+from paxos.core.client_events import Done, Failed, Outcome, Unknown
 from paxos.core.messages import Level
 from statemachines.edge_config.client import get_query, put_command, watch_query
 

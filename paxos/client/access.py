@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple, Protocol
 
 from paxos.core.acl import ACCESS, Grant, Rights, change, read_answer
-from paxos.core.client import Done
+from paxos.core.client_events import Done
 from paxos.core.ids import Slot
 
 

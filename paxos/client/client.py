@@ -36,11 +36,11 @@ from paxos.client.undoable import execute_or_undo
 from paxos.clocks import read_slept_us
 from paxos.core import client as pure
 from paxos.core.acl import NOT_ALLOWED
-from paxos.core.client import (
+from paxos.core.client import ClientOptions
+from paxos.core.client_events import (
     Answered,
     ClientEffect,
     ClientEvent,
-    ClientOptions,
     Connect,
     Connected,
     DeadlinePassed,

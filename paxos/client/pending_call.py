@@ -10,7 +10,7 @@ from typing import Protocol
 
 from trio.lowlevel import Abort, current_task, reschedule
 
-from paxos.core.client import Outcome
+from paxos.core.client_events import Outcome
 
 Callback = Callable[[int, Outcome], None]
 """Called in the client's task with a command's position and how it ended. Must not block."""

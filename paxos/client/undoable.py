@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from paxos.core.client import Done, Outcome
+from paxos.core.client_events import Done, Outcome
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 

@@ -24,7 +24,8 @@ from paxos.client.admin.node_connection import Conversation
 from paxos.client.client import Client
 from paxos.client.freshness import MAX_AGE_S, LevelName
 from paxos.core.acl import ACCESS
-from paxos.core.client import MACHINE_NAME_LENGTH_MAX, Done, Failed, Outcome, Unknown
+from paxos.core.client import MACHINE_NAME_LENGTH_MAX
+from paxos.core.client_events import Done, Failed, Outcome, Unknown
 from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import (
     CancelWatch,

@@ -13,7 +13,7 @@ from dataclasses import astuple
 import trio
 
 from paxos.client.client import Client
-from paxos.core.client import Done
+from paxos.core.client_events import Done
 from paxos.errors import RequestRefused
 from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import GOES_ON

@@ -21,7 +21,7 @@ import trio
 
 from paxos import codec
 from paxos.clocks import read_slept_us
-from paxos.core.client import Done
+from paxos.core.client_events import Done
 from paxos.core.config import Configurations, Governing, Part
 from paxos.core.effects import (
     Compact,

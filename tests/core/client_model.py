@@ -14,12 +14,11 @@ from random import Random
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from paxos.core.client import (
+from paxos.core.client import Client, ClientOptions
+from paxos.core.client_events import (
     Answered,
-    Client,
     ClientEffect,
     ClientEvent,
-    ClientOptions,
     Connect,
     Connected,
     DeadlinePassed,

@@ -10,12 +10,11 @@ from typing import get_args
 
 import pytest
 
-from paxos.core.client import (
+from paxos.core.client import Client, ClientOptions
+from paxos.core.client_events import (
     Answered,
-    Client,
     ClientEffect,
     ClientEvent,
-    ClientOptions,
     Connect,
     Connected,
     DeadlinePassed,

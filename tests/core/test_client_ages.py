@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from paxos.core.client import (
+from paxos.core.client import Client
+from paxos.core.client_events import (
     Answered,
-    Client,
     Connect,
     Connected,
     Done,

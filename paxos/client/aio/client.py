@@ -36,7 +36,7 @@ from paxos.client.client import Answer, Callback, Client, LevelName
 from paxos.client.freshness import freshness
 from paxos.client.recipes import OffersRecipes
 from paxos.client.undoable import execute_or_undo
-from paxos.core.client import Done, Outcome
+from paxos.core.client_events import Done, Outcome
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from paxos.client.argument_checks import check_many
 from paxos.client.bridge.requests import Commands, Queries
 from paxos.client.client import Callback, LevelName
 from paxos.client.freshness import freshness
-from paxos.core.client import Refused
+from paxos.core.client_events import Refused
 
 
 class CallsBack(ABC):

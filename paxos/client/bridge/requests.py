@@ -14,7 +14,7 @@ import trio
 
 from paxos.client.client import Answer, Callback, Client
 from paxos.client.freshness import Freshness
-from paxos.core.client import Done, Outcome, Refused, Unknown
+from paxos.core.client_events import Done, Outcome, Refused, Unknown
 from paxos.errors import OutcomeUnknown
 
 Tell = Callable[[Any, BaseException | None], None]

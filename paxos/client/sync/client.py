@@ -29,7 +29,7 @@ from paxos.client.leases import Leases
 from paxos.client.recipes import OffersRecipes
 from paxos.client.sync import recipes
 from paxos.client.sync.wrappers import AtOnce, Each, Port, at_once, finished, offered
-from paxos.core.client import Done, Outcome
+from paxos.core.client_events import Done, Outcome
 from paxos.core.ids import Slot
 from paxos.errors import RequestRefused
 from statemachines.edge_config.json_client import Change, ConfigStore

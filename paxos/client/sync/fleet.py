@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from paxos.client.client import LevelName
 from paxos.client.sync.wrappers import AtOnce, Port, at_once
-from paxos.core.client import Outcome
+from paxos.core.client_events import Outcome
 from paxos.fleet import fleet, rollouts, schemas
 
 if TYPE_CHECKING:
