@@ -30,7 +30,7 @@ from paxos.edge import follower as edge_follower
 from paxos.edge.conflicts import Rules
 from paxos.edge.follower import Follower
 from paxos.edge.staleness import CopyAges
-from paxos.logging import setup as observe
+from paxos.logging import setup as log_setup
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config.client import put_command
 from statemachines.edge_config.machine import EdgeConfig
@@ -165,7 +165,7 @@ def follower(edge: Host, cluster: Host, relay: Host | None, rng: random.Random) 
         local=local,
         rate=256 * 1024,
         ages=CopyAges(""),
-        log=observe.logger(node="edge"),
+        log=log_setup.logger(node="edge"),
         rng=rng,
         rules=Rules({}),
         tell=lambda judged: None,
@@ -219,7 +219,7 @@ def main() -> None:
     parser.add_argument("--edges", type=int, default=10_000)
     parser.add_argument("--fan-out", type=int, default=100)
     options = parser.parse_args()
-    observe.configure(level="warning")
+    log_setup.configure(level="warning")
     gc.disable()  # it would look through all edges again and again
     print("layout           the last has a change after    the replica sends")
     for name, fan_out in (("flat", 0), (f"tree of {options.fan_out}", options.fan_out)):

@@ -22,7 +22,7 @@ import trio
 from paxos import service
 from paxos.core.state_machine import Stamp
 from paxos.edge import site
-from paxos.logging import setup as observe
+from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.storage.memory import MemoryStorage
 from statemachines.config_copy.machine import ConfigCopy
@@ -85,7 +85,7 @@ async def main() -> None:
     options = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    observe.configure(level="warning")
+    log_setup.configure(level="warning")
     # A thousand on one disk would wait for it, and fill it: elsewhere each has its own.
     service.open_storage = lambda cluster, node: MemoryStorage(cluster.identity(node))
     site._COPY = f"{NotingCopy.__module__}:{NotingCopy.__name__}"

@@ -24,8 +24,8 @@ from paxos.core.events import Event, Received
 from paxos.core.ids import Instant, NodeId
 from paxos.core.messages import Heartbeat
 from paxos.core.replica import Replica
-from paxos.logging import setup as observe
-from paxos.runtime import node as node_shell
+from paxos.logging import setup as log_setup
+from paxos.runtime import node as node_runtime
 
 LONG_S = 0.05
 """Half a heartbeat interval."""
@@ -79,10 +79,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--node", type=int, required=True)
     parser.add_argument("--gaps", type=Path, required=True)
     options = parser.parse_args(arguments)
-    observe.configure("console", "info")
+    log_setup.configure("console", "info")
     with options.gaps.open("a", buffering=1, encoding="utf-8") as out:
         # The one place where a node takes its replica's class from.
-        setattr(node_shell, Replica.__name__, tapped(Ear(out), options.node))
+        setattr(node_runtime, Replica.__name__, tapped(Ear(out), options.node))
         trio.run(
             service.serve,
             cluster_file.load(options.config),

@@ -16,7 +16,7 @@ import trio
 
 import transports
 from paxos import cluster as cluster_file
-from paxos.client import client as client_shell
+from paxos.client import client as trio_client
 from paxos.client.admin import discovery as survey
 from paxos.client.admin import requests as admin
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
@@ -58,7 +58,7 @@ async def open_client(
     near: str | NodeId | None = None,
     transport_for: TransportFor = transports.transport_for,
     rng: Random | None = None,
-) -> AsyncIterator[client_shell.Client]:
+) -> AsyncIterator[trio_client.Client]:
     """Run a client of a cluster inside the context.
 
     It connects when there is something to ask, finds the leader, and retries safely. Any number
@@ -106,7 +106,7 @@ async def open_client(
     for url in (near_url, *endpoints):
         if url is not None:
             transport_for(url)
-    run = client_shell.running if near_url is None else partial(running_near, near_url)
+    run = trio_client.running if near_url is None else partial(running_near, near_url)
     async with run(
         endpoints,
         transport_for,
@@ -173,7 +173,7 @@ def in_trio() -> bool:
 
 def in_asyncio(
     opening: Opening, *, alone: bool = False
-) -> AbstractAsyncContextManager[client_shell.Client]:
+) -> AbstractAsyncContextManager[trio_client.Client]:
     """Run a trio client in its own thread, behind the asyncio facade."""
     from paxos.client.aio import (
         client as asyncio_client,
@@ -237,9 +237,9 @@ def _resolve(
 ) -> tuple[tuple[str, ...], str, ClientOptions]:
     """Return the URLs, the cluster's id (empty if it is not known), and the client's bounds."""
     if not isinstance(target, ClusterFile):
-        return tuple(target), "", client_shell.DEFAULT_OPTIONS
+        return tuple(target), "", trio_client.DEFAULT_OPTIONS
     limits = target.limits
-    bounds = client_shell.DEFAULT_OPTIONS
+    bounds = trio_client.DEFAULT_OPTIONS
     options = replace(
         bounds,
         command_bytes_max=limits.command_bytes_max,

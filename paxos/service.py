@@ -20,7 +20,7 @@ import trio
 
 import transports
 from paxos import cluster as cluster_file
-from paxos.client import client as client_shell
+from paxos.client import client as trio_client
 from paxos.client.admin import discovery
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.cluster.machines import MachineInvalid, check_machine, load_machines
@@ -48,7 +48,7 @@ from paxos.monitoring.systemd import tell_service_manager
 from transports.tls_only import is_encrypted
 
 if TYPE_CHECKING:
-    from paxos.runtime import node as node_shell
+    from paxos.runtime import node as node_runtime
     from paxos.runtime.removal import Removal
     from paxos.storage.base import Storage
 
@@ -95,8 +95,8 @@ async def open_node(
     rng: Random | None = None,
     wall_clock_us: Callable[[], int] | None = None,
     url: str | None = None,
-    prepare: Callable[[node_shell.Node], None] = lambda _: None,
-) -> AsyncIterator[node_shell.Node]:
+    prepare: Callable[[node_runtime.Node], None] = lambda _: None,
+) -> AsyncIterator[node_runtime.Node]:
     """Run node ``node`` of a cluster inside the context, in this process.
 
     When the body begins, the node has recovered from its log and answers. Leaving the context
@@ -122,7 +122,7 @@ async def open_node(
     """
     # Loaded here: a client, which is most of what the command line starts, never needs a node.
     from paxos.logging.flight_recorder import FlightRecorder
-    from paxos.runtime import node as node_shell
+    from paxos.runtime import node as node_runtime
     from paxos.runtime.connections import Member
 
     if not isinstance(cluster, ClusterFile):
@@ -140,7 +140,7 @@ async def open_node(
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
     members[node] = members[node]._replace(url=url)
-    setup = node_shell.NodeSetup(
+    setup = node_runtime.NodeSetup(
         identity=cluster.identity(node),
         members=members,
         configurations=cluster.configurations(),
@@ -152,13 +152,13 @@ async def open_node(
         timing=cluster.timing,
         options=cluster.serving,
         part=part,
-        wall_clock_us=wall_clock_us or node_shell.read_wall_clock_us,
+        wall_clock_us=wall_clock_us or node_runtime.read_wall_clock_us,
         recorder=FlightRecorder(directory) if directory.is_dir() else None,
         prepare=prepare,
         node_status=discovery.node_status,
     )
     async with (
-        node_shell.running(setup) as running,
+        node_runtime.running(setup) as running,
         _monitored(running, cluster, machines, transport_for),
     ):
         yield running
@@ -166,7 +166,7 @@ async def open_node(
 
 @asynccontextmanager
 async def _monitored(
-    running: node_shell.Node,
+    running: node_runtime.Node,
     cluster: ClusterFile,
     machines: Mapping[str, StateMachine],
     transport_for: TransportFor,
@@ -176,8 +176,10 @@ async def _monitored(
     if not where:
         yield
         return
-    from paxos.monitoring import dashboard as cluster_page
-    from paxos.monitoring import endpoints as pages  # they need HTTP, and most nodes do without
+    from paxos.monitoring import (
+        dashboard,
+        endpoints,  # they need HTTP, and most nodes do without
+    )
 
     directory = cluster.data_directory(running.id)
     is_on_disk = directory.is_dir()
@@ -185,8 +187,10 @@ async def _monitored(
     if values == "auto" and (cluster.tls is not None or is_encrypted(running.url)):
         values = "hide"
     async with (
-        cluster_page.looking(running, machines, transport_for, values) as page,
-        pages.serving(where, running.figures, directory if is_on_disk else None, running.id, page),
+        dashboard.looking(running, machines, transport_for, values) as page,
+        endpoints.serving(
+            where, running.figures, directory if is_on_disk else None, running.id, page
+        ),
     ):
         yield
 
@@ -194,7 +198,7 @@ async def _monitored(
 async def serve(
     cluster: ClusterFile,
     node: NodeId,
-    ready: Callable[[node_shell.Node], None],
+    ready: Callable[[node_runtime.Node], None],
     url: str | None = None,
 ) -> Removal:
     """Run a node as the whole purpose of this process, until it is cancelled or needed no more.
@@ -254,7 +258,7 @@ async def open_local(
     replicas: int = 3,
     *,
     timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - of each request, not of this call
-) -> AsyncIterator[client_shell.Client]:
+) -> AsyncIterator[trio_client.Client]:
     """Run a whole cluster in this process and its memory, with a client of it as the value.
 
     Args:

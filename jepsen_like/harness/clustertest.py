@@ -18,8 +18,7 @@ from types import FrameType
 from hypothesis import strategies as st
 
 from jepsen_like.harness import cross_process as other_processes
-from jepsen_like.harness import failure_text as story
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import failure_text, properties
 from jepsen_like.harness.determinism import Apart
 from jepsen_like.harness.history_check import SecondOpinion
 from jepsen_like.harness.instrumented_machine import Factory
@@ -192,7 +191,7 @@ class ClusterTest:
             ProvedNothing: Nothing was broken, but too little was done to say that it holds.
         """
         __tracebackhide__ = True
-        with promises.described_by(self._describe):
+        with properties.described_by(self._describe):
             self._run()
 
     def _run(self) -> None:
@@ -218,9 +217,9 @@ class ClusterTest:
         if found is not None:
             self._blame(found.run, address)
             raise self._broken(found.run, _how_found(found))
-        lacking = story.shortfalls(self.tally, asks=self._asks, faults=bool(self._faults))
+        lacking = failure_text.shortfalls(self.tally, asks=self._asks, faults=bool(self._faults))
         if lacking:
-            raise ProvedNothing(story.tell_nothing(self.name, lacking, self.tally))
+            raise ProvedNothing(failure_text.tell_nothing(self.name, lacking, self.tally))
 
     def _address(self) -> other_processes.Address | None:
         if not self._elsewhere:
@@ -228,7 +227,7 @@ class ClusterTest:
         address = other_processes.address_of(self._machine)
         try:
             other_processes.check_everywhere(address, ())  # that it can be loaded there
-        except promises.Broken:
+        except properties.Broken:
             pass  # it can; what differs is found, and told, by the stages
         return address
 
@@ -246,7 +245,7 @@ class ClusterTest:
 
     def _blame(self, run: Run, address: other_processes.Address | None) -> None:
         """Find out what it is in the other process that makes the difference."""
-        if run.promise == promises.SAME_EVERYWHERE and address is not None:
+        if run.promise == properties.SAME_EVERYWHERE and address is not None:
             blamed = other_processes.blame(address, *asked_of(run.scenario))
             run.text += f"; between the two differs {blamed}"
 
@@ -260,14 +259,14 @@ class ClusterTest:
                 self._blame(runs[-1], address)
                 raise self._broken(runs[-1], "")
         self.tally = runs[0].tally
-        sys.stdout.write(story.tell_kept(self.name, runs[0]) + "\n")
+        sys.stdout.write(failure_text.tell_kept(self.name, runs[0]) + "\n")
 
     def _broken(self, run: Run, how_found: str) -> PromiseBroken:
         # pytest names the test under way here, with its phase behind it.
         current = os.environ.get("PYTEST_CURRENT_TEST", "TEST").rpartition(" (")[0]
         test = self.options.test or current or "TEST"
         replay = f"pytest {shlex.quote(test)} --paxos-replay {run.scenario.token()}"
-        parts = [story.tell(self.name, run, replay)]
+        parts = [failure_text.tell(self.name, run, replay)]
         if self.options.report is not None:
             from jepsen_like.harness import reporting
 

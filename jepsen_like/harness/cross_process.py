@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.properties import Asked, Broken, beside, shown_result
 from paxos.core.errors import PaxosError
 
@@ -176,7 +176,7 @@ def check_everywhere(
     where = _first_difference(home, away)
     if where is not None:
         text = _describe(where, commands, queries, home[where], away[where])
-        raise Broken(promises.SAME_EVERYWHERE, text)
+        raise Broken(properties.SAME_EVERYWHERE, text)
 
 
 def blame(address: Address, commands: Sequence[bytes], queries: Sequence[bytes] = ()) -> str:

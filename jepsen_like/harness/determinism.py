@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.instrumented_machine import Answer, Factory, call, state_of
 from jepsen_like.harness.properties import Asked, Broken, beside
 from jepsen_like.harness.run import Line, Run
@@ -157,8 +157,8 @@ class _Pair:
             changed = self._outside.changed()
             if changed:
                 text = f"{text}. It changed {changed}, which all machines share{_MEND}"
-                raise Broken(promises.STATE_OF_ITS_OWN, text)
-            raise Broken(promises.DETERMINISTIC, text)
+                raise Broken(properties.STATE_OF_ITS_OWN, text)
+            raise Broken(properties.DETERMINISTIC, text)
         self._compare_states(f"{what} led to")
 
     def _see_other_unchanged(self, command: bytes) -> None:
@@ -172,7 +172,7 @@ class _Pair:
             f"{Asked(command)} changed a machine that did not run it: its snapshot went from {one}"
             f" to {two}. They share {shared or 'something outside of both'}{_MEND}"
         )
-        raise Broken(promises.STATE_OF_ITS_OWN, text)
+        raise Broken(properties.STATE_OF_ITS_OWN, text)
 
     def _compare_states(self, what: str) -> None:
         state = state_of(self._one)
@@ -180,7 +180,7 @@ class _Pair:
             self._compare_readings(self._state)
             one, two = beside(state, self._state)
             text = f"{what} the snapshot {one} once and {two} once"
-            raise Broken(promises.DETERMINISTIC, text)
+            raise Broken(properties.DETERMINISTIC, text)
 
     def _compare_readings(self, state: bytes) -> None:
         """See that the other machine's snapshot is still ``state``: nothing was applied since."""
@@ -188,7 +188,7 @@ class _Pair:
         if again != state:
             one, two = beside(state, again)
             text = f"snapshot is not deterministic: of one state it gave {one}, then {two}"
-            raise Broken(promises.DETERMINISTIC, text)
+            raise Broken(properties.DETERMINISTIC, text)
 
 
 def _apply(machine: StateMachine, command: bytes, at: Stamp, results: list[str]) -> Answer | None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from jepsen_like.checkers.linearizability import Budget, Result, check
 from jepsen_like.checkers.state_machines import ORIGIN, StateMachineModel, Verb
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.instrumented_machine import Factory, Logged, call, state_of
 from jepsen_like.harness.invariant import Invariant
 from jepsen_like.harness.run import APPLY, QUERY, Run
@@ -75,7 +75,7 @@ class SecondOpinion:
         if not run.promise and ignores_stamps(run.log, self._factory):
             result = judge(run.history, self._factory)
             if result.verdict == "no":
-                run.promise, run.text = promises.LINEARIZABLE, result.reason
+                run.promise, run.text = properties.LINEARIZABLE, result.reason
                 run.lines[-1].wrong = True
         return run
 

@@ -13,7 +13,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.invariant import Invariant
 from jepsen_like.harness.properties import Asked, Broken, beside, keep, shown
 from paxos.core.executor import describe_failure, even_recursion_limit
@@ -82,10 +82,10 @@ def chunks_of(machine: StateMachine) -> list[bytes]:
     try:
         chunks = list(machine.snapshot())
     except Exception as error:
-        raise Broken(promises.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
+        raise Broken(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
     for chunk in chunks:
         text = "snapshot gave a chunk that is {!r}, not bytes"
-        keep(isinstance(chunk, bytes), promises.SNAPSHOT_WORKS, text, chunk)
+        keep(isinstance(chunk, bytes), properties.SNAPSHOT_WORKS, text, chunk)
     return chunks
 
 
@@ -100,7 +100,7 @@ def restored(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
         machine.restore(chunks)
     except Exception as error:
         text = f"restore raised {error!r} on what snapshot had given"
-        raise Broken(promises.SNAPSHOT_WORKS, text) from error
+        raise Broken(properties.SNAPSHOT_WORKS, text) from error
     return machine
 
 
@@ -125,7 +125,7 @@ def call(verb: Callable[..., bytes | None], *arguments: object) -> Answer | None
         return None
     text = "{} gave {!r}, which is not bytes"
     name = getattr(verb, "__name__", "it")
-    keep(isinstance(result, bytes), promises.RESULTS_ARE_BYTES, text, name, result)
+    keep(isinstance(result, bytes), properties.RESULTS_ARE_BYTES, text, name, result)
     return Answer(result, False)
 
 
@@ -144,7 +144,7 @@ class SlowReading:
         try:
             self._chunks = iter(machine.snapshot())
         except Exception as error:
-            raise Broken(promises.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
+            raise Broken(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
 
     def read(self) -> bytes | None:
         """Return the next chunk; None at the end.
@@ -156,13 +156,13 @@ class SlowReading:
             chunk = next(self._chunks, None)
         except Exception as error:
             text = f"reading a snapshot of {self._name} on, after commands, raised {error!r}"
-            raise Broken(promises.SNAPSHOT_STANDS_STILL, text) from error
+            raise Broken(properties.SNAPSHOT_STANDS_STILL, text) from error
         if chunk is not None:
             self._taken.append(chunk)
         text = "a snapshot of {} gave {} when it was asked for, and {} when read later"
         right = self._right if chunk is None else self._right[: len(self._taken)]
         facts = (self._name, *beside(b"".join(self._right), b"".join(self._taken)))
-        keep(self._taken == right, promises.SNAPSHOT_STANDS_STILL, text, *facts)
+        keep(self._taken == right, properties.SNAPSHOT_STANDS_STILL, text, *facts)
         return chunk
 
 
@@ -227,7 +227,7 @@ def _command(machine: StateMachine, command: bytes, at: Stamp) -> Answer:
     answer = call(machine.apply, command, at)
     text = "apply gave None for {}"
     if answer is None:
-        raise Broken(promises.RESULTS_ARE_BYTES, text.format(Asked(command)))
+        raise Broken(properties.RESULTS_ARE_BYTES, text.format(Asked(command)))
     return answer
 
 
@@ -260,13 +260,13 @@ class Hosted:
             text = "{} refused {} ({}), and its state went from {} to {}"
             why = answer.data.decode()
             facts: tuple[object, ...] = (self._node, Asked(command), why, *beside(before, after))
-            keep(after == before, promises.FAILURE_CHANGES_NOTHING, text, *facts)
+            keep(after == before, properties.FAILURE_CHANGES_NOTHING, text, *facts)
         right = self._reference.run(number, command, at)
         self.applied += 1
         self._compare(command, answer, right.answer)
         text = "after {} {}{} has the snapshot {}; a machine that ran the same log alone has {}"
         facts = (Asked(command), self._node, self._past, *beside(after, right.state))
-        broken = promises.SNAPSHOT_IS_ALL if self._past else promises.SAME_RUN_SAME_STATE
+        broken = properties.SNAPSHOT_IS_ALL if self._past else properties.SAME_RUN_SAME_STATE
         keep(after == right.state, broken, text, *facts)
         if self._reference.invariant is not None:
             self._ask_invariant(self._reference.invariant, command, after)
@@ -285,7 +285,7 @@ class Hosted:
         after = state_of(self._machine)
         text = "{} asked {}, and its state went from {} to {}"
         facts = (invariant.name, who, *beside(state, after))
-        keep(after == state, promises.INVARIANT_CHANGES_NOTHING, text, *facts)
+        keep(after == state, properties.INVARIANT_CHANGES_NOTHING, text, *facts)
 
     def _read_on(self) -> None:
         """Take a chunk of a snapshot that was asked for before; begin another one at its end."""
@@ -295,16 +295,16 @@ class Hosted:
     def _compare(self, asked: bytes, answer: Answer | None, right: Answer | None) -> None:
         text = "{}{} answers {} with {}; a machine that ran the same log alone says {}"
         facts = (self._node, self._past, Asked(asked), answer or "nothing", right or "nothing")
-        broken = promises.SNAPSHOT_IS_ALL if self._past else promises.SAME_RUN_SAME_ANSWERS
+        broken = properties.SNAPSHOT_IS_ALL if self._past else properties.SAME_RUN_SAME_ANSWERS
         keep(answer == right, broken, text, *facts)
 
     def query(self, query: bytes) -> bytes:
         """Answer, and see that nothing changed."""
-        right, change = self._reference.query, promises.QUERY_CHANGES_NOTHING
+        right, change = self._reference.query, properties.QUERY_CHANGES_NOTHING
         answer = self._look(self._machine.query, right, query, change)
         if answer is None:
             text = f"query gave None for {Asked(query)}"
-            raise Broken(promises.RESULTS_ARE_BYTES, text)
+            raise Broken(properties.RESULTS_ARE_BYTES, text)
         return answer
 
     def _look(
@@ -339,7 +339,7 @@ class Hosted:
         before, after = b"".join(kept), state_of(machine)
         text = "{} was restored from the snapshot {}, and its own is {}"
         same = before == after
-        keep(same, promises.SNAPSHOT_IS_ALL, text, self._node, *beside(before, after))
+        keep(same, properties.SNAPSHOT_IS_ALL, text, self._node, *beside(before, after))
         self._machine = machine
         self._reading = None
         self._past = ", restored from its snapshot,"
@@ -359,7 +359,7 @@ class HostedWatchable(Hosted):
         machine = self._machine
         if not isinstance(machine, Watchable):
             raise CommandFailed("it cannot be watched any more")
-        right, change = self._reference.watch, promises.WATCH_CHANGES_NOTHING
+        right, change = self._reference.watch, properties.WATCH_CHANGES_NOTHING
         return self._look(machine.watch, right, query, change)
 
 

@@ -7,7 +7,7 @@ itself is the order that linearizability asks for, found in linear time.
 
 from __future__ import annotations
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.instrumented_machine import Answer, Reference
 from jepsen_like.harness.properties import Asked, keep
 from paxos.core.ids import Slot
@@ -36,14 +36,14 @@ class Witness:
         place = self._reference.place.get(number)
         text = "{} is told that {} ran in slot {}, but no node has run it"
         known = place is not None
-        keep(known, promises.DONE_STAYS_DONE, text, client, Asked(command), slot)
+        keep(known, properties.DONE_STAYS_DONE, text, client, Asked(command), slot)
         right = self._reference.log[place or 0]
         text = "{} is told that {} gave {} in slot {}, but it gave {} in slot {}"
         facts = (client, Asked(command), answer, slot, right.answer, right.at.slot)
         same = (slot, answer) == (right.at.slot, right.answer)
-        keep(same, promises.DONE_STAYS_DONE, text, *facts)
+        keep(same, properties.DONE_STAYS_DONE, text, *facts)
         text = "{}'s {} took effect in slot {}, but what was done in slot {} had ended before"
-        keep(slot > floor, promises.LINEARIZABLE, text, client, Asked(command), slot, floor)
+        keep(slot > floor, properties.LINEARIZABLE, text, client, Asked(command), slot, floor)
         self._ended_through = max(self._ended_through, slot)
 
     def refused(self, number: int, command: bytes) -> None:
@@ -55,13 +55,13 @@ class Witness:
     ) -> None:
         """A question is answered with the state at ``slot``; ``floor`` is its level's bound."""
         text = "{}'s read of {} reflects slot {}, but it must see slot {}"
-        keep(slot >= floor, promises.LINEARIZABLE, text, client, Asked(query), slot, floor)
+        keep(slot >= floor, properties.LINEARIZABLE, text, client, Asked(query), slot, floor)
         right = self._reference.query(query, self._reference.applied(slot))
         text = (
             "{} reads {} at slot {} and is told {}; a machine that ran the same log alone says {}"
         )
         facts = (client, Asked(query), slot, answer, right)
-        keep(answer == right, promises.SAME_RUN_SAME_ANSWERS, text, *facts)
+        keep(answer == right, properties.SAME_RUN_SAME_ANSWERS, text, *facts)
         if latest:
             self._ended_through = max(self._ended_through, slot)
 
@@ -70,17 +70,17 @@ class Witness:
         right = self._reference.watch(query, self._reference.applied(slot))
         text = "{} watches {} and is told {} at slot {}; a machine that ran the same log says {}"
         facts = (client, Asked(query), answer, slot, right or "nothing yet")
-        keep(answer == right, promises.WATCHES_TELL, text, *facts)
+        keep(answer == right, properties.WATCHES_TELL, text, *facts)
 
     def still_watches(self, client: str, query: bytes) -> None:
         """All is done, and a watch was told nothing."""
         right = self._reference.watch(query, len(self._reference.log))
         text = "{} watches {} and is told nothing, though there is {} to tell"
-        keep(right is None, promises.WATCHES_TELL, text, client, Asked(query), right)
+        keep(right is None, properties.WATCHES_TELL, text, client, Asked(query), right)
 
     def finished(self) -> None:
         """No client waits any more: what was refused for good has not run."""
         for number, command in self._refused:
             text = "{} was refused for good, and ran"
             ran = number in self._reference.place
-            keep(not ran, promises.DONE_STAYS_DONE, text, Asked(command))
+            keep(not ran, properties.DONE_STAYS_DONE, text, Asked(command))

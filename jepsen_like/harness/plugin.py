@@ -122,12 +122,12 @@ def pytest_runtest_makereport(
     if test is None or call.when != "call":
         return
     result: pytest.TestReport = outcome.get_result()
-    from jepsen_like.harness import failure_text as story
+    from jepsen_like.harness import failure_text
     from jepsen_like.harness.verdicts import ClusterTestFailed
 
     excinfo = call.excinfo
     if excinfo is None:
-        result.sections.append(("cluster test", story.sum_up(test.tally)))
+        result.sections.append(("cluster test", failure_text.sum_up(test.tally)))
     elif isinstance(excinfo.value, ClusterTestFailed):
         shown: Any = excinfo.getrepr(style="value")
         if shown.reprcrash is not None:

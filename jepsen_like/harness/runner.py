@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.faults import Faults
 from jepsen_like.harness.instrumented_machine import (
     MACHINE,
@@ -384,7 +384,7 @@ class _Runner:
             if progress == before:
                 self._judge_watches()
                 text = f"nothing was done for {PROGRESS_S:.0f} s: {self._lacking()}"
-                raise Broken(promises.HEALED_CLUSTER_WORKS, text)
+                raise Broken(properties.HEALED_CLUSTER_WORKS, text)
             self._until(PROGRESS_S, lambda: not self._lacking())
         self._cluster.judge(nodes)
         self._judge_states()
@@ -422,7 +422,7 @@ class _Runner:
             state = b"".join(self._hosted[str(node.voter)].snapshot())
             text = "{} ends with the snapshot {}; a machine that ran the same log alone has {}"
             facts = (node.voter, *beside(state, right))
-            promises.keep(state == right, promises.SAME_RUN_SAME_STATE, text, *facts)
+            properties.keep(state == right, properties.SAME_RUN_SAME_STATE, text, *facts)
 
     # --- what is told ---
 

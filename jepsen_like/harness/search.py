@@ -17,7 +17,7 @@ import hypothesis
 from hypothesis import HealthCheck, Phase, Verbosity, settings
 from hypothesis import strategies as st
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.options import Options
 from jepsen_like.harness.run import Run, Tally
 from jepsen_like.harness.scenario import Scenario
@@ -141,7 +141,7 @@ def _is_same(one: Run, other: Run) -> bool:
     """Whether what one run broke is, as far as can be told, the bug that broke the other."""
     if one.promise == other.promise and one.way and other.way:
         return one.way == other.way
-    return promises.alike(one.promise, other.promise)
+    return properties.alike(one.promise, other.promise)
 
 
 def search(

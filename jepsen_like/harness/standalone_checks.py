@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.cross_process import Address, check_everywhere
 from jepsen_like.harness.instrumented_machine import Factory
 from jepsen_like.harness.properties import Asked, Broken, shown_result
@@ -89,7 +89,7 @@ def run_alone(scenario: Scenario, factory: Factory, address: Address | None) -> 
             _tell_suite(run, factory, commands, queries, str(broken))
             return run
         except Exception as error:  # noqa: BLE001 - whatever snapshot or restore raised
-            run.promise, run.text = promises.SNAPSHOT_WORKS, f"it raised {error!r}"
+            run.promise, run.text = properties.SNAPSHOT_WORKS, f"it raised {error!r}"
             run.way = raised_by(error)
             _tell(run, commands, [None] * len(commands), ())
             return run
@@ -105,12 +105,12 @@ def run_alone(scenario: Scenario, factory: Factory, address: Address | None) -> 
 def _checks(factory: Factory, commands: Sequence[bytes]) -> list[tuple[str, _CHECK]]:
     also_nonsense = [*commands, *MALFORMED]
     return [
-        (promises.SAME_RUN_SAME_ANSWERS, partial(check_results_equal, factory, commands)),
-        (promises.RESTORE_REPLACES, partial(check_snapshot_round_trip, factory, commands)),
-        (promises.SNAPSHOT_STANDS_STILL, partial(check_snapshot_stands_still, factory, commands)),
-        (promises.ARGUMENTS_UNTOUCHED, partial(check_arguments_untouched, factory, commands)),
+        (properties.SAME_RUN_SAME_ANSWERS, partial(check_results_equal, factory, commands)),
+        (properties.RESTORE_REPLACES, partial(check_snapshot_round_trip, factory, commands)),
+        (properties.SNAPSHOT_STANDS_STILL, partial(check_snapshot_stands_still, factory, commands)),
+        (properties.ARGUMENTS_UNTOUCHED, partial(check_arguments_untouched, factory, commands)),
         (
-            promises.FAILURE_CHANGES_NOTHING,
+            properties.FAILURE_CHANGES_NOTHING,
             partial(check_failures_change_nothing, factory, also_nonsense),
         ),
     ]
@@ -128,7 +128,7 @@ def _tell_suite(
     else:
         run.text = _COMMAND.sub(lambda match: f"command {int(match[1]) + 1}", text)
     _tell(run, given, run_all(factory(), given), queries)
-    if run.promise == promises.RESTORE_REPLACES:
+    if run.promise == properties.RESTORE_REPLACES:
         half = len(commands) // 2
         text = "a second machine, which has run the commands below, is restored from its snapshot"
         run.lines.insert(half, Line(0, 0.0, "machine", text))

@@ -23,7 +23,7 @@ from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.core.errors import PaxosError
 from paxos.exception_groups import plain_errors
-from paxos.logging import setup as observe
+from paxos.logging import setup as log_setup
 from paxos.storage.disk import RealDisk
 from paxos.storage.segments import open_segments
 
@@ -39,7 +39,7 @@ READ_BYTES = 4096
 @click.option("--segment-bytes", type=int, default=SEGMENT_BYTES, show_default=True)
 def main(config_file: Path, node: int, segment_bytes: int) -> None:
     """Run one replica that can be made to fail, until its standard input ends."""
-    observe.configure("console", "info")
+    log_setup.configure("console", "info")
     points = FaultPoints()
     try:
         cluster = cluster_file.load(config_file)

@@ -12,7 +12,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
-from jepsen_like.report import escape as shown
+from jepsen_like.report import escape as escaping
 from jepsen_like.report.facts import Band
 from jepsen_like.report.keys import Key
 from jepsen_like.report.operations import NANOSECONDS, Operation
@@ -217,7 +217,8 @@ def _labels(chosen: Related) -> dict[int, str]:
     """Return what stands in the bars, by the positions of their beginnings."""
     marks = {"ok": "", "fail": "✗ ", "info": "? "}
     return {
-        each.invoked_at: ("✖ " if relation == "this" else marks[each.outcome]) + shown.label(each)
+        each.invoked_at: ("✖ " if relation == "this" else marks[each.outcome])
+        + escaping.label(each)
         for relation, each in chosen
     }
 
@@ -330,7 +331,7 @@ def _origin(target: Operation, operations: Iterable[Operation]) -> str:
     writers = [each for each in operations if each.outcome != "fail" and _writes(each, answer)]
     if not any(each.f in _WRITES for each in operations):
         return ""
-    value = shown.value_text(answer)
+    value = escaping.value_text(answer)
     end = target.answered_at if target.answered_at is not None else target.invoked_at
     possible = [each for each in writers if each.invoked_at < end]
     if not possible:
@@ -359,7 +360,7 @@ def _before(one: Operation, other: Operation) -> bool:
 
 
 def _who(operation: Operation) -> str:
-    return f"process {shown.visible(str(operation.process))} with {shown.label(operation)}"
+    return f"process {escaping.visible(str(operation.process))} with {escaping.label(operation)}"
 
 
 def _writes(operation: Operation, value: object) -> bool:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
-from jepsen_like.report import escape as shown
+from jepsen_like.report import escape as escaping
 from jepsen_like.report.facts import Arrow, Step
 
 BEFORE_MAX = 110
@@ -105,13 +105,13 @@ def lay_out(arrows: Sequence[Arrow], story: Sequence[Step]) -> Diagram | None:
             lanes.get(story[step].who),
             y,
             step + 1,
-            shown.visible(story[step].text, STEP_CHARS),
+            escaping.visible(story[step].text, STEP_CHARS),
             story[step].wrong,
         )
         for (kind, step, _), y in rows.items()
         if kind == "step"
     ]
-    labels = [(shown.visible(name, NAME_CHARS), x) for name, x in lanes.items()]
+    labels = [(escaping.visible(name, NAME_CHARS), x) for name, x in lanes.items()]
     ends = [(note.x or GUTTER) + CHAR * len(note.text) for note in notes]
     ends += [flight.x + CHAR * len(flight.text) for flight in flights if flight.rightward]
     width = max([GUTTER + LANE * len(names), *ends]) + 40
@@ -217,11 +217,11 @@ def _flights(
             fate = "under way" if arrow.in_flight else "lost"
             to_x = x + (to_x - x) * (0.8 if arrow.in_flight else 0.45)
             to_y = min(height - 12, y + CAME_ROW * 2)
-        full = shown.visible(arrow.text, shown.FULL_CHARS)
+        full = escaping.visible(arrow.text, escaping.FULL_CHARS)
         key = (y, arrow.sender, arrow.text)
         # A text that runs to the left ends before the times.
         room = TEXT_CHARS if to_x >= x else int((x - GUTTER) / CHAR)
-        text = "" if key in said else shown.shorten(full, min(room, TEXT_CHARS))
+        text = "" if key in said else escaping.shorten(full, min(room, TEXT_CHARS))
         said.add(key)
         flights.append(
             Flight(

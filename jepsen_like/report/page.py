@@ -16,9 +16,8 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from jepsen_like.report import escape as shown
-from jepsen_like.report import keys, plots, views
-from jepsen_like.report import page_data as embedded
+from jepsen_like.report import escape as escaping
+from jepsen_like.report import keys, page_data, plots, views
 from jepsen_like.report.counterexample import look
 from jepsen_like.report.diagram import lay_out
 from jepsen_like.report.facts import Facts
@@ -48,10 +47,10 @@ def render_page(facts: Facts) -> str:
         "verdict": facts.verdict,
         "verdict_sign": SIGNS[facts.verdict],
         "verdict_word": WORDS[facts.verdict],
-        "title": shown.visible(facts.title),
-        "sentence": shown.visible(facts.sentence, shown.TEXT_CHARS),
-        "warnings": [shown.visible(text, shown.TEXT_CHARS) for text in facts.warnings],
-        "replay": shown.visible(facts.replay, shown.TEXT_CHARS),
+        "title": escaping.visible(facts.title),
+        "sentence": escaping.visible(facts.sentence, escaping.TEXT_CHARS),
+        "warnings": [escaping.visible(text, escaping.TEXT_CHARS) for text in facts.warnings],
+        "replay": escaping.visible(facts.replay, escaping.TEXT_CHARS),
         "figures": views.figures(facts.counts, paired.operations),
         "policy": _policy(script),
         "style": _safe(_own("page.css")),
@@ -121,7 +120,7 @@ def _operations(facts: Facts, paired: Paired, index: Sequence[keys.Key]) -> dict
         "stray": paired.stray,
         "keys": [views.key(each, facts.verdict, paired.timed) for each in index[:KEYS_MAX]],
         "keys_count": len(index),
-        "data": _safe(embedded.pack(index, paired.timed)) if index else None,
+        "data": _safe(page_data.pack(index, paired.timed)) if index else None,
     }
 
 
@@ -139,7 +138,7 @@ def _plot(facts: Facts, paired: Paired) -> plots.Plot | None:
     names = {"LANE": plot.lanes, "PHASE": plot.phases}
 
     def fill(found: re.Match[str]) -> str:
-        return str(escape(shown.visible(names[found[1]][int(found[2])], plots.NAME_CHARS)))
+        return str(escape(escaping.visible(names[found[1]][int(found[2])], plots.NAME_CHARS)))
 
     return plot._replace(svg=_safe(_PLACE.sub(fill, plot.svg)))
 

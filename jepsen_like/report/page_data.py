@@ -12,7 +12,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any
 
-from jepsen_like.report import escape as shown
+from jepsen_like.report import escape as escaping
 from jepsen_like.report.keys import Key
 from jepsen_like.report.operations import Operation
 
@@ -78,7 +78,7 @@ def _row(key: Key, texts: _Texts, room: int) -> list[Any]:
     if key.impossible is not None:
         bad = key.operations.index(key.impossible)
     first, last = _slice(len(key.operations), bad, room)
-    name = "" if key.name is None else shown.visible(key.name, shown.CELL_CHARS)
+    name = "" if key.name is None else escaping.visible(key.name, escaping.CELL_CHARS)
     counts = key.counts
     slowest = -1 if key.slowest is None else round(key.slowest / 1000)
     return [
@@ -117,11 +117,11 @@ def _columns(
         values = (
             start - before,
             -1 if latency is None else round(latency / 1000),
-            texts.number(shown.visible(str(each.process), shown.LABEL_CHARS)),
-            texts.number(shown.visible(each.f, shown.LABEL_CHARS)),
+            texts.number(escaping.visible(str(each.process), escaping.LABEL_CHARS)),
+            texts.number(escaping.visible(each.f, escaping.LABEL_CHARS)),
             OUTCOMES.index(each.outcome),
-            texts.number(shown.argument_text(each)),
-            texts.number(shown.result_text(each)),
+            texts.number(escaping.argument_text(each)),
+            texts.number(escaping.result_text(each)),
             -1 if each.done_at is None else bisect_left(begun, each.done_at) - number - 1,
         )
         for column, value in zip(columns, values, strict=True):

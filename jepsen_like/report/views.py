@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from jepsen_like.report import escape as shown
+from jepsen_like.report import escape as escaping
 from jepsen_like.report import keys
 from jepsen_like.report.counterexample import BAR, ROW, TOP, Bar, Relation, Told, Window, text_width
 from jepsen_like.report.diagram import Diagram, Flight
@@ -59,7 +59,7 @@ def figures(
     shown_counts = {**counted, **counts}
     return [
         # A seed is a name, not a quantity.
-        (shown.visible(name), shown.number(str(figure) if name == "seed" else figure))
+        (escaping.visible(name), escaping.number(str(figure) if name == "seed" else figure))
         for name, figure in list(shown_counts.items())[:FIGURES_MAX]
     ]
 
@@ -71,9 +71,9 @@ def steps(story: Sequence[Step]) -> tuple[list[dict[str, Any]], int]:
         {
             "number": number,
             "time": seconds(step.time_s),
-            "who": shown.visible(step.who, NAME_CHARS),
+            "who": escaping.visible(step.who, NAME_CHARS),
             "kind": _kind_of(step.who),
-            "text": shown.visible(step.text, shown.TEXT_CHARS),
+            "text": escaping.visible(step.text, escaping.TEXT_CHARS),
             "wrong": step.wrong,
         }
         for number, step in enumerate(story, 1)
@@ -111,8 +111,8 @@ def diagram(laid_out: Diagram) -> dict[str, Any]:
         "table": [
             {
                 "sent": seconds(flight.sent_s),
-                "sender": shown.visible(flight.sender, NAME_CHARS),
-                "to": shown.visible(flight.to, NAME_CHARS),
+                "sender": escaping.visible(flight.sender, NAME_CHARS),
+                "to": escaping.visible(flight.to, NAME_CHARS),
                 "text": flight.full,
                 "fate": flight.fate,
                 "came": flight.fate if flight.received_s is None else seconds(flight.received_s),
@@ -124,7 +124,9 @@ def diagram(laid_out: Diagram) -> dict[str, Any]:
 
 def _flight_title(flight: Flight) -> str:
     came = flight.fate if flight.received_s is None else f"came {seconds(flight.received_s)}"
-    who = f"{shown.visible(flight.sender, NAME_CHARS)} → {shown.visible(flight.to, NAME_CHARS)}"
+    who = (
+        f"{escaping.visible(flight.sender, NAME_CHARS)} → {escaping.visible(flight.to, NAME_CHARS)}"
+    )
     return f"{who}: {flight.full}\nsent {seconds(flight.sent_s)}, {came}"
 
 
@@ -133,19 +135,19 @@ def _flight_title(flight: Flight) -> str:
 
 def window(found: Window, timed: bool) -> dict[str, Any]:
     """Return everything about one impossible operation; no times where none were recorded."""
-    names = [shown.visible(str(process), NAME_CHARS) for process in found.processes]
+    names = [escaping.visible(str(process), NAME_CHARS) for process in found.processes]
     faults = [
-        (shown.visible(fault, NAME_CHARS), found.height + 22 + STRIP * row)
+        (escaping.visible(fault, NAME_CHARS), found.height + 22 + STRIP * row)
         for row, fault in enumerate(found.faults)
     ]
     widest = max(text_width(name) for name in [*names, *(name for name, _ in faults), "12345"])
     target = found.operation
     return {
-        "key": "" if found.key.name is None else shown.visible(found.key.name),
-        "label": shown.label(target),
+        "key": "" if found.key.name is None else escaping.visible(found.key.name),
+        "label": escaping.label(target),
         "sentence": _sentence(found, timed),
         "origin": found.origin,
-        "explained": [shown.label(each) for each in found.explained],
+        "explained": [escaping.label(each) for each in found.explained],
         "explained_count": found.explained_count,
         "left_out": _left_out(found),
         "names_width": widest + 22,
@@ -177,7 +179,7 @@ def window(found: Window, timed: bool) -> dict[str, Any]:
 def _sentence(found: Window, timed: bool) -> str:
     target = found.operation
     before = sum(each.invoked_at < target.invoked_at for each in found.key.operations)
-    who = shown.visible(str(target.process))
+    who = escaping.visible(str(target.process))
     when = seconds(target.start / NANOSECONDS)
     ended = "" if target.stop is None else f", answered at {seconds(target.stop / NANOSECONDS)}"
     asked = f"Asked by process {who}{f' at {when}{ended}' if timed else ''}, it"
@@ -250,14 +252,14 @@ def _told(each: Told) -> dict[str, Any]:
         "wrong": each.relation == "this",
         "lies": LIES[each.relation],
         "order": "" if each.order is None else str(each.order),
-        "process": shown.visible(str(operation.process), NAME_CHARS),
-        "f": shown.visible(operation.f, shown.CELL_CHARS),
-        "argument": shown.argument_text(operation, shown.FULL_CHARS),
-        "result": shown.result_text(operation, shown.FULL_CHARS),
+        "process": escaping.visible(str(operation.process), NAME_CHARS),
+        "f": escaping.visible(operation.f, escaping.CELL_CHARS),
+        "argument": escaping.argument_text(operation, escaping.FULL_CHARS),
+        "result": escaping.result_text(operation, escaping.FULL_CHARS),
         "outcome": operation.outcome,
         "sign": SIGNS[operation.outcome],
         "began": seconds(operation.start / NANOSECONDS),
-        "took": "no answer" if latency is None else shown.duration(latency),
+        "took": "no answer" if latency is None else escaping.duration(latency),
     }
 
 
@@ -269,8 +271,8 @@ def tallies(counts: Mapping[str, int]) -> list[dict[str, Any]]:
     most = max(counts.values(), default=0)
     return [
         {
-            "name": shown.visible(name),
-            "count": shown.number(count),
+            "name": escaping.visible(name),
+            "count": escaping.number(count),
             "zero": count == 0,
             "share": round(100 * count / most, 1) if most else 0,
         }
@@ -285,9 +287,9 @@ def bands(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
         {
             "start": seconds(band.start_s),
             "stop": seconds(band.stop_s),
-            "kind": shown.visible(band.kind),
-            "target": shown.visible(band.target),
-            "effects": shown.number(band.effects),
+            "kind": escaping.visible(band.kind),
+            "target": escaping.visible(band.target),
+            "effects": escaping.number(band.effects),
             "zero": band.effects == 0,
         }
         for band in ordered[:BANDS_MAX]
@@ -296,7 +298,7 @@ def bands(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
 
 def _band_title(band: Band) -> str:
     return (
-        f"{shown.visible(band.kind)} {shown.visible(band.target)}\n{seconds(band.start_s)} to"
+        f"{escaping.visible(band.kind)} {escaping.visible(band.target)}\n{seconds(band.start_s)} to"
         f" {seconds(band.stop_s)}, {band.effects} effects"
     )
 
@@ -310,7 +312,10 @@ def slots(table: Slots) -> dict[str, Any]:
             "slot": slot,
             "differs": _differ(cells),
             "cells": [
-                {"text": shown.visible(cell, shown.FULL_CHARS) or "·", "kind": _cell_kind(cell)}
+                {
+                    "text": escaping.visible(cell, escaping.FULL_CHARS) or "·",
+                    "kind": _cell_kind(cell),
+                }
                 for cell in cells[:NODES_MAX]
             ],
         }
@@ -318,7 +323,7 @@ def slots(table: Slots) -> dict[str, Any]:
         if index in kept
     ]
     return {
-        "nodes": [shown.visible(node, NAME_CHARS) for node in table.nodes[:NODES_MAX]],
+        "nodes": [escaping.visible(node, NAME_CHARS) for node in table.nodes[:NODES_MAX]],
         "rows": rows,
         "differing": len(differing),
         "left_out": len(table.rows) - len(rows),
@@ -341,30 +346,30 @@ def _cell_kind(cell: str) -> str:
 
 def kind(each: keys.Kind, timed: bool) -> dict[str, Any]:
     """Return a row of the operations by name."""
-    counted = [shown.number(each.counts[name]) for name in ("operations", "ok", "fail", "info")]
-    latencies = [shown.duration(latency) for latency in each.quantiles if timed] or ["—"] * len(
+    counted = [escaping.number(each.counts[name]) for name in ("operations", "ok", "fail", "info")]
+    latencies = [escaping.duration(latency) for latency in each.quantiles if timed] or ["—"] * len(
         keys.SHARES
     )
-    return {"name": shown.visible(each.f), "figures": [*counted, *latencies]}
+    return {"name": escaping.visible(each.f), "figures": [*counted, *latencies]}
 
 
 def error(text: str, outcome: str, count: int) -> dict[str, Any]:
     """Return a row of the errors. Saying nothing means something for either outcome."""
     silent = "answered “no”" if outcome == "fail" else "no answer was recorded"
     return {
-        "error": shown.visible(text),
+        "error": escaping.visible(text),
         "silent": silent,
         "outcome": outcome,
         "sign": SIGNS[outcome],
-        "count": shown.number(count),
+        "count": escaping.number(count),
     }
 
 
 def key(each: keys.Key, verdict: Verdict, timed: bool) -> dict[str, Any]:
     """Return a row of the index of keys."""
-    counted = [shown.number(each.counts[name]) for name in ("operations", "ok", "fail", "info")]
-    slowest = "—" if each.slowest is None or not timed else shown.duration(each.slowest)
-    name = "(one object)" if each.name is None else shown.visible(each.name, shown.CELL_CHARS)
+    counted = [escaping.number(each.counts[name]) for name in ("operations", "ok", "fail", "info")]
+    slowest = "—" if each.slowest is None or not timed else escaping.duration(each.slowest)
+    name = "(one object)" if each.name is None else escaping.visible(each.name, escaping.CELL_CHARS)
     return {
         "name": name,
         "wrong": each.impossible is not None,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from jepsen_like.workload import generators as drawing
+from jepsen_like.workload import generators
 from jepsen_like.workload.base import (
     ANSWERED,
     AnswerSenseless,
@@ -96,7 +96,7 @@ CONFIG = Workload(
     summary="the configuration that ships: keys, transactions, a watch",
     model="kv",
     machine=MACHINE,
-    draw=drawing.key_value,
+    draw=generators.key_value,
     request=_request,
     reply=_reply,
     refusal=_refusal,

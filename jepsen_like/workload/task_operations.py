@@ -10,8 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from jepsen_like.workload.base import AnswerSenseless, Reply, Request
-from statemachines.task_log import requests
-from statemachines.task_log import responses as answers
+from statemachines.task_log import requests, responses
 from statemachines.task_log.format import MICRO, STATES, Task, TaskChange
 from statemachines.task_log.responses import AnswerInvalid
 
@@ -110,45 +109,45 @@ def refusal(_f: str, reason: str) -> Reply:
 
 
 def _submitted(_value: Any, answer: bytes) -> Any:
-    return {"created": dict(answers.decode_submit(answer).created)}
+    return {"created": dict(responses.decode_submit(answer).created)}
 
 
 def _registered(_value: Any, answer: bytes) -> Any:
-    told = answers.decode_register(answer)
+    told = responses.decode_register(answer)
     return {"registration": told.registration, "until": told.until}
 
 
 def _reported(_value: Any, answer: bytes) -> Any:
-    return {"until": answers.decode_report(answer).until}
+    return {"until": responses.decode_report(answer).until}
 
 
 def _claimed(_value: Any, answer: bytes) -> Any:
-    claims = answers.decode_claim(answer).claims
+    claims = responses.decode_claim(answer).claims
     return {"claims": [[each.task.id, each.token, each.attempt, each.until] for each in claims]}
 
 
 def _extended(value: Any, answer: bytes) -> Any:
-    told = answers.decode_extend(answer)
+    told = responses.decode_extend(answer)
     held = [id_ for (id_, _), kept in zip(value["claims"], told.held, strict=True) if kept]
     lost = [id_ for (id_, _), kept in zip(value["claims"], told.held, strict=True) if not kept]
     return {"kept": held, "lost": lost, "until": told.until}
 
 
 def _changed(_value: Any, answer: bytes) -> Any:
-    return {"revision": answers.decode_changed(answer).revision}
+    return {"revision": responses.decode_changed(answer).revision}
 
 
 def _failed(_value: Any, answer: bytes) -> Any:
-    return {"revision": answers.decode_fail(answer).revision}
+    return {"revision": responses.decode_fail(answer).revision}
 
 
 def _ticked(_value: Any, answer: bytes) -> Any:
-    answers.decode_tick(answer)
+    responses.decode_tick(answer)
     return {}
 
 
 def _shown(_value: Any, answer: bytes) -> Any:
-    told = answers.decode_get(answer)
+    told = responses.decode_get(answer)
     task = told.task
     if task is None:
         return {"revision": told.revision, "task": None}
@@ -158,7 +157,7 @@ def _shown(_value: Any, answer: bytes) -> Any:
 
 
 def _listed(_value: Any, answer: bytes) -> Any:
-    told = answers.decode_list(answer)
+    told = responses.decode_list(answer)
     tasks = [_row(task) for task in told.tasks]
     return {"revision": told.revision, "tasks": tasks, "next": told.next_after}
 
@@ -168,7 +167,7 @@ def _row(task: Task) -> list[Any]:
 
 
 def _watched(_value: Any, answer: bytes) -> Any:
-    told = answers.decode_watch(answer)
+    told = responses.decode_watch(answer)
     events = [
         [each.revision, each.id, STATES[each.state], each.token]
         if isinstance(each, TaskChange)

@@ -34,7 +34,7 @@ from paxos.edge.relay_proxy import Passage
 from paxos.edge.staleness import CopyAges
 from paxos.edge.upstream import Ways, find_ways
 from paxos.exception_groups import plain_errors
-from paxos.logging import setup as observe
+from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.transport import Transport
 from statemachines.common.requests import RequestInvalid, check, names
@@ -127,7 +127,7 @@ async def open_edge(
         scope,
         rate=rate,
         ages=ages,
-        log=observe.logger(node="edge"),
+        log=log_setup.logger(node="edge"),
         rng=SystemRandom(),
         rules=Rules(rules),
         tell=tell,

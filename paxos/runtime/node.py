@@ -76,14 +76,14 @@ from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import Passes
 from paxos.errors import NoReplicaReachable
 from paxos.exception_groups import plain_errors
-from paxos.logging import setup as observe
+from paxos.logging import setup as log_setup
 from paxos.logging.flight_recorder import FlightRecorder
 from paxos.net.handshake import machines_text
 from paxos.net.peer_identity import node_name
 from paxos.net.poller import Doorbell
 from paxos.net.shared_settings import settings_text
 from paxos.net.status import NEWS, members_document, status_document
-from paxos.runtime import connections as links
+from paxos.runtime import connections
 from paxos.runtime.command_errors import MachineTroubles, difference_fields, difference_text
 from paxos.runtime.connections import ClientDown, ClientUp, Links, Member, PeerDown, PeerUp, Taken
 from paxos.runtime.disk_space import RoomKeeper
@@ -189,11 +189,11 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
             recovery = await trio.to_thread.run_sync(recover, setup.storage, setup.identity)
             with Doorbell() as doorbell:
                 # For the loggers that are made here, and in the tasks that start here.
-                before = observe.recorder.set(setup.recorder)
+                before = log_setup.recorder.set(setup.recorder)
                 try:
                     node = Node(setup, recovery, doorbell)
                 finally:
-                    observe.recorder.reset(before)
+                    log_setup.recorder.reset(before)
                 try:
                     setup.prepare(node)
                     async with trio.open_nursery() as nursery:
@@ -227,7 +227,7 @@ class Node(Passes):
         super().__init__(
             Voter(setup.identity.node, setup.identity.incarnation), self._read_clocks()
         )
-        self._log = observe.logger(node=self._me.node)
+        self._log = log_setup.logger(node=self._me.node)
         self.part = part_at_start(self._me, setup.configurations, recovery.recovered, setup.part)
         """What the node takes part in, as it was started."""
         # A witness runs none.
@@ -621,9 +621,9 @@ class Node(Passes):
                     self._peers.discard(peer.node)
                     self._snapshots.forget_peer(peer.node)
                     self._handle(PeerDisconnected(peer))
-                case links.WentBack(peer, end):
+                case connections.WentBack(peer, end):
                     self._end_as_older_copy(peer, end)
-                case links.PeerWentBack(peer):
+                case connections.PeerWentBack(peer):
                     self._handle(PeerWentBack(peer))
                 case ClientUp(client):
                     self._clients.add(client)
@@ -796,20 +796,20 @@ class Node(Passes):
         return self._replica.status(self._now)
 
     def _shell_status(self) -> ShellStatus:
-        links = self._links.status()
+        connections = self._links.status()
         configurations = self._setup.configurations
         helper = self._replica.snapshots.fetcher.helper
         return ShellStatus(
             cluster=self._setup.identity.cluster,
             url=self.url,
-            connections=links.clients,
-            peers=tuple(peer.node for peer in links.peers if peer.connected),
+            connections=connections.clients,
+            peers=tuple(peer.node for peer in connections.peers if peer.connected),
             disk_bytes=self._storage.disk_bytes,
             syncs=self._writer.syncs,
             sync_s=self._writer.sync_s,
             dropped={
-                "bad frames": links.frames_bad,
-                "peer outbox full": sum(peer.sends_dropped for peer in links.peers),
+                "bad frames": connections.frames_bad,
+                "peer outbox full": sum(peer.sends_dropped for peer in connections.peers),
             },
             incarnation=self._me.incarnation,
             part=self.part,
@@ -822,7 +822,7 @@ class Node(Passes):
             helper=0 if helper is None else helper.node,
             trouble=self._snapshots.trouble,
             served_bytes=self._snapshots.served_bytes,
-            troubles={peer.node: peer.trouble for peer in links.peers if peer.trouble},
+            troubles={peer.node: peer.trouble for peer in connections.peers if peer.trouble},
             removal=self._departure.removal,
             quotas={
                 name: usage

@@ -18,7 +18,7 @@ from pathlib import Path
 from paxos.core.errors import PaxosError
 from paxos.input.text import read_text
 from paxos.net.peer_identity import Role, check_name
-from paxos.security import certificates as making
+from paxos.security import certificates
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import NODE, TlsSettings
 from paxos.storage.disk import rename_durably, sync_written
@@ -110,7 +110,7 @@ class Authority:
             MakingUnavailable: The package that makes certificates is missing.
             OSError: A file could not be written. Some may be there.
         """
-        made = making.make_authority(self._cluster)
+        made = certificates.make_authority(self._cluster)
         self.directory.mkdir()
         _write(self.directory / _AUTHORITY_KEY, made.key)
         _write(self.directory / _AUTHORITY, made.certificate)
@@ -151,7 +151,7 @@ class Authority:
         return (directory / DIRECTORY if directory else self.directory) / _file_name(role, name)
 
     def issue(
-        self, role: Role, name: str, days: float = making.DAYS, directory: Path | None = None
+        self, role: Role, name: str, days: float = certificates.DAYS, directory: Path | None = None
     ) -> Issued:
         """Make a certificate and its key, in place of one that is there for the same.
 
@@ -171,7 +171,7 @@ class Authority:
         self.require_key()
         authority = (self.directory / _AUTHORITY).read_bytes()
         key = (self.directory / _AUTHORITY_KEY).read_bytes()
-        made = making.issue(authority, key, self._cluster, role, name, days)
+        made = certificates.issue(authority, key, self._cluster, role, name, days)
         ends = time.strftime(_TIME, time.gmtime(made.ends))
         # First the register: what is not in it could not be revoked.
         _append(self.directory / _ISSUED, f"{made.serial} {ends} {role.value} {name}\n")

@@ -27,7 +27,7 @@ from statemachines.common.quota import QUOTA, Quota, Usage
 from statemachines.common.snapshot_records import SnapshotDamaged, cut_records, read_records
 from statemachines.common.watch_index import WatchIndex
 from statemachines.edge_config import format as form
-from statemachines.edge_config import permissions as needs
+from statemachines.edge_config import permissions
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
 from statemachines.edge_config.leases import Leases
 from statemachines.edge_config.mvcc import (
@@ -196,11 +196,11 @@ class EdgeConfig:
 
     def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
         """Return what a command could touch; see ``Guarded``."""
-        return needs.command_needs(command, self._leases, self._limits)
+        return permissions.command_needs(command, self._leases, self._limits)
 
     def query_needs(self, query: bytes) -> Iterator[Need]:
         """Return what the answer to a query or watch could show; see ``Guarded``."""
-        return needs.query_needs(query, self._leases, self._limits)
+        return permissions.query_needs(query, self._leases, self._limits)
 
     def quota_usage(self) -> Usage | None:
         """Return the size of the state and of its history; see ``HasQuota``."""

@@ -15,8 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import Calls
-from statemachines.task_log import requests
-from statemachines.task_log import responses as answers
+from statemachines.task_log import requests, responses
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
     UNKNOWN_COMMAND,
@@ -95,33 +94,33 @@ class TaskLogClient:
                 raise
             dated = requests.with_dates(specs, self._now_us())
             slot, data = await self._calls.execute(requests.submit_command(dated, self.limits))
-        return answers.decode_submit(data, slot)
+        return responses.decode_submit(data, slot)
 
     async def cancel(self, task_id: str) -> Changed:
         """Cancel a task that is not finished. A claim of it is lost."""
         slot, data = await self._calls.execute(requests.cancel_command(task_id))
-        return answers.decode_changed(data, slot)
+        return responses.decode_changed(data, slot)
 
     async def retry(self, task_id: str) -> Changed:
         """Begin anew with a task that is dead or cancelled, all its attempts before it."""
         slot, data = await self._calls.execute(requests.retry_command(task_id))
-        return answers.decode_changed(data, slot)
+        return responses.decode_changed(data, slot)
 
     async def replan(self, after: int = 0, limit: int | None = None) -> Replanned:
         """Place anew a bounded number of placed and unclaimed tasks; see ``replan_command``."""
         most = self.limits.replan_tasks_max if limit is None else limit
         slot, data = await self._calls.execute(requests.replan_command(after, most, self.limits))
-        return answers.decode_replan(data, slot)
+        return responses.decode_replan(data, slot)
 
     async def tick(self) -> Ticked:
         """Let happen what is due by replicated time, a bounded number of things."""
         slot, data = await self._calls.execute(requests.tick_command())
-        return answers.decode_tick(data, slot)
+        return responses.decode_tick(data, slot)
 
     async def retain(self, count: int, age: int = 0) -> Retention:
         """Keep at most ``count`` finished tasks, for at most ``age`` unless that is 0."""
         slot, data = await self._calls.execute(requests.retain_command(count, age))
-        return answers.decode_retain(data, slot)
+        return responses.decode_retain(data, slot)
 
     # --- nodes -----------------------------------------------------------------------------------
 
@@ -129,22 +128,22 @@ class TaskLogClient:
         """Register a node, or with its present registration change what it said of itself."""
         command = requests.register_command(node, registration, self.limits)
         slot, data = await self._calls.execute(command)
-        return answers.decode_register(data, slot)
+        return responses.decode_register(data, slot)
 
     async def report(self, node: str, registration: int, load: int) -> Reported:
         """Tell that a node is there, and its load (micro-units of its capacity)."""
         slot, data = await self._calls.execute(requests.report_command(node, registration, load))
-        return answers.decode_report(data, slot)
+        return responses.decode_report(data, slot)
 
     async def leave(self, node: str, registration: int) -> Changed:
         """End a registration: what the node claimed, and what waits for it, goes to others."""
         slot, data = await self._calls.execute(requests.leave_command(node, registration))
-        return answers.decode_changed(data, slot)
+        return responses.decode_changed(data, slot)
 
     async def drain(self, node: str, drained: bool = True) -> Changed:
         """Keep new work from a node, or let it in again; what it has claimed it may finish."""
         slot, data = await self._calls.execute(requests.drain_command(node, drained))
-        return answers.decode_changed(data, slot)
+        return responses.decode_changed(data, slot)
 
     # --- claims ----------------------------------------------------------------------------------
 
@@ -158,12 +157,12 @@ class TaskLogClient:
         def give_back(answer: bytes) -> list[bytes]:
             return [
                 requests.give_back_command(each.task.id, each.token, "claim cancelled", self.limits)
-                for each in answers.decode_claim(answer, 0).claims
+                for each in responses.decode_claim(answer, 0).claims
             ]
 
         command = requests.claim_command(node, registration, count, lease, self.limits)
         slot, data = await self._calls.execute_or_undo(command, give_back)
-        return answers.decode_claim(data, slot)
+        return responses.decode_claim(data, slot)
 
     async def extend(
         self, node: str, registration: int, claims: Sequence[tuple[str, int]], lease: int
@@ -171,7 +170,7 @@ class TaskLogClient:
         """Let claims, given as (id, token), end ``lease`` from now."""
         command = requests.extend_command(node, registration, claims, lease, self.limits)
         slot, data = await self._calls.execute(command)
-        extended = answers.decode_extend(data, slot)
+        extended = responses.decode_extend(data, slot)
         if len(extended.held) != len(claims):
             raise AnswerInvalid(f"{len(claims)} claims were answered by {len(extended.held)}")
         return extended
@@ -180,19 +179,19 @@ class TaskLogClient:
         """Tell whoever watches how far a claimed task is."""
         command = requests.progress_command(task_id, token, progress, self.limits)
         slot, data = await self._calls.execute(command)
-        return answers.decode_changed(data, slot)
+        return responses.decode_changed(data, slot)
 
     async def complete(self, task_id: str, token: int, result: bytes) -> Changed:
         """Complete a claimed task. To say it again with the same result gives the same answer."""
         command = requests.complete_command(task_id, token, result, self.limits)
         slot, data = await self._calls.execute(command)
-        return answers.decode_changed(data, slot)
+        return responses.decode_changed(data, slot)
 
     async def fail(self, task_id: str, token: int, reason: str, retry: bool = True) -> Failed:
         """End an attempt without a result; without ``retry`` the task is dead."""
         command = requests.fail_command(task_id, token, reason, retry, self.limits)
         slot, data = await self._calls.execute(command)
-        return answers.decode_fail(data, slot)
+        return responses.decode_fail(data, slot)
 
     async def give_back(self, task_id: str, token: int, reason: str) -> Failed:
         """Give a claimed task back: this node cannot run it, and another one may.
@@ -207,14 +206,14 @@ class TaskLogClient:
             if str(error) != UNKNOWN_COMMAND:
                 raise
             return await self.fail(task_id, token, reason)
-        return answers.decode_fail(data, slot)
+        return responses.decode_fail(data, slot)
 
     # --- reads -----------------------------------------------------------------------------------
 
     async def get(self, task_id: str, level: Level = "linearizable") -> TaskRead:
         """Read one task, with its payload and result."""
         slot, data = await self._calls.query(requests.get_query(task_id), level)
-        return answers.decode_get(data, slot)
+        return responses.decode_get(data, slot)
 
     async def page(
         self,
@@ -228,7 +227,7 @@ class TaskLogClient:
         """Read one page of tasks; see ``list_query``."""
         query = requests.list_query(state, kind, node, after, limit, self.limits)
         slot, data = await self._calls.query(query, level)
-        return answers.decode_list(data, slot)
+        return responses.decode_list(data, slot)
 
     def tasks(
         self, state: str = "", kind: str = "", node: str = "", level: Level = "linearizable"
@@ -239,17 +238,17 @@ class TaskLogClient:
     async def nodes(self, level: Level = "linearizable") -> NodeList:
         """Read all known nodes."""
         slot, data = await self._calls.query(requests.nodes_query(), level)
-        return answers.decode_nodes(data, slot)
+        return responses.decode_nodes(data, slot)
 
     async def stats(self, level: Level = "linearizable") -> Stats:
         """Read the task log in numbers."""
         _, data = await self._calls.query(requests.stats_query(), level)
-        return answers.decode_stats(data)
+        return responses.decode_stats(data)
 
     async def explain(self, task_id: str, level: Level = "linearizable") -> TaskExplanation:
         """Ask why a task is where it is, and where it would go now."""
         slot, data = await self._calls.query(requests.explain_query(task_id), level)
-        return answers.decode_explain(data, slot)
+        return responses.decode_explain(data, slot)
 
     # --- watches ---------------------------------------------------------------------------------
 
@@ -267,7 +266,7 @@ class TaskLogClient:
             ChangesCompacted: Changes after ``after`` are no longer kept.
         """
         slot, data = await self._calls.watch(requests.watch_query(scope, name, after))
-        batch = answers.decode_watch(data, slot)
+        batch = responses.decode_watch(data, slot)
         if batch.revision <= after:
             raise AnswerInvalid(f"a watch from {after} was answered up to {batch.revision}")
         return batch

@@ -24,8 +24,7 @@ from statemachines.common.fields import Fields, expect_fields, fail_malformed, u
 from statemachines.common.quota import QUOTA, Quota, Usage
 from statemachines.common.snapshot_records import cut_records, read_records
 from statemachines.task_log import format as form
-from statemachines.task_log import permissions as needs
-from statemachines.task_log import validation as checks
+from statemachines.task_log import permissions, validation
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import (
     CANCELLED,
@@ -148,11 +147,11 @@ class TaskLog:
 
     def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
         """Return what a command could touch; see ``Guarded``."""
-        return needs.command_needs(command, self._store, self._limits)
+        return permissions.command_needs(command, self._store, self._limits)
 
     def query_needs(self, query: bytes) -> Iterator[Need]:
         """Return what the answer to a query or watch could show; see ``Guarded``."""
-        return needs.query_needs(query, self._store)
+        return permissions.query_needs(query, self._store)
 
     def quota_usage(self) -> Usage:
         """Return the size of the unfinished and of the finished tasks; see ``HasQuota``."""
@@ -195,7 +194,7 @@ class TaskLog:
 
     def _submit(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        specs = checks.check_submission(fields[2], self._limits, self._clock.dated)
+        specs = validation.check_submission(fields[2], self._limits, self._clock.dated)
         new: dict[str, TaskSpec] = {}
         for spec in specs:
             present = self._store.find(spec.id)
@@ -228,7 +227,7 @@ class TaskLog:
             raise CommandFailed(f"the deadline of task {spec.id} is in the past")
         now = self._clock.now
         if 0 < self._clock.date(spec.deadline, now) <= self._clock.date(spec.not_before, now):
-            raise checks.never_begins(spec)
+            raise validation.never_begins(spec)
         for name in spec.depends_on:
             other = self._store.find(name)
             if other is None and name not in new:
@@ -283,7 +282,7 @@ class TaskLog:
         return FORMAT, task.revision
 
     def _find(self, task_id: object) -> Task:
-        checks.check_id(task_id)
+        validation.check_id(task_id)
         assert isinstance(task_id, str)
         task = self._store.find(task_id)
         if task is None:
@@ -296,8 +295,8 @@ class TaskLog:
         expect_fields(fields, 6)
         _, _, name, registration, count, lease = fields
         limits, rules, store = self._limits, self._rules, self._store
-        checks.check_count(count, "the number of tasks", 1, limits.claim_tasks_max)
-        checks.check_lease(lease, limits)
+        validation.check_count(count, "the number of tasks", 1, limits.claim_tasks_max)
+        validation.check_lease(lease, limits)
         record = self._check_registration(name, registration)
         seat = self._nodes.seat(registration)
         if record.drained:
@@ -327,8 +326,8 @@ class TaskLog:
     def _extend(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, name, registration, claims, lease = fields
-        checks.check_claims(claims, self._limits)
-        checks.check_lease(lease, self._limits)
+        validation.check_claims(claims, self._limits)
+        validation.check_lease(lease, self._limits)
         self._check_registration(name, registration)
         until = self._clock.now + lease
         held = []
@@ -346,15 +345,15 @@ class TaskLog:
     def _progress(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, task_id, token, progress = fields
-        checks.check_bytes(progress, "the progress", self._limits.progress_bytes_max)
+        validation.check_bytes(progress, "the progress", self._limits.progress_bytes_max)
         task = self._rules.tell_progress(self._held(task_id, token), progress)
         return FORMAT, task.revision
 
     def _complete(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, task_id, token, result = fields
-        checks.check_bytes(result, "the result", self._limits.payload_bytes_max)
-        checks.check_count(token, "the token", 1)
+        validation.check_bytes(result, "the result", self._limits.payload_bytes_max)
+        validation.check_count(token, "the token", 1)
         task = self._find(task_id)
         if task.state == DONE and task.token == token and task.result == result:
             return FORMAT, task.revision
@@ -364,21 +363,21 @@ class TaskLog:
     def _fail(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, task_id, token, reason, retry = fields
-        checks.check_reason(reason, self._limits)
-        checks.check_flag(retry, "retry")
+        validation.check_reason(reason, self._limits)
+        validation.check_flag(retry, "retry")
         task = self._rules.fail(self._held(task_id, token), reason, retry)
         return FORMAT, task.revision, task.state
 
     def _give_back(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, task_id, token, reason = fields
-        checks.check_reason(reason, self._limits)
+        validation.check_reason(reason, self._limits)
         task = self._rules.give_back(self._held(task_id, token), reason)
         return FORMAT, task.revision, task.state
 
     def _held(self, task_id: object, token: object) -> Task:
         """Return a task that is claimed with this token now; refuse any other token."""
-        checks.check_count(token, "the token", 1)
+        validation.check_count(token, "the token", 1)
         assert isinstance(token, int)
         task = self._find(task_id)
         if task.state != CLAIMED or task.token != token:
@@ -392,8 +391,8 @@ class TaskLog:
 
     def _register(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
-        spec = checks.check_node(fields[2], self._limits)
-        checks.check_count(fields[3], "the registration")
+        spec = validation.check_node(fields[2], self._limits)
+        validation.check_count(fields[3], "the registration")
         until = self._clock.now + spec.lease
         if fields[3]:
             record = self._check_registration(spec.name, fields[3])
@@ -423,7 +422,7 @@ class TaskLog:
     def _report(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, name, registration, load = fields
-        checks.check_count(load, "the load", 0, form.NUMBER_MAX)
+        validation.check_count(load, "the load", 0, form.NUMBER_MAX)
         record = self._check_registration(name, registration)
         until = self._clock.now + record.spec.lease
         self._rules.put_node(record._replace(load=load, until=until), told=False)
@@ -439,8 +438,8 @@ class TaskLog:
     def _drain(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, name, drained = fields
-        checks.check_name(name, "the name of the node")
-        checks.check_flag(drained, "drained")
+        validation.check_name(name, "the name of the node")
+        validation.check_flag(drained, "drained")
         known = self._nodes.record(name)
         if known is None:
             raise CommandFailed(f"unknown node: {name}")
@@ -454,8 +453,8 @@ class TaskLog:
 
     def _check_registration(self, name: object, registration: object) -> NodeRecord:
         """Return a node whose registration this is, and is not over."""
-        checks.check_name(name, "the name of the node")
-        checks.check_count(registration, "the registration", 1)
+        validation.check_name(name, "the name of the node")
+        validation.check_count(registration, "the registration", 1)
         assert isinstance(name, str)
         assert isinstance(registration, int)
         record = self._nodes.record(name)
@@ -473,8 +472,8 @@ class TaskLog:
         expect_fields(fields, 4)
         _, _, after, limit = fields
         limits, store = self._limits, self._store
-        checks.check_count(after, "the revision")
-        checks.check_count(limit, "the limit", 1, limits.replan_tasks_max)
+        validation.check_count(after, "the revision")
+        validation.check_count(limit, "the limit", 1, limits.replan_tasks_max)
         limit = min(limit, max(1, limits.evaluations_max // max(1, len(self._nodes))))
         tasks: list[Task] = []
         looks = 2 * limits.replan_tasks_max  # unplaced ones are passed over
@@ -498,8 +497,8 @@ class TaskLog:
     def _retain(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, count, age = fields
-        checks.check_count(count, "the number of finished tasks")
-        checks.check_count(age, "the age")
+        validation.check_count(count, "the number of finished tasks")
+        validation.check_count(age, "the age")
         self._store.keep_finished, self._store.keep_age = count, age
         return FORMAT, self._store.revision, count, age
 

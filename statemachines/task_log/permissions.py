@@ -12,7 +12,7 @@ from paxos.core.state_machine import Need, Ownership
 from statemachines.common.fields import Fields, fail_malformed, unpack_fields
 from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
 from statemachines.task_log import format as form
-from statemachines.task_log import validation as checks
+from statemachines.task_log import validation
 from statemachines.task_log.format import TaskLogLimits
 from statemachines.task_log.store import TaskStore
 
@@ -36,7 +36,7 @@ def command_needs(
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
     if kind == form.SUBMIT:
-        specs = checks.check_submission(fields[2] if len(fields) == 3 else None, limits)
+        specs = validation.check_submission(fields[2] if len(fields) == 3 else None, limits)
         for spec in specs:
             yield Need("submit", spec.kind)
             for other in (spec.id, *spec.depends_on):
@@ -77,7 +77,7 @@ def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
 
 def _id(fields: Fields) -> str:
     task_id = fields[2] if len(fields) > 2 else None
-    checks.check_id(task_id)
+    validation.check_id(task_id)
     assert isinstance(task_id, str)
     return task_id
 

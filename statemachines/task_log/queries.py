@@ -15,7 +15,7 @@ from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.watch_index import WatchIndex
 from statemachines.task_log import format as form
-from statemachines.task_log import validation as checks
+from statemachines.task_log import validation
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import (
     DONE,
@@ -80,7 +80,7 @@ class TaskQueries:
 
     def _get(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        checks.check_id(fields[2])
+        validation.check_id(fields[2])
         task = self._store.find(fields[2])
         return FORMAT, self._store.revision, None if task is None else self._clock.tell(task)
 
@@ -91,9 +91,9 @@ class TaskQueries:
             fail_malformed("unknown state")
         for name, what in ((kind, "the kind"), (node, "the node")):
             if name != "":
-                checks.check_name(name, what)
-        checks.check_count(after, "the revision")
-        checks.check_count(limit, "the limit", 1)
+                validation.check_name(name, what)
+        validation.check_count(after, "the revision")
+        validation.check_count(limit, "the limit", 1)
         items: list[Task] = []
         items_max = min(limit, self._limits.answer_items_max)
         room = self._limits.answer_bytes_max
@@ -141,7 +141,7 @@ class TaskQueries:
 
     def _explain(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        checks.check_id(fields[2])
+        validation.check_id(fields[2])
         task = self._store.find(fields[2])
         if task is None:
             raise form.unknown_task(fields[2])
@@ -273,10 +273,10 @@ def _decode_watch(query: bytes) -> tuple[int, str, int]:
         if name != "":
             fail_malformed("a watch of everything has no name")
     elif scope == ONE_TASK:
-        checks.check_id(name)
+        validation.check_id(name)
     else:
-        checks.check_name(name, "the name of the node")
-    checks.check_count(after, "the revision")
+        validation.check_name(name, "the name of the node")
+    validation.check_count(after, "the revision")
     return scope, name, after
 
 

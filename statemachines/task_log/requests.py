@@ -17,7 +17,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.common.requests import check, names, request
 from statemachines.task_log import format as form
-from statemachines.task_log import validation as checks
+from statemachines.task_log import validation
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
     FORMAT,
@@ -106,7 +106,7 @@ def task_spec(
         data_bytes,
         _number_of(form.POLICIES, policy, "policy"),
     )
-    check(checks.check_task, tuple(spec), limits)
+    check(validation.check_task, tuple(spec), limits)
     return spec
 
 
@@ -141,7 +141,7 @@ def node_spec(
         bandwidth,
         lease,
     )
-    check(checks.check_node, tuple(spec), limits)
+    check(validation.check_node, tuple(spec), limits)
     return spec
 
 
@@ -156,7 +156,7 @@ def submit_command(tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LI
             depends on a later one.
     """
     fields = tuple(tuple(task) for task in tasks)
-    check(checks.check_submission, fields, limits)
+    check(validation.check_submission, fields, limits)
     return _bytes(form.SUBMIT, fields)
 
 
@@ -165,7 +165,7 @@ def refusal_of_durations(
 ) -> str | None:
     """Return how a task log without a calendar refuses these tasks for their durations, if so."""
     try:
-        checks.check_submission(tuple(map(tuple, tasks)), limits, durations=False)
+        validation.check_submission(tuple(map(tuple, tasks)), limits, durations=False)
     except CommandFailed as failure:
         return str(failure)
     return None
@@ -186,15 +186,15 @@ def register_command(
     node: NodeSpec, registration: int = 0, limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> bytes:
     """Register a node, or with its present registration change what it said of itself."""
-    check(checks.check_node, tuple(node), limits)
-    check(checks.check_count, registration, "the registration")
+    check(validation.check_node, tuple(node), limits)
+    check(validation.check_count, registration, "the registration")
     return _bytes(form.REGISTER, node, registration)
 
 
 def report_command(node: str, registration: int, load: int) -> bytes:
     """Tell that a node is there, and its load (micro-units of its capacity)."""
     _check_registration(node, registration)
-    check(checks.check_count, load, "the load", 0, form.NUMBER_MAX)
+    check(validation.check_count, load, "the load", 0, form.NUMBER_MAX)
     return _bytes(form.REPORT, node, registration, load)
 
 
@@ -206,7 +206,7 @@ def leave_command(node: str, registration: int) -> bytes:
 
 def drain_command(node: str, drained: bool = True) -> bytes:
     """Keep new work from a node, or let it in again; what it has claimed it may finish."""
-    check(checks.check_name, node, "the name of the node")
+    check(validation.check_name, node, "the name of the node")
     return _bytes(form.DRAIN, node, drained)
 
 
@@ -219,8 +219,8 @@ def claim_command(
 ) -> bytes:
     """Claim at most ``count`` tasks that are placed on a node, for ``lease`` microseconds."""
     _check_registration(node, registration)
-    check(checks.check_count, count, "the number of tasks", 1, limits.claim_tasks_max)
-    check(checks.check_lease, lease, limits)
+    check(validation.check_count, count, "the number of tasks", 1, limits.claim_tasks_max)
+    check(validation.check_lease, lease, limits)
     return _bytes(form.CLAIM, node, registration, count, lease)
 
 
@@ -234,8 +234,8 @@ def extend_command(
     """Let claims, given as (id, token), end ``lease`` microseconds from now."""
     _check_registration(node, registration)
     fields = tuple(map(tuple, claims))
-    check(checks.check_claims, fields, limits)
-    check(checks.check_lease, lease, limits)
+    check(validation.check_claims, fields, limits)
+    check(validation.check_lease, lease, limits)
     return _bytes(form.EXTEND, node, registration, fields, lease)
 
 
@@ -244,7 +244,7 @@ def progress_command(
 ) -> bytes:
     """Tell whoever watches how far a claimed task is."""
     _check_claim(task_id, token)
-    check(checks.check_bytes, progress, "the progress", limits.progress_bytes_max)
+    check(validation.check_bytes, progress, "the progress", limits.progress_bytes_max)
     return _bytes(form.PROGRESS, task_id, token, progress)
 
 
@@ -253,7 +253,7 @@ def complete_command(
 ) -> bytes:
     """Complete a claimed task. To say it again with the same result gives the same answer."""
     _check_claim(task_id, token)
-    check(checks.check_bytes, result, "the result", limits.payload_bytes_max)
+    check(validation.check_bytes, result, "the result", limits.payload_bytes_max)
     return _bytes(form.COMPLETE, task_id, token, result)
 
 
@@ -266,7 +266,7 @@ def fail_command(
 ) -> bytes:
     """End an attempt without a result; without ``retry`` the task is dead, whatever is left."""
     _check_claim(task_id, token)
-    check(checks.check_reason, reason, limits)
+    check(validation.check_reason, reason, limits)
     return _bytes(form.FAIL, task_id, token, reason, retry)
 
 
@@ -275,26 +275,26 @@ def give_back_command(
 ) -> bytes:
     """Give a claimed task back, because this node cannot run it: no attempt is used up."""
     _check_claim(task_id, token)
-    check(checks.check_reason, reason, limits)
+    check(validation.check_reason, reason, limits)
     return _bytes(form.GIVE_BACK, task_id, token, reason)
 
 
 def cancel_command(task_id: str) -> bytes:
     """Cancel a task that is not finished. A claim of it is lost."""
-    check(checks.check_id, task_id)
+    check(validation.check_id, task_id)
     return _bytes(form.CANCEL, task_id)
 
 
 def retry_command(task_id: str) -> bytes:
     """Begin anew with a task that is dead or cancelled, all its attempts before it."""
-    check(checks.check_id, task_id)
+    check(validation.check_id, task_id)
     return _bytes(form.RETRY, task_id)
 
 
 def replan_command(after: int, limit: int, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
     """Place anew at most ``limit`` placed and unclaimed tasks that were created after ``after``."""
-    check(checks.check_count, after, "the revision")
-    check(checks.check_count, limit, "the limit", 1, limits.replan_tasks_max)
+    check(validation.check_count, after, "the revision")
+    check(validation.check_count, limit, "the limit", 1, limits.replan_tasks_max)
     return _bytes(form.REPLAN, after, limit)
 
 
@@ -305,8 +305,8 @@ def tick_command() -> bytes:
 
 def retain_command(count: int, age: int = 0) -> bytes:
     """Keep at most ``count`` finished tasks, for at most ``age`` microseconds unless that is 0."""
-    check(checks.check_count, count, "the number of finished tasks")
-    check(checks.check_count, age, "the age")
+    check(validation.check_count, count, "the number of finished tasks")
+    check(validation.check_count, age, "the age")
     return _bytes(form.RETAIN, count, age)
 
 
@@ -315,7 +315,7 @@ def retain_command(count: int, age: int = 0) -> bytes:
 
 def get_query(task_id: str) -> bytes:
     """Read one task, with its payload and result."""
-    check(checks.check_id, task_id)
+    check(validation.check_id, task_id)
     return _bytes(form.GET, task_id)
 
 
@@ -331,11 +331,11 @@ def list_query(
     number = _number_of(form.STATES, state, "state") if state else 0
     for name, what in ((kind, "the kind"), (node, "the node")):
         if name:
-            check(checks.check_name, name, what)
-    check(checks.check_count, after, "the revision")
+            check(validation.check_name, name, what)
+    check(validation.check_count, after, "the revision")
     if limit is None:
         limit = limits.answer_items_max
-    check(checks.check_count, limit, "the limit", 1)
+    check(validation.check_count, limit, "the limit", 1)
     return _bytes(form.LIST, number, kind, node, after, limit)
 
 
@@ -351,19 +351,19 @@ def stats_query() -> bytes:
 
 def explain_query(task_id: str) -> bytes:
     """Ask why a task is where it is, and where it would go now."""
-    check(checks.check_id, task_id)
+    check(validation.check_id, task_id)
     return _bytes(form.EXPLAIN, task_id)
 
 
 def watch_query(scope: Scope, name: str, after: int) -> bytes:
     """Wait for changes after a revision: of everything (no name), of one task, or of one node."""
-    check(checks.check_count, after, "the revision")
+    check(validation.check_count, after, "the revision")
     if scope == "everything":
         return _bytes(form.WATCH, form.EVERYTHING, "", after)
     if scope == "task":
-        check(checks.check_id, name)
+        check(validation.check_id, name)
         return _bytes(form.WATCH, form.ONE_TASK, name, after)
-    check(checks.check_name, name, "the name of the node")
+    check(validation.check_name, name, "the name of the node")
     return _bytes(form.WATCH, form.ONE_NODE, name, after)
 
 
@@ -381,24 +381,24 @@ def _bytes(kind: int, *fields: object) -> bytes:
 
 
 def _check_registration(node: str, registration: int) -> None:
-    check(checks.check_name, node, "the name of the node")
-    check(checks.check_count, registration, "the registration", 1)
+    check(validation.check_name, node, "the name of the node")
+    check(validation.check_count, registration, "the registration", 1)
 
 
 def _check_claim(task_id: str, token: int) -> None:
-    check(checks.check_id, task_id)
-    check(checks.check_count, token, "the token", 1)
+    check(validation.check_id, task_id)
+    check(validation.check_count, token, "the token", 1)
 
 
 def _moment(date: int, duration: int | None, what: str) -> int:
     """Return what a ``TaskSpec`` holds for a date, or for a duration from the submission."""
-    check(checks.check_count, date, what)
+    check(validation.check_count, date, what)
     if duration is None:
         return date
     if date:
         raise RequestInvalid(f"{what} is given twice, as a date and as a duration")
-    check(checks.check_count, duration, what)
-    return -max(checks.DURATION_MIN, duration)
+    check(validation.check_count, duration, what)
+    return -max(validation.DURATION_MIN, duration)
 
 
 def _number_of(names: Mapping[int, str], name: str, what: str) -> int:

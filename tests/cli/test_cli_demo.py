@@ -11,8 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.cli.demo import command
-from paxos.cli.demo import scenario as story
+from paxos.cli.demo import command, scenario
 from paxos.cli.demo.scenario import STEPS, Stage, Step
 from tests.cli.replicas import processes_that_name
 
@@ -82,8 +81,8 @@ def test_demo_that_is_interrupted_cleans_up_and_does_not_exit_0(tmp_path: Path) 
 @pytest.fixture
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """The same story with less waiting: it is about what is proved, not for how long."""
-    monkeypatch.setattr(story, "LOAD_BEFORE_S", 0.3)
-    monkeypatch.setattr(story, "LOAD_AFTER_S", 0.3)
+    monkeypatch.setattr(scenario, "LOAD_BEFORE_S", 0.3)
+    monkeypatch.setattr(scenario, "LOAD_AFTER_S", 0.3)
 
 
 def with_step(broken: Callable[[Stage], object], before: Callable[[Stage], object]) -> list[Step]:
@@ -102,7 +101,9 @@ async def lose_an_acknowledged_write(stage: Stage) -> None:
 def test_demo_over_websocket_with_a_lost_write_fails_and_says_so(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert command.perform("ws", with_step(lose_an_acknowledged_write, before=story.prove)) is False
+    assert (
+        command.perform("ws", with_step(lose_an_acknowledged_write, before=scenario.prove)) is False
+    )
     told = capsys.readouterr().out
     failed = [line for line in told.splitlines() if "FAILED" in line]
     assert any("acknowledged writes are missing" in line for line in failed), told
@@ -119,7 +120,7 @@ def test_demo_that_fails_exits_1(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_demo_that_cannot_go_on_fails_with_the_reason(capsys: pytest.CaptureFixture[str]) -> None:
     async def give_up(_: Stage) -> None:
-        raise story.StoryFailed("nobody leads")
+        raise scenario.StoryFailed("nobody leads")
 
     assert command.perform("tcp", [("Something is wrong", give_up)]) is False
     assert "FAILED  nobody leads" in capsys.readouterr().out

@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from paxos.cli.demo import scenario as story
+from paxos.cli.demo import scenario
 from paxos.cli.demo.narrator import Narrator
 from paxos.cli.demo.scenario import Stage, StoryFailed
 from paxos.core.state_machine import Stamp
@@ -86,7 +86,7 @@ async def after_a_load(stage: Stage) -> None:
     """Import the fleet and write ten keys, as the story does, up to the proof."""
     await stage.store.import_entries(stage.fleet)
     for number in range(10):
-        key = f"{story.LOAD_PREFIX}gateway-1/{number}"
+        key = f"{scenario.LOAD_PREFIX}gateway-1/{number}"
         written = await stage.store.put(key, b"x")
         stage.acknowledged[key] = b"x"
         stage.seen.append((written.revision, key, b"x"))
@@ -98,7 +98,7 @@ def prove(change: Callable[[Stage], Awaitable[None]], rows: Sequence[NodeAnswer]
     async def act() -> None:
         await after_a_load(stage)
         await change(stage)
-        await story.prove(stage)
+        await scenario.prove(stage)
 
     trio.run(act, clock=trio.testing.MockClock(autojump_threshold=0))
     return stage
@@ -117,7 +117,7 @@ async def change_a_write(stage: Stage) -> None:
 
 
 async def write_what_nobody_wrote(stage: Stage) -> None:
-    await stage.store.put(f"{story.LOAD_PREFIX}from-nowhere", b"")
+    await stage.store.put(f"{scenario.LOAD_PREFIX}from-nowhere", b"")
 
 
 async def change_the_fleet(stage: Stage) -> None:
@@ -143,10 +143,10 @@ async def falsify_an_event(stage: Stage) -> None:
 
 async def end_a_write_unknown(stage: Stage) -> None:
     """A write of unknown outcome may be there: that breaks no promise."""
-    key = f"{story.LOAD_PREFIX}perhaps"
+    key = f"{scenario.LOAD_PREFIX}perhaps"
     written = await stage.store.put(key, b"x")
     stage.uncertain[key] = b"x"
-    stage.uncertain[f"{story.LOAD_PREFIX}perhaps-not"] = b"x"
+    stage.uncertain[f"{scenario.LOAD_PREFIX}perhaps-not"] = b"x"
     stage.seen.append((written.revision, key, b"x"))
 
 
@@ -205,7 +205,7 @@ def test_import_that_does_not_come_back_fails(capsys: pytest.CaptureFixture[str]
         return 0, EdgeConfig().query(query)
 
     here.query = forget_everything  # type: ignore[method-assign]
-    trio.run(story.import_fleet, stage)
+    trio.run(scenario.import_fleet, stage)
     assert stage.failures
     assert "FAILED" in capsys.readouterr().out
 
@@ -213,12 +213,14 @@ def test_import_that_does_not_come_back_fails(capsys: pytest.CaptureFixture[str]
 def test_story_without_a_leader_cannot_go_on() -> None:
     stage = staged(Here(), (row(1), row(2), silent(3)))
     with pytest.raises(StoryFailed, match="no replica leads"):
-        trio.run(story.wait_for_leader, stage, clock=trio.testing.MockClock(autojump_threshold=0))
+        trio.run(
+            scenario.wait_for_leader, stage, clock=trio.testing.MockClock(autojump_threshold=0)
+        )
 
 
 def test_leader_that_a_newer_ballot_replaced_is_not_taken_for_the_leader() -> None:
     stage = staged(Here(), (row(1, role="leader"), row(2, role="leader"), row(3)))
-    assert trio.run(story.wait_for_leader, stage) == 2
+    assert trio.run(scenario.wait_for_leader, stage) == 2
 
 
 @pytest.mark.parametrize(
@@ -237,7 +239,7 @@ def test_writer_whose_write_is_not_done_notes_only_what_may_be_there(
         stage.writing = True
         stage.writers = 1
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(story.write_until_told, stage, 1)
+            nursery.start_soon(scenario.write_until_told, stage, 1)
             await trio.testing.wait_all_tasks_blocked()
             stage.writing = False
 
@@ -258,7 +260,7 @@ def test_pause_is_the_longest_gap_after_the_kill(
     stage = staged(Here())
     stage.killed_at = 1.0
     stage.acknowledged_at = answers
-    story.tell_pause(stage, recovered=True)
+    scenario.tell_pause(stage, recovered=True)
     assert f"writing paused for {pause}" in capsys.readouterr().out
 
 
@@ -266,5 +268,5 @@ def test_pause_that_never_ended_is_a_failure() -> None:
     stage = staged(Here())
     stage.killed_at = 1.0
     stage.acknowledged_at = [0.5]
-    story.tell_pause(stage, recovered=False)
+    scenario.tell_pause(stage, recovered=False)
     assert stage.failures

@@ -17,7 +17,7 @@ import paxos as library
 from paxos.cli.options import ENVIRONMENT
 from paxos.cluster import load
 from paxos.cluster.credentials import transports_of
-from paxos.security import certificates as making
+from paxos.security import certificates
 from paxos.testing.processes import free_base_port
 from paxos.transport import Transport
 from tests.cli.replicas import Replicas, objects, paxos, replicas, wait_until
@@ -154,15 +154,15 @@ def web_certificate(directory: Path) -> tuple[Path, Path]:
     """An authority as browsers know them, and a certificate of it for localhost."""
     from cryptography import x509
 
-    names = making._cryptography()
-    authority = making.make_authority("web")
+    names = certificates._cryptography()
+    authority = certificates.make_authority("web")
     signing = names.serialization.load_pem_private_key(authority.key, None)
     above = names.x509.load_pem_x509_certificate(authority.certificate)
     key = names.ec.generate_private_key(names.ec.SECP256R1())
-    builder = making._builder(
-        names, making._name(names, "localhost"), above.subject, key.public_key(), 1
+    builder = certificates._builder(
+        names, certificates._name(names, "localhost"), above.subject, key.public_key(), 1
     ).add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
-    made = making._sign(names, builder, key, signing)
+    made = certificates._sign(names, builder, key, signing)
     (directory / "web.pem").write_bytes(authority.certificate)
     (directory / "localhost.pem").write_bytes(made.certificate + made.key)
     return directory / "web.pem", directory / "localhost.pem"

@@ -12,8 +12,7 @@ import paxos
 from paxos import cluster, service
 from paxos.cluster.credentials import transports_of
 from paxos.core.errors import ConfigurationInvalid
-from paxos.edge import digest_check as checking
-from paxos.edge import follower, site
+from paxos.edge import digest_check, follower, site
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
 from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, holds, settled
@@ -24,7 +23,7 @@ def passage(monkeypatch: pytest.MonkeyPatch) -> str:
     """Compare often, and return where an edge lets others through."""
     monkeypatch.setattr(follower, "REFRESH_S", 0.2)
     monkeypatch.setattr(follower, "CHECK_S", 0.2)
-    monkeypatch.setattr(checking, "REACH_S", 2.0)
+    monkeypatch.setattr(digest_check, "REACH_S", 2.0)
     return f"tcp://127.0.0.1:{free_base_port(1)}"
 
 

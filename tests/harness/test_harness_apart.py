@@ -10,8 +10,7 @@ from collections.abc import Iterable
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import ClusterTest, PromiseBroken
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import ClusterTest, PromiseBroken, properties
 from jepsen_like.harness.determinism import Apart
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.scenario import Ask, Read, Scenario
@@ -109,7 +108,7 @@ class SaltsItsSnapshot(planted.Counter):
 )
 def test_what_machines_share_is_named(machine: type[planted.Counter], named: str) -> None:
     run = Apart(machine).run(THREE)
-    assert run.promise == promises.STATE_OF_ITS_OWN
+    assert run.promise == properties.STATE_OF_ITS_OWN
     assert named in run.text
     assert run.scenario.steps == (Ask(1, b"add"),)
 
@@ -137,7 +136,7 @@ def test_what_differs_on_the_same_state_is_told_with_both_outcomes(
     machine: type[planted.Counter], said: str
 ) -> None:
     run = Apart(machine).run(THREE)
-    assert run.promise == promises.DETERMINISTIC
+    assert run.promise == properties.DETERMINISTIC
     assert re.match(said, run.text)
     assert run.lines[-1].wrong
 

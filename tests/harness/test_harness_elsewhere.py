@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.cross_process import (
     Address,
     CannotLoadElsewhere,
@@ -40,7 +40,7 @@ def test_machine_that_differs_elsewhere_is_found_and_the_cause_is_named(
     address = address_of(machine)
     with pytest.raises(Broken) as broken:
         check_everywhere(address, commands, [b"total"])
-    assert broken.value.promise == promises.SAME_EVERYWHERE
+    assert broken.value.promise == properties.SAME_EVERYWHERE
     assert blame(address, commands, [b"total"]).startswith(differs)
 
 

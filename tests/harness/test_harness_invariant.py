@@ -8,9 +8,7 @@ from collections.abc import Callable, Iterable
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import PromiseBroken, cluster_test
-from jepsen_like.harness import failure_text as story
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import PromiseBroken, cluster_test, failure_text, properties
 from jepsen_like.harness.clustertest import ClusterTest
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.properties import Asked, beside, described_by, shown
@@ -76,12 +74,12 @@ def test_invariant_that_does_not_hold_is_found_and_told_in_one_step(
     found = failure_of(invariant=invariant)
     assert found.run.promise == f"{name} holds after every command"
     assert f"{name} {said}" in found.run.text
-    assert len(story.steps(found.run).splitlines()) == 1
+    assert len(failure_text.steps(found.run).splitlines()) == 1
 
 
 def test_invariant_that_changes_the_state_is_told() -> None:
     found = failure_of(invariant=lambda bank: bank.balances.setdefault("cy", 1))
-    assert found.run.promise == promises.INVARIANT_CHANGES_NOTHING
+    assert found.run.promise == properties.INVARIANT_CHANGES_NOTHING
 
 
 def test_commands_are_told_whole_or_in_the_words_of_the_machine() -> None:

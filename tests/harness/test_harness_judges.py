@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.failure_text import shortfalls, steps
 from jepsen_like.harness.faults import links_of
 from jepsen_like.harness.history_check import ignores_stamps, judge
@@ -78,10 +78,10 @@ def test_witness_of_true_answers_says_nothing() -> None:
 @pytest.mark.parametrize(
     ("number", "floor", "slot", "answer", "promise"),
     [
-        (3, 0, 5, ONE, promises.DONE_STAYS_DONE),
-        (1, 0, 3, ONE, promises.DONE_STAYS_DONE),
-        (1, 0, 2, TWO, promises.DONE_STAYS_DONE),
-        (1, 2, 2, ONE, promises.LINEARIZABLE),
+        (3, 0, 5, ONE, properties.DONE_STAYS_DONE),
+        (1, 0, 3, ONE, properties.DONE_STAYS_DONE),
+        (1, 0, 2, TWO, properties.DONE_STAYS_DONE),
+        (1, 2, 2, ONE, properties.LINEARIZABLE),
     ],
     ids=["never ran", "another slot", "another answer", "before what had ended"],
 )
@@ -245,7 +245,7 @@ def test_run_on_replicas_that_answer_reads_from_the_past_is_found(
 ) -> None:
     monkeypatch.setattr(Executor, "query", lambda *_, **__: (Status.DONE, b"0"))
     run = run_scenario(Scenario(3, 1, (Ask(1, b"add"), Read(1, b"total"))), planted.Counter)
-    assert run.promise == promises.SAME_RUN_SAME_ANSWERS
+    assert run.promise == properties.SAME_RUN_SAME_ANSWERS
     assert run.text == (
         "c1 reads b'total' at slot 2 and is told b'0'; a machine that ran the same log alone says"
         " b'1'"
@@ -255,7 +255,7 @@ def test_run_on_replicas_that_answer_reads_from_the_past_is_found(
 def test_run_on_replicas_that_tell_no_watch_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Executor, "watch", lambda *_, **__: None)
     run = run_scenario(Scenario(1, 1, (Watch(1, b"1"), Ask(1, b"add"))), planted.Watched)
-    assert run.promise == promises.WATCHES_TELL
+    assert run.promise == properties.WATCHES_TELL
 
 
 def test_run_on_replicas_that_raise_names_the_invariant(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -268,7 +268,7 @@ def test_run_on_replicas_that_raise_names_the_invariant(monkeypatch: pytest.Monk
 def test_run_in_which_a_request_is_never_answered_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Caller, "leave", lambda self: None)
     run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), planted.Counter)
-    assert run.promise == promises.HEALED_CLUSTER_WORKS
+    assert run.promise == properties.HEALED_CLUSTER_WORKS
     assert run.text == "nothing was done for 10 s: c1 waits for b'add'"
     assert run.lines[-1].wrong
 

@@ -7,9 +7,7 @@ import re
 import pytest
 from hypothesis import strategies as st
 
-from jepsen_like.harness import ClusterTest, PromiseBroken, cluster_test
-from jepsen_like.harness import failure_text as story
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import ClusterTest, PromiseBroken, cluster_test, failure_text, properties
 from jepsen_like.harness.instrumented_machine import Factory
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.workload.registers import Registers, operation
@@ -19,24 +17,24 @@ from tests.harness import planted
 
 STORY_STEPS_MAX = 11
 FOUND = (
-    (planted.LosesAnUpdateOnSnapshot, promises.SNAPSHOT_IS_ALL),
-    (planted.RestoresOnTop, promises.RESTORE_REPLACES),
-    (planted.CountsItsCalls, promises.SNAPSHOT_IS_ALL),
-    (planted.CannotRestore, promises.SNAPSHOT_WORKS),
-    (planted.HalfApplies, promises.FAILURE_CHANGES_NOTHING),
-    (planted.QueryCounts, promises.QUERY_CHANGES_NOTHING),
-    (planted.WatchCounts, promises.WATCH_CHANGES_NOTHING),
-    (planted.AnswersText, promises.RESULTS_ARE_BYTES),
-    (planted.DrawsLots, promises.DETERMINISTIC),
-    (planted.SharesItsState, promises.STATE_OF_ITS_OWN),
-    (planted.SnapshotsLate, promises.SNAPSHOT_STANDS_STILL),
-    (planted.CopiesReferencesToWhatChanges, promises.SNAPSHOT_STANDS_STILL),
-    (planted.EncodesTheLiveState, promises.SNAPSHOT_STANDS_STILL),
-    (planted.EmptiesItsChunks, promises.ARGUMENTS_UNTOUCHED),
-    (planted.Names, promises.SAME_EVERYWHERE),
-    (planted.AsksTheClock, promises.SAME_EVERYWHERE),
-    (planted.AsksTheDate, promises.SAME_EVERYWHERE),
-    (planted.AsksTheTimeZone, promises.SAME_EVERYWHERE),
+    (planted.LosesAnUpdateOnSnapshot, properties.SNAPSHOT_IS_ALL),
+    (planted.RestoresOnTop, properties.RESTORE_REPLACES),
+    (planted.CountsItsCalls, properties.SNAPSHOT_IS_ALL),
+    (planted.CannotRestore, properties.SNAPSHOT_WORKS),
+    (planted.HalfApplies, properties.FAILURE_CHANGES_NOTHING),
+    (planted.QueryCounts, properties.QUERY_CHANGES_NOTHING),
+    (planted.WatchCounts, properties.WATCH_CHANGES_NOTHING),
+    (planted.AnswersText, properties.RESULTS_ARE_BYTES),
+    (planted.DrawsLots, properties.DETERMINISTIC),
+    (planted.SharesItsState, properties.STATE_OF_ITS_OWN),
+    (planted.SnapshotsLate, properties.SNAPSHOT_STANDS_STILL),
+    (planted.CopiesReferencesToWhatChanges, properties.SNAPSHOT_STANDS_STILL),
+    (planted.EncodesTheLiveState, properties.SNAPSHOT_STANDS_STILL),
+    (planted.EmptiesItsChunks, properties.ARGUMENTS_UNTOUCHED),
+    (planted.Names, properties.SAME_EVERYWHERE),
+    (planted.AsksTheClock, properties.SAME_EVERYWHERE),
+    (planted.AsksTheDate, properties.SAME_EVERYWHERE),
+    (planted.AsksTheTimeZone, properties.SAME_EVERYWHERE),
 )
 
 
@@ -65,7 +63,7 @@ def test_planted_bug_is_found_and_told_in_a_short_story_that_replays(
         test.run()
 
     assert found.value.run.promise == promise
-    assert len(story.steps(found.value.run).splitlines()) <= STORY_STEPS_MAX
+    assert len(failure_text.steps(found.value.run).splitlines()) <= STORY_STEPS_MAX
     text = str(found.value)
     assert text.splitlines()[0] == f"{machine.__name__} breaks a promise: {promise}"
     token = re.search(r"--paxos-replay (\S+)", text)
@@ -86,7 +84,7 @@ def test_lost_update_on_snapshot_is_told_in_three_steps() -> None:
     test.options = Options(seed=1)
     with pytest.raises(PromiseBroken) as found:
         test.run()
-    assert story.steps(found.value.run).splitlines() == [
+    assert failure_text.steps(found.value.run).splitlines() == [
         "   1. c1 has b'add' applied: b'1', in slot 2",
         "   2. n1's state machine is replaced by a fresh one, restored from its snapshot: b'0'",
         "   3. c1 asks b'total'   <-- broken here",

@@ -6,7 +6,7 @@ import time
 
 from hypothesis import strategies as st
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.instrumented_machine import restored
 from jepsen_like.harness.properties import Broken
 from jepsen_like.harness.run import Run
@@ -41,7 +41,7 @@ def restored_after(scenario: Scenario) -> Run:
 def test_smaller_scenario_that_breaks_the_same_promise_in_another_way_does_not_count() -> None:
     stage = Stage(lambda scenario: scenario, restored_after)
     first = restored_after(Scenario(1, 1, (Ask(1, b"add"),) * 8))
-    assert first.promise == promises.SNAPSHOT_WORKS
+    assert first.promise == properties.SNAPSHOT_WORKS
     search = _Search([stage, stage], lambda _: (), None)
     search.best, search.stage, search.found = first, stage, time.monotonic()
     search.shrink({Ask: st.just(b"add")})

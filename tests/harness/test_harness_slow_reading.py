@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.harness import properties as promises
+from jepsen_like.harness import properties
 from jepsen_like.harness.instrumented_machine import Factory, Hosted, Reference, numbered
 from jepsen_like.harness.properties import Broken
 from paxos.core.state_machine import Stamp
@@ -24,7 +24,7 @@ def apply_all(machine: Factory, commands: int) -> Hosted:
 def test_snapshot_that_moves_while_commands_are_applied_is_found(machine: Factory) -> None:
     with pytest.raises(Broken) as found:
         apply_all(machine, 12)
-    assert found.value.promise == promises.SNAPSHOT_STANDS_STILL
+    assert found.value.promise == properties.SNAPSHOT_STANDS_STILL
 
 
 @pytest.mark.parametrize("machine", [planted.Turns, planted.Counter])

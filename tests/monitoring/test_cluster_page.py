@@ -15,7 +15,7 @@ import trio
 
 import paxos
 from paxos.errors import RequestForbidden
-from paxos.monitoring import dashboard as cluster_page
+from paxos.monitoring import dashboard
 from paxos.runtime.options import NodeOptions
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
@@ -91,8 +91,8 @@ async def test_page_is_told_of_replicas_tasks_and_configurations(free_ports: lis
 async def test_page_is_told_of_sites_and_of_which_have_trouble(
     free_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster_page, "SITES_EVERY_S", 0.0)
-    monkeypatch.setattr(cluster_page, "PAUSE", 0)
+    monkeypatch.setattr(dashboard, "SITES_EVERY_S", 0.0)
+    monkeypatch.setattr(dashboard, "PAUSE", 0)
     async with cluster(free_ports[0]) as nodes:
         client = nodes[0].client
         await client.config.put("site-7/fps", 25)

@@ -21,7 +21,7 @@ from paxos.client.access import Access
 from paxos.cluster import ClusterFile
 from paxos.core.acl import Grant
 from paxos.edge.site import open_edge
-from paxos.monitoring import dashboard as cluster_page
+from paxos.monitoring import dashboard
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from paxos.testing.processes import free_base_port
@@ -39,7 +39,7 @@ SECRET = "hunter2"
 def fresh_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transports, "_shown", None)
     for name in ("EVERY_S", "SITES_EVERY_S", "PAUSE"):
-        monkeypatch.setattr(cluster_page, name, 0)
+        monkeypatch.setattr(dashboard, name, 0)
 
 
 def found(directory: Path, replicas: int = 1, setting: str = "") -> tuple[ClusterFile, int]:

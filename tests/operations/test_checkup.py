@@ -13,7 +13,7 @@ import pytest
 import paxos
 from paxos.cluster import ClusterFile
 from paxos.net.peer_identity import Identity, Role
-from paxos.operations import preflight as checkup
+from paxos.operations import preflight
 
 DAY_S = 24 * 3600
 
@@ -24,7 +24,7 @@ def cluster_at(*urls: str) -> ClusterFile:
     return replace(cluster, nodes=nodes)
 
 
-def said(check: checkup.Check) -> list[str]:
+def said(check: preflight.Check) -> list[str]:
     assert all(finding.remedy for finding in check.findings)
     return [finding.text for finding in check.findings]
 
@@ -41,7 +41,7 @@ def said(check: checkup.Check) -> list[str]:
     ],
 )
 def test_addresses_that_others_cannot_use_are_found(urls: list[str], wrong: list[str]) -> None:
-    found = said(checkup.addresses(cluster_at(*urls)))
+    found = said(preflight.addresses(cluster_at(*urls)))
     assert len(found) == len(wrong)
     assert all(text.startswith(begin) for text, begin in zip(found, wrong, strict=True))
 
@@ -51,7 +51,7 @@ def test_limit_of_open_files_below_what_all_clients_need_is_found(
     monkeypatch: pytest.MonkeyPatch, allowed: int, count: int
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (allowed, allowed))
-    assert len(said(checkup.open_files(1000))) == count
+    assert len(said(preflight.open_files(1000))) == count
 
 
 MOUNTED = """\
@@ -77,13 +77,13 @@ def test_disk_that_may_lose_data_is_found(
 ) -> None:
     mounts = tmp_path / "mounts"
     mounts.write_text(MOUNTED.format(tmp_path), "utf-8")
-    monkeypatch.setattr(checkup, "MOUNTS", mounts)
+    monkeypatch.setattr(preflight, "MOUNTS", mounts)
     usage = namedtuple("usage", "free")
-    monkeypatch.setattr(checkup.shutil, "disk_usage", lambda _: usage(1 << 40))
-    monkeypatch.setattr(checkup, "_sync_s", lambda _: 0.001)
+    monkeypatch.setattr(preflight.shutil, "disk_usage", lambda _: usage(1 << 40))
+    monkeypatch.setattr(preflight, "_sync_s", lambda _: 0.001)
     directory = tmp_path / where
     directory.mkdir(parents=True)
-    check = checkup.disk("disk", directory)
+    check = preflight.disk("disk", directory)
     assert check.found == f"{kind}, 1024.0 GiB free, a sync takes 1.0 ms"
     assert [text[: len(begin)] for text, begin in zip(said(check), wrong, strict=True)] == wrong
 
@@ -91,10 +91,10 @@ def test_disk_that_may_lose_data_is_found(
 def test_disk_that_is_slow_or_almost_full_is_found_and_left_as_it_was(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(checkup, "MOUNTS", tmp_path / "absent")
-    monkeypatch.setattr(checkup, "ROOM_MIN", 1 << 80)
-    monkeypatch.setattr(checkup, "SYNC_SLOW_S", 0.0)
-    few, slow = said(checkup.disk("disk", tmp_path))
+    monkeypatch.setattr(preflight, "MOUNTS", tmp_path / "absent")
+    monkeypatch.setattr(preflight, "ROOM_MIN", 1 << 80)
+    monkeypatch.setattr(preflight, "SYNC_SLOW_S", 0.0)
+    few, slow = said(preflight.disk("disk", tmp_path))
     assert few.endswith("MiB are left")
     assert slow.startswith("a sync takes")
     assert list(tmp_path.iterdir()) == []
@@ -104,15 +104,15 @@ def test_replicas_with_other_pythons_or_clocks_are_found() -> None:
     def documents(*releases: str) -> list[dict[str, Any]]:
         return [{"node": n, "python": each} for n, each in enumerate(releases, 1)]
 
-    assert said(checkup.pythons(documents("3.11.2", "3.11.7"))) == []
-    assert len(said(checkup.pythons(documents("3.11.2", "3.12.1")))) == 1
-    assert checkup.pythons([{"node": 1}]).found == "unknown on node 1"
-    (late,) = said(checkup.clocks({1: 0.2, 2: -3.0}))
+    assert said(preflight.pythons(documents("3.11.2", "3.11.7"))) == []
+    assert len(said(preflight.pythons(documents("3.11.2", "3.12.1")))) == 1
+    assert preflight.pythons([{"node": 1}]).found == "unknown on node 1"
+    (late,) = said(preflight.clocks({1: 0.2, 2: -3.0}))
     assert late == "the clock of node 2 differs from this machine's by -3.0 s"
 
 
 def test_certificate_that_ends_soon_is_found() -> None:
     own = Identity(Role.CLIENT, "alice", ends=100 * DAY_S)
-    assert said(checkup.certificate(own, 0)) == []
-    (soon,) = said(checkup.certificate(own, 95 * DAY_S))
+    assert said(preflight.certificate(own, 0)) == []
+    (soon,) = said(preflight.certificate(own, 95 * DAY_S))
     assert "alice ends on 1970-04-11" in soon

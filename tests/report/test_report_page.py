@@ -16,8 +16,7 @@ import pytest
 
 from jepsen_like import report
 from jepsen_like.history import Entry
-from jepsen_like.report import libraries
-from jepsen_like.report import page_data as embedded
+from jepsen_like.report import libraries, page_data
 from jepsen_like.report.facts import Arrow, Band, Facts, Phase, Slots, Step
 from tests.report.example_runs import failing_run, good_run, simulated_run
 
@@ -196,7 +195,7 @@ def test_page_of_lists_that_grow_with_every_read_stays_small() -> None:
 def test_data_beyond_its_room_keeps_what_surrounds_the_impossible_operation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(embedded, "CHARS_MAX", 20_000)
+    monkeypatch.setattr(page_data, "CHARS_MAX", 20_000)
     facts = failing_run(3_000, keys=2)
     data = embedded_data(report.render(facts))
     worst = data["keys"][0]
@@ -208,7 +207,7 @@ def test_data_beyond_its_room_keeps_what_surrounds_the_impossible_operation(
 
 
 def test_keys_beyond_the_index_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(embedded, "KEYS_MAX", 5)
+    monkeypatch.setattr(page_data, "KEYS_MAX", 5)
     data = embedded_data(report.render(good_run(500, keys=20)))
     assert len(data["keys"]) == 5
     assert data["left_out"] > 0

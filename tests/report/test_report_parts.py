@@ -9,9 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jepsen_like.history import Entry
-from jepsen_like.report import escape as shown
-from jepsen_like.report import keys, operations, plots, trace, views
-from jepsen_like.report import page_data as embedded
+from jepsen_like.report import escape as escaping
+from jepsen_like.report import keys, operations, page_data, plots, trace, views
 from jepsen_like.report.counterexample import look
 from jepsen_like.report.diagram import lay_out
 from jepsen_like.report.facts import Arrow, Band, Step
@@ -76,24 +75,24 @@ def _operation(f: str, value: object, answer: object = None, outcome: str = "ok"
 
 
 def test_labels_say_what_went_in_and_what_came_out() -> None:
-    assert shown.label(_operation("read", None, None)) == "read → null"
-    assert shown.label(_operation("read", None, 4)) == "read → 4"
-    assert shown.label(_operation("write", 3, 3)) == "write 3"
-    assert shown.label(_operation("write", 3, None)) == "write 3"
-    assert shown.label(_operation("cas", [1, 2], [1, 2], "fail")) == "cas [1,2]"
-    assert shown.label(_operation("append", 5, [1, 5])) == "append 5 → [1,5]"
+    assert escaping.label(_operation("read", None, None)) == "read → null"
+    assert escaping.label(_operation("read", None, 4)) == "read → 4"
+    assert escaping.label(_operation("write", 3, 3)) == "write 3"
+    assert escaping.label(_operation("write", 3, None)) == "write 3"
+    assert escaping.label(_operation("cas", [1, 2], [1, 2], "fail")) == "cas [1,2]"
+    assert escaping.label(_operation("append", 5, [1, 5])) == "append 5 → [1,5]"
 
 
 def test_long_lists_keep_their_beginning_and_their_end() -> None:
-    text = shown.value_text(list(range(100_000)), 40)
+    text = escaping.value_text(list(range(100_000)), 40)
     assert len(text) == 40
     assert text.startswith("[0,1,2,")
     assert text.endswith(",99998,99999]")
 
 
 def test_characters_that_hide_or_reorder_are_written_as_escapes() -> None:
-    assert shown.visible("a\u202eb\x00c\ud800") == "a\\u202eb\\x00c\\ud800"
-    assert shown.visible("é 漢 ✓") == "é 漢 ✓"
+    assert escaping.visible("a\u202eb\x00c\ud800") == "a\\u202eb\\x00c\\ud800"
+    assert escaping.visible("é 漢 ✓") == "é 漢 ✓"
 
 
 def test_quantile_is_the_smallest_that_enough_are_not_above() -> None:
@@ -119,14 +118,14 @@ def test_index_of_keys_begins_with_the_impossible_then_the_most_unknown() -> Non
 def test_packed_operations_read_back_are_the_operations() -> None:
     facts = good_run(300)
     index = keys.index(pair(facts.history).operations, {})
-    data = json.loads(embedded.pack(index))
+    data = json.loads(page_data.pack(index))
     for key, row in zip(index, data["keys"], strict=True):
         starts, columns = 0, row[8]
         for number, operation in enumerate(key.operations):
             starts += columns[0][number]
             assert starts == round(operation.start / 1000)
             assert data["texts"][columns[3][number]] == operation.f
-            assert embedded.OUTCOMES[columns[4][number]] == operation.outcome
+            assert page_data.OUTCOMES[columns[4][number]] == operation.outcome
             begun = columns[7][number]
             if operation.done_at is None:
                 assert begun == -1
@@ -261,7 +260,7 @@ def test_history_of_any_entries_can_be_told(history: list[Entry], data: st.DataO
     impossible = {entry.key: data.draw(positions) for entry in history[:3]}
     index = keys.index(paired.operations, impossible)
     keys.kinds(paired.operations)
-    packed = json.loads(embedded.pack(index))
+    packed = json.loads(page_data.pack(index))
     assert sum(row[1] for row in packed["keys"]) == len(paired.operations)
     for key in index:
         window = look(key, data.draw(st.lists(positions, max_size=3)), operations.bands(history))

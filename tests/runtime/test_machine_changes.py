@@ -10,7 +10,7 @@ import pytest
 import paxos
 from paxos import cluster as cluster_file
 from paxos import typed
-from paxos.operations import disaster_recovery as survivors
+from paxos.operations import disaster_recovery
 from paxos.testing.processes import free_base_port
 
 pytestmark = pytest.mark.costly
@@ -162,6 +162,8 @@ def renamed():
 def test_disaster_recovery_refuses_code_that_cannot_replay_the_log(file):
     restock(file)
     file = replace(file, machines={"stock": f"{__name__}:renamed"})
-    remains = survivors.sum_up(file, survivors.read_survivors(file, [file.data_directory(1)]))
+    remains = disaster_recovery.sum_up(
+        file, disaster_recovery.read_survivors(file, [file.data_directory(1)])
+    )
     with pytest.raises(paxos.ConfigurationInvalid, match="Restock"):
-        survivors.recovered_state(file, remains)
+        disaster_recovery.recovered_state(file, remains)

@@ -12,7 +12,7 @@ import pytest
 import structlog
 import trio
 
-from paxos.logging import setup as observe
+from paxos.logging import setup as log_setup
 
 
 @pytest.fixture(autouse=True)
@@ -24,7 +24,7 @@ def structlog_as_it_was() -> Iterator[None]:
 
 
 def test_logger_before_set_up_prints_nothing(capsys: pytest.CaptureFixture[str]) -> None:
-    observe.logger(node=1).error("disk full", why="test")
+    log_setup.logger(node=1).error("disk full", why="test")
     captured = capsys.readouterr()
     assert (captured.out, captured.err) == ("", "")
 
@@ -32,7 +32,7 @@ def test_logger_before_set_up_prints_nothing(capsys: pytest.CaptureFixture[str])
 def test_logger_before_set_up_tells_the_logging_of_the_program(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    log = observe.logger(node=1)
+    log = log_setup.logger(node=1)
     log.info("not shown", leader=2)
     caplog.set_level("INFO", "paxos")
     log.info("leader changed 100 %s", leader=2)
@@ -45,8 +45,8 @@ def test_logger_before_set_up_tells_the_logging_of_the_program(
 
 def test_logger_in_json_prints_one_object_per_event() -> None:
     stream = io.StringIO()
-    observe.configure("json", stream=stream)
-    log = observe.logger(node=1)
+    log_setup.configure("json", stream=stream)
+    log = log_setup.logger(node=1)
     log.info("leader changed", leader=2)
     log.debug("not shown")
     (line,) = stream.getvalue().splitlines()
@@ -56,8 +56,8 @@ def test_logger_in_json_prints_one_object_per_event() -> None:
 
 
 def test_logger_on_the_console_goes_to_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
-    observe.configure("console")
-    observe.logger(node=1).warning("disk full", why="no room")
+    log_setup.configure("console")
+    log_setup.logger(node=1).warning("disk full", why="no room")
     captured = capsys.readouterr()
     assert captured.out == ""
     assert "disk full" in captured.err
@@ -66,7 +66,7 @@ def test_logger_on_the_console_goes_to_standard_error(capsys: pytest.CaptureFixt
 @pytest.mark.usefixtures("autojump_clock")
 async def test_node_tells_what_happens_to_it(memory_cluster: Any) -> None:
     stream = io.StringIO()
-    observe.configure("json", stream=stream)
+    log_setup.configure("json", stream=stream)
     async with memory_cluster() as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -93,8 +93,8 @@ class FullDisk(io.StringIO):
 
 def test_logger_whose_stream_fails_loses_lines_counts_them_and_raises_nothing():
     stream = FullDisk()
-    observe.configure("json", stream=stream)
-    log = observe.logger(node=1)
+    log_setup.configure("json", stream=stream)
+    log = log_setup.logger(node=1)
     log.info("leader changed", leader=2)
     log.warning("disk full")
     stream.full = False
@@ -108,13 +108,13 @@ def test_logger_whose_stream_fails_loses_lines_counts_them_and_raises_nothing():
 
 def test_logger_on_the_console_shows_what_strangers_say_and_keeps_it_in_its_line():
     stream = io.StringIO()
-    observe.configure("console", stream=stream)
-    observe.logger(node=1).warning("connection refused", why="\x1b]0;title\x07\nforged [error]")
+    log_setup.configure("console", stream=stream)
+    log_setup.logger(node=1).warning("connection refused", why="\x1b]0;title\x07\nforged [error]")
     assert r"why='\x1b]0;title\x07\nforged [error]'" in stream.getvalue().replace("\\\\", "\\")
     assert stream.getvalue().count("\n") == 1
 
 
 def test_line_that_is_written_beside_the_logger_looks_like_one_of_its_own():
-    told = json.loads(observe.log_line("json", "log lines were lost", lines=2))
+    told = json.loads(log_setup.log_line("json", "log lines were lost", lines=2))
     assert (told["event"], told["level"], told["lines"]) == ("log lines were lost", "warning", 2)
-    assert "log lines were lost" in observe.log_line("console", "log lines were lost", lines=2)
+    assert "log lines were lost" in log_setup.log_line("console", "log lines were lost", lines=2)

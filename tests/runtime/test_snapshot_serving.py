@@ -11,7 +11,7 @@ import trio
 from paxos.core.events import Event, SnapshotSpoilt
 from paxos.core.messages import SnapshotChunk, SnapshotName
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.snapshots import server as serving
+from paxos.runtime.snapshots import server
 from paxos.runtime.snapshots.server import (
     CHUNK_FIRST_BYTES,
     CHUNK_MIN_BYTES,
@@ -171,11 +171,11 @@ async def test_fetcher_that_is_gone_is_forgotten_with_all_it_asked_for() -> None
 async def test_fetcher_that_asks_for_too_much_at_once_gets_the_first_few() -> None:
     storage, name, _ = storage_with_snapshot()
     async with serving_world(storage) as world:
-        for offset in range(2 * serving.REQUESTS_MAX):
+        for offset in range(2 * server.REQUESTS_MAX):
             world.server.ask(PEER, name, offset)
         world.server.ask(PEER, name, 0)
-        offsets = [(await world.chunk(PEER)).offset for _ in range(serving.REQUESTS_MAX)]
-        assert offsets == list(range(serving.REQUESTS_MAX))
+        offsets = [(await world.chunk(PEER)).offset for _ in range(server.REQUESTS_MAX)]
+        assert offsets == list(range(server.REQUESTS_MAX))
         with trio.move_on_after(1) as waited:
             await world.chunk(PEER)
         assert waited.cancelled_caught

@@ -18,12 +18,12 @@ class Certificates:
 
     def __init__(self, directory: Path, cluster: str = CLUSTER) -> None:
         pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-        from paxos.security import certificates as making
+        from paxos.security import certificates
 
-        self.making = making
+        self.making = certificates
         self.directory = directory
         self.cluster = cluster
-        self.authority = making.make_authority(cluster)
+        self.authority = certificates.make_authority(cluster)
         self.authority_file = directory / f"authority-{self.authority.serial}.pem"
         self.authority_file.write_bytes(self.authority.certificate)
         self.revoked = directory / f"revoked-{self.authority.serial}.txt"

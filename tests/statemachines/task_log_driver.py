@@ -6,8 +6,7 @@ from typing import Any
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.key_index import KeyIndex
-from statemachines.task_log import requests
-from statemachines.task_log import responses as answers
+from statemachines.task_log import requests, responses
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
     MICRO,
@@ -45,7 +44,7 @@ class Driver:
         try:
             return self.log.apply(command, Stamp(self.slot, 0, self.time, self.today))
         except CommandFailed as failure:
-            raise answers.decode_failure(failure) from None
+            raise responses.decode_failure(failure) from None
 
     @property
     def today(self) -> int | None:
@@ -55,11 +54,11 @@ class Driver:
     def wait(self, microseconds: int) -> None:
         """Let time pass, and be noticed."""
         self.time += microseconds
-        while answers.decode_tick(self.apply(requests.tick_command())).more:
+        while responses.decode_tick(self.apply(requests.tick_command())).more:
             pass
 
-    def submit(self, *specs: TaskSpec) -> answers.Submitted:
-        return answers.decode_submit(self.apply(requests.submit_command(specs)))
+    def submit(self, *specs: TaskSpec) -> responses.Submitted:
+        return responses.decode_submit(self.apply(requests.submit_command(specs)))
 
     def task(self, task_id: str, kind: str = "work", **fields: Any) -> int:
         """Submit one task; return its ``created``."""
@@ -72,25 +71,25 @@ class Driver:
 
     def update(self, spec: NodeSpec, registration: int) -> int:
         command = requests.register_command(spec, registration)
-        return answers.decode_register(self.apply(command)).registration
+        return responses.decode_register(self.apply(command)).registration
 
-    def report(self, name: str, registration: int, load: int = 0) -> answers.Reported:
+    def report(self, name: str, registration: int, load: int = 0) -> responses.Reported:
         command = requests.report_command(name, registration, load)
-        return answers.decode_report(self.apply(command))
+        return responses.decode_report(self.apply(command))
 
     def leave(self, name: str, registration: int) -> int:
         command = requests.leave_command(name, registration)
-        return answers.decode_changed(self.apply(command)).revision
+        return responses.decode_changed(self.apply(command)).revision
 
     def drain(self, name: str, drained: bool = True) -> int:
         command = requests.drain_command(name, drained)
-        return answers.decode_changed(self.apply(command)).revision
+        return responses.decode_changed(self.apply(command)).revision
 
     def claim(
         self, name: str, registration: int, count: int = 1, lease: int = LEASE
-    ) -> tuple[answers.Claim, ...]:
+    ) -> tuple[responses.Claim, ...]:
         command = requests.claim_command(name, registration, count, lease)
-        return answers.decode_claim(self.apply(command)).claims
+        return responses.decode_claim(self.apply(command)).claims
 
     def claimed(self, name: str, registration: int, count: int = 64) -> list[str]:
         """Claim; return the ids."""
@@ -105,31 +104,31 @@ class Driver:
         self, name: str, registration: int, *claims: tuple[str, int], lease: int = LEASE
     ) -> tuple[bool, ...]:
         command = requests.extend_command(name, registration, claims, lease)
-        return answers.decode_extend(self.apply(command)).held
+        return responses.decode_extend(self.apply(command)).held
 
     def progress(self, task_id: str, token: int, progress: bytes) -> int:
         command = requests.progress_command(task_id, token, progress)
-        return answers.decode_changed(self.apply(command)).revision
+        return responses.decode_changed(self.apply(command)).revision
 
     def complete(self, task_id: str, token: int, result: bytes = b"") -> int:
         command = requests.complete_command(task_id, token, result)
-        return answers.decode_changed(self.apply(command)).revision
+        return responses.decode_changed(self.apply(command)).revision
 
     def fail(self, task_id: str, token: int, reason: str = "no", retry: bool = True) -> str:
         command = requests.fail_command(task_id, token, reason, retry)
-        return answers.decode_fail(self.apply(command)).state
+        return responses.decode_fail(self.apply(command)).state
 
     def cancel(self, task_id: str) -> int:
-        return answers.decode_changed(self.apply(requests.cancel_command(task_id))).revision
+        return responses.decode_changed(self.apply(requests.cancel_command(task_id))).revision
 
     def retry(self, task_id: str) -> int:
-        return answers.decode_changed(self.apply(requests.retry_command(task_id))).revision
+        return responses.decode_changed(self.apply(requests.retry_command(task_id))).revision
 
-    def replan(self, after: int = 0, limit: int = 256) -> answers.Replanned:
-        return answers.decode_replan(self.apply(requests.replan_command(after, limit)))
+    def replan(self, after: int = 0, limit: int = 256) -> responses.Replanned:
+        return responses.decode_replan(self.apply(requests.replan_command(after, limit)))
 
     def retain(self, count: int, age: int = 0) -> None:
-        answers.decode_retain(self.apply(requests.retain_command(count, age)))
+        responses.decode_retain(self.apply(requests.retain_command(count, age)))
 
     def get(self, task_id: str) -> Task:
         task = self.find(task_id)
@@ -137,13 +136,13 @@ class Driver:
         return task
 
     def find(self, task_id: str) -> Task | None:
-        return answers.decode_get(self.log.query(requests.get_query(task_id))).task
+        return responses.decode_get(self.log.query(requests.get_query(task_id))).task
 
     def state(self, task_id: str) -> str:
         return STATE_NAMES[self.get(task_id).state]
 
-    def page(self, **fields: Any) -> answers.TaskPage:
-        return answers.decode_list(self.log.query(requests.list_query(**fields)))
+    def page(self, **fields: Any) -> responses.TaskPage:
+        return responses.decode_list(self.log.query(requests.list_query(**fields)))
 
     def ids(self, **fields: Any) -> list[str]:
         """List tasks, over all pages."""
@@ -156,23 +155,23 @@ class Driver:
         return found
 
     def nodes(self) -> dict[str, Node]:
-        rows = answers.decode_nodes(self.log.query(requests.nodes_query())).nodes
+        rows = responses.decode_nodes(self.log.query(requests.nodes_query())).nodes
         return {row.spec.name: row for row in rows}
 
     def stats(self) -> Stats:
-        return answers.decode_stats(self.log.query(requests.stats_query()))
+        return responses.decode_stats(self.log.query(requests.stats_query()))
 
-    def explain(self, task_id: str) -> answers.TaskExplanation:
-        return answers.decode_explain(self.log.query(requests.explain_query(task_id)))
+    def explain(self, task_id: str) -> responses.TaskExplanation:
+        return responses.decode_explain(self.log.query(requests.explain_query(task_id)))
 
     def watch(
         self, after: int = 0, scope: requests.Scope = "everything", name: str = ""
-    ) -> answers.ChangeBatch | None:
+    ) -> responses.ChangeBatch | None:
         try:
             data = self.log.watch(requests.watch_query(scope, name, after))
         except CommandFailed as failure:
-            raise answers.decode_failure(failure) from None
-        return None if data is None else answers.decode_watch(data)
+            raise responses.decode_failure(failure) from None
+        return None if data is None else responses.decode_watch(data)
 
     def changes(self, after: int = 0) -> list[TaskChange | NodeChange]:
         """Return all changes after a revision, from as many batches as it takes."""

@@ -11,8 +11,7 @@ import pytest
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common import key_index, snapshot_records
-from statemachines.edge_config import client
-from statemachines.edge_config import mvcc as versioned_store
+from statemachines.edge_config import client, mvcc
 from statemachines.edge_config.client import Delete, Put
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
@@ -75,15 +74,15 @@ def test_snapshot_read_between_changes_equals_the_one_read_at_once(seed: int) ->
 def test_snapshot_keeps_what_is_forgotten_only_while_it_is_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    captures: list[weakref.ref[versioned_store.Capture]] = []
-    capture_now = versioned_store.VersionedStore.capture
+    captures: list[weakref.ref[mvcc.Capture]] = []
+    capture_now = mvcc.VersionedStore.capture
 
-    def capture_and_look(store: versioned_store.VersionedStore) -> versioned_store.Capture:
+    def capture_and_look(store: mvcc.VersionedStore) -> mvcc.Capture:
         capture = capture_now(store)
         captures.append(weakref.ref(capture))
         return capture
 
-    monkeypatch.setattr(versioned_store.VersionedStore, "capture", capture_and_look)
+    monkeypatch.setattr(mvcc.VersionedStore, "capture", capture_and_look)
     machine = EdgeConfig(LIMITS)
     rng = Random(1)
     for number in range(100):

@@ -14,8 +14,7 @@ from msgpack import packb
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.task_log import format as form
-from statemachines.task_log import requests
-from statemachines.task_log import responses as answers
+from statemachines.task_log import requests, responses
 from statemachines.task_log.machine import TaskLog
 from tests.statemachines.task_log_driver import START, Driver, node_spec
 
@@ -147,9 +146,9 @@ def test_task_log_given_any_bytes_raises_nothing_but_command_failed(data: bytes,
 
 
 DECODERS: list[Callable[[bytes], object]] = [
-    getattr(answers, name) for name in dir(answers) if name.startswith("decode_")
+    getattr(responses, name) for name in dir(responses) if name.startswith("decode_")
 ]
-DECODERS.remove(answers.decode_failure)  # type: ignore[arg-type]
+DECODERS.remove(responses.decode_failure)  # type: ignore[arg-type]
 
 
 @given(
@@ -161,7 +160,7 @@ def test_decoders_of_the_task_log_given_any_bytes_raise_nothing_but_answer_inval
 ) -> None:
     assert len(DECODERS) == 16
     for decode in DECODERS:
-        with contextlib.suppress(answers.AnswerInvalid):
+        with contextlib.suppress(responses.AnswerInvalid):
             decode(data)
 
 

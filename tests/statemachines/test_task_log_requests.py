@@ -9,8 +9,7 @@ import pytest
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.task_log import format as form
-from statemachines.task_log import requests
-from statemachines.task_log import responses as answers
+from statemachines.task_log import requests, responses
 from statemachines.task_log.format import MICRO, TaskLogLimits, TaskSpec
 from statemachines.task_log.machine import TaskLog
 from statemachines.task_log.requests import RequestInvalid, task_spec
@@ -155,24 +154,24 @@ def test_limits_of_a_log_are_those_that_it_was_given() -> None:
 @pytest.mark.parametrize(
     "failure",
     [
-        answers.TaskUnknown("a"),
-        answers.TokenInvalid(7, "task a is done, with token 9"),
-        answers.RegistrationInvalid("n1", 3, "its lease has lapsed"),
-        answers.ChangesCompacted(5, 60),
+        responses.TaskUnknown("a"),
+        responses.TokenInvalid(7, "task a is done, with token 9"),
+        responses.RegistrationInvalid("n1", 3, "its lease has lapsed"),
+        responses.ChangesCompacted(5, 60),
     ],
     ids=lambda each: type(each).__name__,
 )
 def test_failure_by_its_text_is_read_as_its_type_with_all_that_it_says(
     failure: CommandFailed,
 ) -> None:
-    found = answers.decode_failure(CommandFailed(str(failure)))
+    found = responses.decode_failure(CommandFailed(str(failure)))
     assert type(found) is type(failure)
     assert vars(found) == vars(failure)
 
 
 def test_failure_of_another_text_stays_as_it_is() -> None:
     failure = CommandFailed("task a exists with other content")
-    assert answers.decode_failure(failure) is failure
+    assert responses.decode_failure(failure) is failure
 
 
 # --- bytes that must never change -----------------------------------------------------------------

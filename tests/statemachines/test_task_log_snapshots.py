@@ -12,8 +12,7 @@ import pytest
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common import key_index, snapshot_records
-from statemachines.task_log import requests
-from statemachines.task_log import responses as answers
+from statemachines.task_log import requests, responses
 from statemachines.task_log import store as task_store
 from statemachines.task_log.format import (
     BLOCKED,
@@ -123,7 +122,7 @@ def test_random_life_keeps_what_is_promised(seed: int, lead: int | None) -> None
             watcher.see(change)
         after = driver.stats().revision
         check_state(driver)
-    while answers.decode_tick(driver.apply(requests.tick_command())).more:
+    while responses.decode_tick(driver.apply(requests.tick_command())).more:
         check_state(driver)
     for state in STATES:
         assert watcher.seen[state] > 0

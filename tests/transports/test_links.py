@@ -20,7 +20,7 @@ from paxos.core.ids import Voter
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Rejected, Welcome
 from paxos.net.poller import Doorbell
-from paxos.runtime import connections as links
+from paxos.runtime import connections
 from paxos.runtime.connections import (
     ClientDown,
     ClientUp,
@@ -283,7 +283,7 @@ def test_link_that_is_cut_and_healed_connects_again_soon() -> None:
         world.network.heal("n1", "n2")
         start = trio.current_time()
         await one.until(lambda: len(one.events) == 3)
-        assert trio.current_time() - start < links.RETRY_MAX_S
+        assert trio.current_time() - start < connections.RETRY_MAX_S
         assert one.events[2] == PeerUp(V2)
         await two.until(lambda: two.link(1).trouble == "")
 
@@ -309,9 +309,9 @@ def test_attempts_while_a_peer_stays_away_back_off_to_a_bound(attempts: list[flo
         await world.node(2)
         await elapse(30)
         pauses = [after - before for before, after in itertools.pairwise(attempts)]
-        assert pauses[0] <= links.RETRY_FIRST_S
-        assert max(pauses) <= links.RETRY_MAX_S
-        assert all(pause >= links.RETRY_MAX_S / 2 for pause in pauses[6:])
+        assert pauses[0] <= connections.RETRY_FIRST_S
+        assert max(pauses) <= connections.RETRY_MAX_S
+        assert all(pause >= connections.RETRY_MAX_S / 2 for pause in pauses[6:])
         assert len({round(pause, 6) for pause in pauses}) == len(pauses), "no jitter"
 
     in_world(test)
@@ -339,7 +339,7 @@ def test_peer_that_falls_silent_is_given_up() -> None:
         await one.until_event(PeerDown(V3))
         waited = trio.current_time() - start
         assert waited == pytest.approx(
-            links.SILENCE_TIMEOUTS * ELECTION_TIMEOUT_S, abs=2 * links.CHECK_INTERVAL_S
+            connections.SILENCE_TIMEOUTS * ELECTION_TIMEOUT_S, abs=2 * connections.CHECK_INTERVAL_S
         )
         await silent.end()
 
@@ -375,7 +375,7 @@ def test_link_that_worked_is_dialled_again_at_once_however_long_it_took_before()
         world.network.cut("n1", "n2")
         world.network.heal("n1", "n2")
         await one.until(lambda: one.events == [PeerUp(V2), PeerDown(V2), PeerUp(V2)])
-        assert trio.current_time() - start < 2 * links.RETRY_FIRST_S
+        assert trio.current_time() - start < 2 * connections.RETRY_FIRST_S
 
     in_world(test)
 
@@ -500,14 +500,14 @@ def test_connection_without_a_handshake_is_closed_in_time() -> None:
         start = trio.current_time()
         await mute.end()
         assert trio.current_time() - start == pytest.approx(
-            links.HANDSHAKE_TIMEOUT_S, abs=2 * links.CHECK_INTERVAL_S
+            connections.HANDSHAKE_TIMEOUT_S, abs=2 * connections.CHECK_INTERVAL_S
         )
 
     in_world(test)
 
 
 def test_connections_without_a_handshake_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(links, "GREETINGS_MAX", 3)
+    monkeypatch.setattr(connections, "GREETINGS_MAX", 3)
 
     async def test(world: World) -> None:
         await world.node(1)
@@ -584,7 +584,7 @@ def test_attempts_at_a_peer_that_refuses_back_off_further_than_at_one_that_is_aw
             two.stop()
         bell.close()
         pauses = [after - before for before, after in itertools.pairwise(attempts)]
-        assert all(pause >= links.RETRY_REFUSED_MAX_S / 2 for pause in pauses[6:])
+        assert all(pause >= connections.RETRY_REFUSED_MAX_S / 2 for pause in pauses[6:])
         assert len(pauses) > 20
 
     in_world(test)

@@ -10,8 +10,8 @@ import pytest
 import structlog
 
 from paxos.core.config import FEATURE_MEMBERSHIP
-from paxos.logging import rate_limit as repeats
-from paxos.runtime import connections as links
+from paxos.logging import rate_limit
+from paxos.runtime import connections
 from paxos.runtime.connections import ClientDown
 from paxos.runtime.options import NodeOptions
 from tests.transports.test_links import CLIENT, Node, Stranger, World, elapse, in_world
@@ -41,7 +41,7 @@ async def crowded(world: World, busy: bool = False) -> tuple[Node, list[Stranger
         await elapse(0.01)
     if busy:
         one.links._is_waiting = lambda _: True
-    await elapse(links.IDLE_S)
+    await elapse(connections.IDLE_S)
     return one, clients
 
 
@@ -66,7 +66,10 @@ def test_client_that_waits_for_its_answer_is_not_idle_until_it_must_have_given_u
         for client in clients:
             client.say(b"a request")
         await one.until(lambda: len(one.frames) == FULL)
-        for wait_s, is_let_in in ((2 * links.IDLE_S, False), (links.UNANSWERED_S, True)):
+        for wait_s, is_let_in in (
+            (2 * connections.IDLE_S, False),
+            (connections.UNANSWERED_S, True),
+        ):
             await elapse(wait_s)
             newcomer = await world.stranger()
             newcomer.say(CLIENT)
@@ -94,7 +97,7 @@ def test_places_for_operators_are_bounded_and_take_none_from_clients() -> None:
     async def test(world: World) -> None:
         one = await world.node(1, options=NodeOptions(clients_max=FULL))
         one.links._is_waiting = lambda _: True
-        for hello, places in ((OPERATOR, links.OPERATORS_MAX), (CLIENT, FULL)):
+        for hello, places in ((OPERATOR, connections.OPERATORS_MAX), (CLIENT, FULL)):
             for _ in range(places):
                 each = await world.stranger()
                 each.say(hello)
@@ -113,7 +116,7 @@ def test_refusals_by_the_thousand_are_two_lines_of_the_log(logged: list[Any]) ->
             newcomer = await world.stranger()
             newcomer.say(CLIENT)
             await newcomer.refusal()
-        await elapse(repeats.INTERVAL_S + 1)
+        await elapse(rate_limit.INTERVAL_S + 1)
 
     in_world(test)
     first, count = [each for each in logged if each["event"] == "connection refused"]
@@ -146,7 +149,7 @@ def test_busy_client_of_whoever_has_most_places_makes_room_for_another_address()
 def test_silent_crowd_takes_no_place_from_whoever_says_who_it_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(links, "GREETINGS_MAX", 3)
+    monkeypatch.setattr(connections, "GREETINGS_MAX", 3)
 
     async def test(world: World) -> None:
         await world.node(1)
@@ -171,10 +174,10 @@ def test_answers_that_one_address_leaves_unread_are_bounded_over_all_its_connect
         for client in range(1, len(names) + 1):
             assert one.links.reply(client, [bytes(100_000)] * 12)
         held = [one.links.client_unsent_bytes(client) for client in range(1, 7)]
-        assert links.PARTY_OUTBOXES * most < sum(held)
-        await elapse(10 * links.CHECK_INTERVAL_S)
+        assert connections.PARTY_OUTBOXES * most < sum(held)
+        await elapse(10 * connections.CHECK_INTERVAL_S)
         held = [one.links.client_unsent_bytes(client) for client in range(1, 7)]
-        assert most < sum(held) <= links.PARTY_OUTBOXES * most
+        assert most < sum(held) <= connections.PARTY_OUTBOXES * most
         assert one.links.client_unsent_bytes(7)
 
     in_world(test)

@@ -34,9 +34,9 @@ from paxos.security import credentials as credentials_module
 from paxos.security.credentials import Credentials
 from paxos.transport import Channel, ChannelClosed, Proven, Transport, TransportError
 from tests.security.certificates import CLUSTER, Certificates
-from transports import rejection_log as refusals
+from transports import rejection_log
 from transports.framing import wrap
-from transports.tls import accept_queue as reception
+from transports.tls import accept_queue
 from transports.tls import stream as tls_stream
 
 TEST_TIMEOUT_S = 20.0
@@ -79,7 +79,7 @@ class Log:
 @pytest.fixture(autouse=True)
 def log(monkeypatch: pytest.MonkeyPatch) -> Log:
     log = Log()
-    monkeypatch.setattr(refusals, "_repeats", log)
+    monkeypatch.setattr(rejection_log, "_repeats", log)
     return log
 
 
@@ -326,7 +326,7 @@ def test_encrypted_dialler_at_a_plain_port_is_refused_and_both_sides_know_why(
 def test_half_a_handshake_holds_a_place_for_seconds_only(
     scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
 ) -> None:
-    monkeypatch.setattr(reception, "HANDSHAKE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(accept_queue, "HANDSHAKE_TIMEOUT_S", 0.2)
     sound = certificates.credentials()
 
     async def test() -> None:
@@ -347,7 +347,7 @@ def test_half_a_handshake_holds_a_place_for_seconds_only(
 def test_more_handshakes_than_there_are_places_end_the_oldest(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
 ) -> None:
-    monkeypatch.setattr(reception, "PLACES", 3)
+    monkeypatch.setattr(accept_queue, "PLACES", 3)
     sound = certificates.credentials()
 
     async def test() -> None:
@@ -519,8 +519,8 @@ def test_open_connection_ends_once_its_certificate_is_revoked(
 def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_forgiven(
     scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
 ) -> None:
-    monkeypatch.setattr(reception, "FAILURES_MAX", 3)
-    monkeypatch.setattr(reception, "FORGIVEN_PER_S", 0.0)
+    monkeypatch.setattr(accept_queue, "FAILURES_MAX", 3)
+    monkeypatch.setattr(accept_queue, "FORGIVEN_PER_S", 0.0)
     sound = certificates.credentials()
 
     async def test() -> None:
@@ -539,7 +539,7 @@ def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_f
                 with other:
                     other.sendall(b"GET / HTTP/1.1\r\n\r\n")  # is told that this is no TLS
                     assert await trio.to_thread.run_sync(other.recv, 100)
-            monkeypatch.setattr(reception, "FORGIVEN_PER_S", 1e9)
+            monkeypatch.setattr(accept_queue, "FORGIVEN_PER_S", 1e9)
             await still_serves(far, near, scheme, sound)
 
     in_trio(test)
@@ -548,9 +548,9 @@ def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_f
 def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
     scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
 ) -> None:
-    monkeypatch.setattr(reception, "FAILURES_MAX", 3)
-    monkeypatch.setattr(reception, "FORGIVEN_PER_S", 0.0)
-    monkeypatch.setattr(reception, "HANDSHAKE_TIMEOUT_S", 600.0)
+    monkeypatch.setattr(accept_queue, "FAILURES_MAX", 3)
+    monkeypatch.setattr(accept_queue, "FORGIVEN_PER_S", 0.0)
+    monkeypatch.setattr(accept_queue, "HANDSHAKE_TIMEOUT_S", 600.0)
     sound = certificates.credentials()
 
     async def test() -> None:
@@ -569,8 +569,8 @@ def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
 @pytest.mark.parametrize(("seconds", "room"), [(1, 2), (50, 100), (55, 200), (95, 1000)])
 def test_address_at_the_limit_is_forgiven_slowly_at_first(seconds, room, monkeypatch) -> None:
     monkeypatch.setattr(trio, "current_time", lambda: 0.0)
-    failures = reception._Failures()
-    for _ in range(reception.FAILURES_MAX):
+    failures = accept_queue._Failures()
+    for _ in range(accept_queue.FAILURES_MAX):
         failures.note("crowd")
     monkeypatch.setattr(trio, "current_time", lambda: seconds)
     assert not failures.are_too_many("crowd", room - 1)

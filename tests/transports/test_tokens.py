@@ -15,7 +15,7 @@ from paxos.security.tokens import frame_of, hash_of, new_token, shown_in
 from paxos.transport import Proven, TransportError
 from tests.security.certificates import CLUSTER, Certificates
 from tests.transports.test_tls_refusals import Log, Nobody, in_trio, refused, sides, still_serves
-from transports import rejection_log as refusals
+from transports import rejection_log
 
 HELLO = encode(Hello(CLUSTER, Kind.CLIENT))
 TOKEN = new_token()
@@ -34,7 +34,7 @@ def scheme(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(autouse=True)
 def log(monkeypatch: pytest.MonkeyPatch) -> Log:
     log = Log()
-    monkeypatch.setattr(refusals, "_repeats", log)
+    monkeypatch.setattr(rejection_log, "_repeats", log)
     return log
 
 

@@ -18,7 +18,7 @@ from paxos.cli.options import Target, client_options
 from paxos.cli.output import TROUBLE, Marked, print_json, print_table, warn
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
-from paxos.operations import preflight as checkup
+from paxos.operations import preflight
 from paxos.operations.diagnostics import different_states, findings
 from paxos.operations.live import LiveCluster
 from paxos.operations.preflight import Check
@@ -66,11 +66,11 @@ def _fields(check: Check) -> dict[str, Any]:
 
 
 def _of_this_machine(cluster: ClusterFile) -> list[Check]:
-    checks = [checkup.addresses(cluster), checkup.open_files(cluster.serving.clients_max)]
+    checks = [preflight.addresses(cluster), preflight.open_files(cluster.serving.clients_max)]
     for entry in cluster.entries:
         directory = cluster.data_directory(entry.id)
         if directory.is_dir():
-            checks.append(checkup.disk(f"disk of node {entry.id}", directory))
+            checks.append(preflight.disk(f"disk of node {entry.id}", directory))
     if cluster.tls is not None:
         checks += _certificates(cluster)
     return checks
@@ -85,7 +85,7 @@ def _certificates(cluster: ClusterFile) -> Iterator[Check]:
             if node is None:
                 raise
             continue  # it is on that node's machine
-        yield checkup.certificate(own, time.time())
+        yield preflight.certificate(own, time.time())
 
 
 async def _of_the_cluster(target: Target) -> list[Check]:
@@ -102,8 +102,8 @@ async def _of_the_cluster(target: Target) -> list[Check]:
     told = f"{len(documents)} of {len(answers)} answer"
     return [
         Check("replicas", told, tuple(found)),
-        checkup.pythons(documents),
-        checkup.clocks(await _offsets(target, answers)),
+        preflight.pythons(documents),
+        preflight.clocks(await _offsets(target, answers)),
     ]
 
 

@@ -20,7 +20,7 @@ from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
 from paxos.cli.task.options import SIZE
 from paxos.edge import site
-from paxos.logging import setup as observe
+from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 
 EXAMPLES = [
@@ -121,7 +121,7 @@ def edge(
     via: str,
     rate: int,
     rules: tuple[str, ...],
-    log_format: observe.LogFormat,
+    log_format: log_setup.LogFormat,
     log_level: str,
 ) -> None:
     """Keep a site's own copy of a part of the configuration, and answer from it.
@@ -135,11 +135,11 @@ def edge(
     """
     serve_streams(
         lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
-        lambda lines, why: observe.log_line(
+        lambda lines, why: log_setup.log_line(
             log_format, "log lines were lost", lines=lines, why=why
         ),
     )
-    observe.configure(log_format, log_level)
+    log_setup.configure(log_format, log_level)
     anew = (
         f"Move {data} aside, and start the edge again: it fetches a new copy. Writes that still"
         " waited for the cluster are not in that."
@@ -180,7 +180,7 @@ def _warn_of_open_ports(listen: str, pass_on: str) -> None:
         (pass_on, "read this edge's copy"),
     ):
         if is_open(url):
-            observe.logger().warning(
+            log_setup.logger().warning(
                 f"NOT ENCRYPTED: any client that reaches this port can {may}",
                 url=url,
                 advice="listen on loopback, or restrict the port with a firewall or a VPN",

@@ -29,7 +29,7 @@ from paxos.cli.service_streams import serve_streams
 from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, StatesDiffer
 from paxos.exception_groups import plain_errors
-from paxos.logging import setup as observe
+from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.storage.base import DataDamaged, StorageError, StorageFailed, WrongIdentity
 from paxos.transport import TransportError
@@ -61,7 +61,7 @@ def log_options(command: F) -> F:
     )
     log_level = click.option(
         "--log-level",
-        type=click.Choice(list(observe.LEVELS)),
+        type=click.Choice(list(log_setup.LEVELS)),
         default="info",
         show_default=True,
         help="The least that is logged.",
@@ -85,7 +85,7 @@ def serve(
     config_file: Path,
     node: int,
     url: str | None,
-    log_format: observe.LogFormat,
+    log_format: log_setup.LogFormat,
     log_level: str,
 ) -> None:
     """Run one replica until it is told to stop.
@@ -106,11 +106,11 @@ def serve(
     cluster = read_cluster(config_file)
     serve_streams(
         lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
-        lambda lines, why: observe.log_line(
+        lambda lines, why: log_setup.log_line(
             log_format, "log lines were lost", lines=lines, why=why
         ),
     )
-    observe.configure(log_format, log_level)
+    log_setup.configure(log_format, log_level)
     show_certificate(cluster, node)
     replace = f"paxos member replace {node} --url URL NEW_DIR"
     with exit_statuses(
@@ -140,7 +140,7 @@ async def _serve_until_told(cluster: ClusterFile, node: int, url: str | None) ->
 async def stop_when_told(signals: Any, serving: trio.CancelScope) -> None:
     """End what is served at the first signal, and the process if that takes too long."""
     async for number in signals:
-        observe.logger().info("stopping", signal=signal.Signals(number).name)
+        log_setup.logger().info("stopping", signal=signal.Signals(number).name)
         signal.signal(signal.SIGALRM, _end_now)
         signal.setitimer(signal.ITIMER_REAL, STOP_TIMEOUT_S)
         serving.cancel()
@@ -164,7 +164,7 @@ def is_open(url: str) -> bool:
 def warn_if_open(url: str) -> None:
     """Say it where a network can reach a node that lets in everybody."""
     if is_open(url):
-        observe.logger().warning(
+        log_setup.logger().warning(
             "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
             " a node",
             url=url,

@@ -10,10 +10,19 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from paxos.client.sync.wrappers import AtOnce, Each, at_once, finished
-from statemachines.recipes import SECONDS, counter, fenced, lease, lock, queue, registry, semaphore
-from statemachines.recipes import lease_holder as held
+from statemachines.recipes import (
+    SECONDS,
+    counter,
+    fenced,
+    lease,
+    lease_holder,
+    lock,
+    queue,
+    registry,
+    semaphore,
+)
 
-H_co = TypeVar("H_co", bound=held.Held, covariant=True)
+H_co = TypeVar("H_co", bound=lease_holder.Held, covariant=True)
 F_co = TypeVar("F_co", bound=fenced.Fenced, covariant=True)
 
 
@@ -30,7 +39,7 @@ class Held(AtOnce[H_co]):
         self._take(self._awaited.acquire)
         return True
 
-    release = at_once(held.Held.release)
+    release = at_once(lease_holder.Held.release)
 
     def _take(self, taking: Callable[[], Coroutine[Any, Any, object]]) -> None:
         was_held = self.held
