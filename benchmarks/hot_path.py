@@ -31,7 +31,7 @@ from paxos.core.quorum import Quorums
 from paxos.core.replica import Replica
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.runtime.connections import ClientUp, LinkEvent, Links, Member, PeerUp, Taken
 from paxos.runtime.disk_space import RESERVE_EVERY_BYTES
 from paxos.runtime.node import Node, NodeSetup
@@ -135,7 +135,7 @@ class _Snapshots(SnapshotTasks):
         yield SnapshotSaved(writer.finish())
 
 
-class _Silent(Doorbell):
+class _Silent(Poller):
     """A doorbell that nobody waits on: passes are made by whoever drives the node."""
 
     def __init__(self) -> None:
@@ -188,7 +188,7 @@ class PassingNode(Node):
             identity=self._setup.identity,
             boot=self._me.node,
             members=self._setup.members,
-            doorbell=self._doorbell,
+            poller=self._poller,
             transport_for=self._setup.transport_for,
             rng=self._setup.rng,
             options=self._setup.options,
@@ -196,7 +196,7 @@ class PassingNode(Node):
         )
 
     def _make_snapshots(self) -> _Snapshots:
-        return _Snapshots(self._setup, self._links, self._tell, self._doorbell.ring)
+        return _Snapshots(self._setup, self._links, self._tell, self._poller.ring)
 
     def _read_clocks(self) -> Instant:
         return self.now

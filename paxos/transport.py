@@ -6,7 +6,7 @@ knows nothing of what is in a frame. Identity, reconnection and bounded outboxes
 
 The hot verbs never block: ``send_nowait`` sends what fits now and keeps the rest,
 ``receive_nowait`` takes all whole frames that have arrived. All channels of a node share one
-``Doorbell``, which the node's one task waits on.
+``Poller``, which the node's one task waits on.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     import trio
 
     from paxos.net.peer_identity import Identity
-    from paxos.net.poller import Doorbell
+    from paxos.net.poller import Poller
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
 """The largest frame a channel sends or takes: a batch at its limit plus one command, with slack."""
@@ -116,7 +116,7 @@ class Transport(Protocol):
 
     schemes: tuple[str, ...]
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """Open a channel to ``url``. Background work, if any, runs in ``nursery``.
 
         Raises:
@@ -124,7 +124,7 @@ class Transport(Protocol):
         """
 
     def listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
         """Listen on ``url`` inside the context; ``accept`` is called for each new channel.
 

@@ -25,7 +25,7 @@ from paxos.transport import (
 )
 
 if TYPE_CHECKING:
-    from paxos.net.poller import Doorbell
+    from paxos.net.poller import Poller
 
 WINDOW_BYTES = 256 * 1024
 """What one side holds untaken before the other's frames wait as unsent, like a socket's buffers."""
@@ -34,7 +34,7 @@ WINDOW_BYTES = 256 * 1024
 class Listener(NamedTuple):
     """Who listens under a name."""
 
-    doorbell: Doorbell
+    doorbell: Poller
     accept: Callable[[Channel], None]
     frame_bytes_max: int
 
@@ -69,7 +69,7 @@ class MemoryNetwork:
         self._cuts.discard(frozenset((one, other)))
 
     def connect(
-        self, name: str, dialler: str, doorbell: Doorbell, frame_bytes_max: int
+        self, name: str, dialler: str, doorbell: Poller, frame_bytes_max: int
     ) -> MemoryChannel:
         """Make a channel from ``dialler`` to whoever listens as ``name``.
 
@@ -125,10 +125,10 @@ class _Direction:
         frame_bytes_max: The largest frame the taking end takes.
     """
 
-    def __init__(self, doorbell: Doorbell, frame_bytes_max: int) -> None:
+    def __init__(self, doorbell: Poller, frame_bytes_max: int) -> None:
         self.taker: MemoryChannel | None = None
         """The taking end; set once, when both ends are made."""
-        self._doorbell = doorbell
+        self._poller = doorbell
         self._frame_bytes_max = frame_bytes_max
         self._arrived: list[bytes] = []
         self._arrived_bytes = 0
@@ -161,7 +161,7 @@ class _Direction:
         self.stop()
 
     def ring(self) -> None:
-        self._doorbell.ring(self.taker)
+        self._poller.ring(self.taker)
 
     def _move(self) -> None:
         while self._waiting and self._arrived_bytes < WINDOW_BYTES:
@@ -284,21 +284,21 @@ class MemoryTransport:
         self._name = name
         self._frame_bytes_max = frame_bytes_max
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See the port."""
         name = _name(url)
         await trio.lowlevel.checkpoint()
         return self._network.connect(name, self._name, doorbell, self._frame_bytes_max)
 
     def listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
         """See the port. The name ``0`` asks for any name, as port 0 asks for any port."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         wanted = _name(url)
         await trio.lowlevel.checkpoint()

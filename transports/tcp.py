@@ -23,7 +23,7 @@ from transports.rejection_log import note_refusal
 if TYPE_CHECKING:
     import trio
 
-    from paxos.net.poller import Doorbell
+    from paxos.net.poller import Poller
 
 CONNECT_TIMEOUT_S = 3.0
 """A host that does not answer at all is given up; whoever dials tries again."""
@@ -51,12 +51,12 @@ class TcpChannel:
     """
 
     def __init__(
-        self, sock: socket.socket, doorbell: Doorbell, buffer: bytearray, frame_bytes_max: int
+        self, sock: socket.socket, doorbell: Poller, buffer: bytearray, frame_bytes_max: int
     ) -> None:
         sock.setblocking(False)
         address.tune(sock)
         self._sock = sock
-        self._doorbell = doorbell
+        self._poller = doorbell
         self._buffer = memoryview(buffer)
         self._frame_bytes_max = frame_bytes_max
         self._cutter = FrameCutter(frame_bytes_max, len(buffer))
@@ -115,7 +115,7 @@ class TcpChannel:
         if sent < len(data):
             self._remainder.append(memoryview(data)[sent:])
             self._unsent = len(data) - sent
-            self._doorbell.want_writable(self._sock, True)
+            self._poller.want_writable(self._sock, True)
 
     def receive_nowait(self) -> list[bytes]:
         """See the port. One read: what does not fit in it rings again by itself."""
@@ -137,7 +137,7 @@ class TcpChannel:
             self._raise_fault()
         elif self._cutter.fault:
             # The frames before it first; the fault is raised on the next pass.
-            self._doorbell.ring(self)
+            self._poller.ring(self)
         return frames
 
     def close(self) -> None:
@@ -167,15 +167,15 @@ class TcpChannel:
         if sent:
             self._remainder[0] = self._remainder[0][sent:]
         if not self._unsent:
-            self._doorbell.want_writable(self._sock, False)
+            self._poller.want_writable(self._sock, False)
 
     def _fall_silent(self, error: OSError) -> None:
         """Nothing can be sent any more, but what has arrived must still be taken."""
         self._mute = _text(error)
         self._remainder.clear()
         self._unsent = 0
-        self._doorbell.want_writable(self._sock, False)
-        self._doorbell.ring(self)
+        self._poller.want_writable(self._sock, False)
+        self._poller.ring(self)
 
     def _end(self, why: str) -> None:
         if not self._open:
@@ -184,7 +184,7 @@ class TcpChannel:
         self._mute = why
         self._remainder.clear()
         self._unsent = 0
-        self._doorbell.forget(self._sock)
+        self._poller.forget(self._sock)
         self._sock.close()
 
 
@@ -205,7 +205,7 @@ class TcpTransport:
         self._frame_bytes_max = frame_bytes_max
         self._buffer = bytearray(READ_BYTES)
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See the port."""
         where = address.parse(url, *self.schemes)
         stream = await self._dial(url, where, CONNECT_TIMEOUT_S)
@@ -213,14 +213,14 @@ class TcpTransport:
         return TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max)
 
     def listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
         """See the port."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
 

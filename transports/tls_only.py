@@ -17,7 +17,7 @@ from transports import ENCRYPTED, ENCRYPTED_AS
 if TYPE_CHECKING:
     import trio
 
-    from paxos.net.poller import Doorbell
+    from paxos.net.poller import Poller
 
 
 def encrypted(url: str) -> str:
@@ -53,10 +53,10 @@ class _Upgrading:
         self._transport = transport
         self.schemes = transport.schemes
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         return await self._transport.connect(encrypted(url), doorbell, nursery)
 
     def listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
         return self._transport.listen(encrypted(url), doorbell, accept)

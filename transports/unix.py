@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trio
 
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import FRAME_BYTES_MAX, Channel, TransportError
 from transports.framing import READ_BYTES
 from transports.tcp import BACKLOG, Accepting, TcpChannel
@@ -34,7 +34,7 @@ class UnixTransport:
         self._frame_bytes_max = frame_bytes_max
         self._buffer = bytearray(READ_BYTES)
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See the port."""
         await trio.lowlevel.checkpoint()
         try:
@@ -44,14 +44,14 @@ class UnixTransport:
         return TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max)
 
     def listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
         """See the port."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         def take(sock: socket.socket) -> None:
             accept(TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max))

@@ -36,7 +36,7 @@ from transports.tls.stream import TlsStream, introduce, watch_certificates
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
-    from paxos.net.poller import Doorbell
+    from paxos.net.poller import Poller
     from paxos.security.credentials import Credentials
 
 CONNECT_TIMEOUT_S = 3.0
@@ -79,10 +79,10 @@ class WebSocketChannel:
         frame_bytes_max: The largest frame that is sent or taken.
     """
 
-    def __init__(self, remote: str, doorbell: Doorbell, frame_bytes_max: int) -> None:
+    def __init__(self, remote: str, doorbell: Poller, frame_bytes_max: int) -> None:
         self.remote = remote
         """The address at the other end; that of who is behind it, if a proxy says so."""
-        self._doorbell = doorbell
+        self._poller = doorbell
         self._frame_bytes_max = frame_bytes_max
         self._cutter = FrameCutter(frame_bytes_max, message_bytes_max(frame_bytes_max))
         self._arrived: list[bytes] = []
@@ -127,7 +127,7 @@ class WebSocketChannel:
         """Note that bytes have come; the library keeps them until their message is whole."""
         self._gathered += count
         if self.is_amid_frame:
-            self._doorbell.ring(self)
+            self._poller.ring(self)
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
         """See the port. A task of the channel's own sends, soon."""
@@ -155,7 +155,7 @@ class WebSocketChannel:
             kind = FrameInvalid if self._invalid else ChannelClosed
             raise kind(f"{self.remote}: {self._why}")
         self._arrived = []
-        self._doorbell.ring(self)
+        self._poller.ring(self)
         return frames
 
     def close(self) -> None:
@@ -237,7 +237,7 @@ class WebSocketChannel:
             if frames and not self._why:
                 self._arrived.extend(frames)
                 self._arrived_bytes += sum(map(len, frames))
-                self._doorbell.ring(self)
+                self._poller.ring(self)
         if fault:
             self._invalid = True
             self._end(fault)
@@ -247,7 +247,7 @@ class WebSocketChannel:
         self._unsent = 0
         if not self._why:
             self._why = why
-            self._doorbell.ring(self)
+            self._poller.ring(self)
 
 
 class ProvenWebSocketChannel(WebSocketChannel):
@@ -261,7 +261,7 @@ class ProvenWebSocketChannel(WebSocketChannel):
     """
 
     def __init__(
-        self, remote: str, doorbell: Doorbell, frame_bytes_max: int, session: Session
+        self, remote: str, doorbell: Poller, frame_bytes_max: int, session: Session
     ) -> None:
         super().__init__(remote, doorbell, frame_bytes_max)
         self._session = session
@@ -317,7 +317,7 @@ class WebSocketTransport:
         rules = _Rules(message_bytes_max(frame_bytes_max), allowed, forwarders or Forwarders())
         self._accept_upgrade = partial(_accept, rules)
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See the port. The channel's tasks run in ``nursery``."""
         where, path = address.parse(url, *self.schemes), address.path_of(url)
         plain = await self._dial(url, where, CONNECT_TIMEOUT_S)
@@ -342,14 +342,14 @@ class WebSocketTransport:
         return channel
 
     def listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
         """See the port. Leaving the context also closes the channels that were accepted."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         if isinstance(self._credentials, Visitor):
             raise TransportError(f"{url}: cannot be listened on: {NO_CERTIFICATES}")
@@ -381,7 +381,7 @@ class WebSocketTransport:
             nursery.cancel_scope.cancel()
 
     def _channel(
-        self, stream: trio.SocketStream, doorbell: Doorbell, session: Session | None = None
+        self, stream: trio.SocketStream, doorbell: Poller, session: Session | None = None
     ) -> WebSocketChannel:
         address.tune(stream.socket)
         remote = address.remote_of(stream.socket)

@@ -45,7 +45,7 @@ from paxos.testing.processes import (
 from paxos.transport import Channel
 
 if TYPE_CHECKING:
-    from paxos.net.poller import Doorbell
+    from paxos.net.poller import Poller
 
 Program = Literal["serve", "node"]
 """Plain ``paxos serve``, or the program with fault points."""
@@ -301,7 +301,7 @@ class _SiteTransport:
         self._below = transports.transport_for(door)
         self.schemes = self._below.schemes
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See the port."""
         return await self._below.connect(self.doors[url], doorbell, nursery)
 

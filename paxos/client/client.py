@@ -76,7 +76,7 @@ from paxos.errors import (
 from paxos.exception_groups import plain_errors
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.net.status import NEWS, members_from
 from paxos.net.urls import distinct, plain, troubles_text
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
@@ -125,11 +125,11 @@ async def running(
         timeout_s: How long a request may take unless it says otherwise.
         options: The client's bounds.
     """
-    with plain_errors(), Doorbell() as doorbell:
+    with plain_errors(), Poller() as poller:
         endpoints = distinct(endpoints)
         core = pure.Client(endpoints, rng, options)
         client = Client(
-            core, endpoints, transport_for, doorbell, cluster=cluster, timeout_s=timeout_s
+            core, endpoints, transport_for, poller, cluster=cluster, timeout_s=timeout_s
         )
         try:
             async with trio.open_nursery() as nursery:
@@ -166,7 +166,7 @@ class Client(OffersRecipes, Administers):
         core: pure.Client,
         endpoints: Sequence[str],
         transport_for: Callable[[str], Transport],
-        doorbell: Doorbell,
+        poller: Poller,
         *,
         cluster: str,
         timeout_s: float,
@@ -176,7 +176,7 @@ class Client(OffersRecipes, Administers):
         self._home = Home()
         self._core = core
         self._transport_for = transport_for
-        self._doorbell = doorbell
+        self._poller = poller
         self._cluster = cluster
         self._timeout_s = timeout_s
         # By token: whom to tell, and the position of the token among those submitted with it.
@@ -461,7 +461,7 @@ class Client(OffersRecipes, Administers):
 
     def ring(self) -> None:
         """Have the client's task look what there is to do. Safe from any thread."""
-        self._doorbell.ring()
+        self._poller.ring()
 
     # --- reads that go elsewhere; see ``paxos.client.follower_reads`` ------------------
 
@@ -496,7 +496,7 @@ class Client(OffersRecipes, Administers):
         """Talk to the replica at ``url`` from now on, also about what was asked before."""
         self._leave()
         self._carry_out(self._core.move(url, trio.current_time()))
-        self._doorbell.ring()
+        self._poller.ring()
 
     def rest(self) -> None:
         """Close the connection until there is something to ask again, unless there is now."""
@@ -608,7 +608,7 @@ class Client(OffersRecipes, Administers):
         if not self._flush_wanted:
             self._flush_wanted = True
             if self._waits:
-                self._doorbell.ring()
+                self._poller.ring()
 
     def _call(
         self, machine: str, item: bytes, timeout: float | None, wanted: Freshness | None
@@ -712,11 +712,11 @@ class Client(OffersRecipes, Administers):
         core, due_for_threads = self._core, math.inf
         while True:
             if self._flush_wanted:
-                self._doorbell.ring()  # of what was told that it ended, after the last flush
+                self._poller.ring()  # of what was told that it ended, after the last flush
             due = core.next_deadline()
-            self._doorbell.patience_s = PATIENCE_S if self._is_alone else 0.0
+            self._poller.patience_s = PATIENCE_S if self._is_alone else 0.0
             self._waits = True
-            rung = await self._doorbell.wait(min(due, due_for_threads))
+            rung = await self._poller.wait(min(due, due_for_threads))
             self._waits = False
             connection, threads = self._connection, self._threads
             if threads is not None:
@@ -810,7 +810,7 @@ class Client(OffersRecipes, Administers):
         with connection.dialling:
             try:
                 transport = self._transport_for(url)
-                channel = await transport.connect(url, self._doorbell, nursery)
+                channel = await transport.connect(url, self._poller, nursery)
                 if connection is not self._connection:
                     # Left for another while this one was just getting through.
                     channel.close()
@@ -822,7 +822,7 @@ class Client(OffersRecipes, Administers):
                 self._lose(connection, str(error))
                 return
             # What came before the channel was known here rang for nobody.
-            self._doorbell.ring(channel)
+            self._poller.ring(channel)
 
     def _leave(self) -> None:
         connection, self._connection = self._connection, None
@@ -837,7 +837,7 @@ class Client(OffersRecipes, Administers):
         self._troubles[connection.endpoint] = why
         self._leave()
         self._handle(Disconnected(connection.endpoint, why))
-        self._doorbell.ring()
+        self._poller.ring()
 
     def _take(self, connection: _Connection) -> None:
         assert connection.channel is not None

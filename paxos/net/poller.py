@@ -85,7 +85,7 @@ class _Alarm:
                     self._ring()
 
 
-class Doorbell:
+class Poller:
     """What a node's one task waits on. One task waits; anyone, from any thread, may ring.
 
     A context manager: leaving it releases the selector. Channels must be closed before that.
@@ -240,7 +240,7 @@ class Doorbell:
         self._poke.close()
         self._poked.close()
 
-    def __enter__(self) -> Doorbell:
+    def __enter__(self) -> Poller:
         return self
 
     def __exit__(
@@ -250,3 +250,7 @@ class Doorbell:
         traceback: TracebackType | None,
     ) -> None:
         self.close()
+
+
+Doorbell = Poller
+"""The name of ``Poller`` in release 0.3.0."""

@@ -47,7 +47,7 @@ from paxos.transport import (
 if TYPE_CHECKING:
     import random
 
-    from paxos.net.poller import Doorbell
+    from paxos.net.poller import Poller
     from paxos.storage.base import Identity as StoredIdentity
 
 RETRY_FIRST_S = 0.05
@@ -260,7 +260,7 @@ class Links:
         boot: A random number drawn when the process started: two processes that claim one node
             id are told apart by it.
         members: Every replica of the cluster by node id, this one included; see ``follow``.
-        doorbell: What the node's task waits on.
+        poller: What the node's task waits on.
         transport_for: Finds the transport for a URL.
         rng: For jitter between attempts to connect.
         options: Bounds on clients and outboxes.
@@ -280,7 +280,7 @@ class Links:
         identity: StoredIdentity,
         boot: int,
         members: Mapping[NodeId, Member],
-        doorbell: Doorbell,
+        poller: Poller,
         transport_for: Callable[[str], Transport],
         rng: random.Random,
         options: NodeOptions,
@@ -315,7 +315,7 @@ class Links:
         """Ids from this on may be of members not known yet; None where members never change."""
         self._nursery: trio.Nursery | None = None
         self._dialling: dict[NodeId, trio.CancelScope] = {}
-        self._doorbell = doorbell
+        self._poller = poller
         self._transport_for = functools.cache(transport_for)
         self._rng = rng
         self._options = options
@@ -363,7 +363,7 @@ class Links:
         transport = self._transport_for(listen_url)
         try:
             async with (
-                transport.listen(listen_url, self._doorbell, self._accept) as bound,
+                transport.listen(listen_url, self._poller, self._accept) as bound,
                 trio.open_nursery() as nursery,
             ):
                 self._nursery = nursery
@@ -383,7 +383,7 @@ class Links:
             TransportError: It cannot be listened on; the text says why.
         """
         transport = self._transport_for(url)
-        async with transport.listen(url, self._doorbell, self._accept) as bound:
+        async with transport.listen(url, self._poller, self._accept) as bound:
             task_status.started(bound)
             await trio.sleep_forever()
 
@@ -420,7 +420,7 @@ class Links:
             return None  # left a moment ago
         url = member.url
         try:
-            channel = await self._transport_for(url).connect(url, self._doorbell, nursery)
+            channel = await self._transport_for(url).connect(url, self._poller, nursery)
         except TransportError as error:
             self._note_trouble(peer.node, str(error))
             return None
@@ -682,7 +682,7 @@ class Links:
         link = _Link(channel, expected, trio.current_time())
         self._links[channel] = link
         # What came before the channel was known here rang for nobody.
-        self._doorbell.ring(channel)
+        self._poller.ring(channel)
         return link
 
     def _transmit(self, link: _Link, frames: Sequence[bytes]) -> bool:
@@ -726,7 +726,7 @@ class Links:
             )
         link.gone.set()
         # This may run outside the node's pass: its task must wake to take the event.
-        self._doorbell.ring()
+        self._poller.ring()
 
     def _note_trouble(self, node: NodeId, why: str) -> None:
         # Once per reason: a peer that stays away must not fill the log with every attempt.

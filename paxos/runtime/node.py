@@ -80,7 +80,7 @@ from paxos.logging import setup as log_setup
 from paxos.logging.flight_recorder import FlightRecorder
 from paxos.net.handshake import machines_text
 from paxos.net.peer_identity import node_name
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.net.shared_settings import settings_text
 from paxos.net.status import NEWS, members_document, status_document
 from paxos.runtime import connections
@@ -187,11 +187,11 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
     with plain_errors():
         try:
             recovery = await trio.to_thread.run_sync(recover, setup.storage, setup.identity)
-            with Doorbell() as doorbell:
+            with Poller() as poller:
                 # For the loggers that are made here, and in the tasks that start here.
                 before = log_setup.recorder.set(setup.recorder)
                 try:
-                    node = Node(setup, recovery, doorbell)
+                    node = Node(setup, recovery, poller)
                 finally:
                     log_setup.recorder.reset(before)
                 try:
@@ -206,9 +206,9 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
             setup.storage.close()
 
 
-def _disk_for(setup: NodeSetup, doorbell: Doorbell) -> Disk:
+def _disk_for(setup: NodeSetup, poller: Poller) -> Disk:
     if setup.options.sync == "thread":
-        return ThreadDisk(setup.storage, doorbell.ring)
+        return ThreadDisk(setup.storage, poller.ring)
     return InlineDisk(setup.storage)
 
 
@@ -218,10 +218,10 @@ class Node(Passes):
     client: Client
     """A client of the node's cluster, whose reads this node answers: of ``paxos.open_node``."""
 
-    def __init__(self, setup: NodeSetup, recovery: Recovery, doorbell: Doorbell) -> None:
+    def __init__(self, setup: NodeSetup, recovery: Recovery, poller: Poller) -> None:
         self._setup = setup
         self._storage = setup.storage
-        self._doorbell = doorbell
+        self._poller = poller
         self._monotonic: Callable[[], float] = trio.current_time
         self._wall_clock_us = setup.wall_clock_us
         super().__init__(
@@ -234,7 +234,7 @@ class Node(Passes):
         machines = {} if self.part is Part.WITNESS else setup.machines
         self._with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._links = self._make_links(machines)
-        self._writer = Writer(self._storage, _disk_for(setup, doorbell))
+        self._writer = Writer(self._storage, _disk_for(setup, poller))
         self._stage, self._write = self._writer.stage, self._writer.write
         self._due = self._now.monotonic  # what the pass waited for, at the latest
         self._began = self._due  # when the last pass began
@@ -279,7 +279,7 @@ class Node(Passes):
             room_min(setup.limits),
             setup.options.disk_retry_s,
             self._me.node,
-            doorbell.ring,
+            poller.ring,
         )
         self._snapshots = self._make_snapshots()
         self._departure = self._make_departure()
@@ -292,7 +292,7 @@ class Node(Passes):
             identity=setup.identity,
             boot=setup.rng.getrandbits(62),
             members=setup.members,
-            doorbell=self._doorbell,
+            poller=self._poller,
             transport_for=setup.transport_for,
             rng=setup.rng,
             options=setup.options,
@@ -321,7 +321,7 @@ class Node(Passes):
             self._me.node,
             self._links,
             self._tell,
-            self._doorbell.ring,
+            self._poller.ring,
         )
 
     def _make_departure(self) -> Departure:
@@ -376,7 +376,7 @@ class Node(Passes):
     def answer(self, client: ClientId, message: ClientAnswer) -> None:
         """Answer a client in the node's place; nothing happens if it is gone."""
         self._answer(client, message)
-        self._doorbell.ring()
+        self._poller.ring()
 
     def read_at_once(
         self, machine: str, query: bytes, max_age: float, at_least: Slot
@@ -464,7 +464,7 @@ class Node(Passes):
 
     def has_process(self) -> None:
         """Take note that the whole process is for this node: nothing else is in a hurry."""
-        self._doorbell.patience_s = PATIENCE_S
+        self._poller.patience_s = PATIENCE_S
 
     async def listen(self, url: str, nursery: trio.Nursery) -> None:
         """Answer at one more URL, until ``nursery`` is cancelled; it is the node's own from now on.
@@ -485,12 +485,12 @@ class Node(Passes):
             while True:
                 if self._writer.can_write():
                     # What was staged since the last write: take in what has arrived, do not wait.
-                    self._doorbell.ring()
+                    self._poller.ring()
                 self._due = self._replica.next_deadline()
                 wake = self._due
                 if self._large.queues or self._replica.backpressure.deferred:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
-                self._pass(await self._doorbell.wait(wake))
+                self._pass(await self._poller.wait(wake))
         except StatesDiffer as error:
             self._look_for_troubles()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
@@ -732,7 +732,7 @@ class Node(Passes):
     def _tell(self, event: Event) -> None:
         """Take an event from one of the node's other tasks; the next pass handles it."""
         self._told.append(event)
-        self._doorbell.ring()
+        self._poller.ring()
 
     def _handle_told(self) -> None:
         if self._room.full is not self._disk_full_told:

@@ -21,7 +21,7 @@ from typing import NamedTuple, TypeVar
 
 import trio
 
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import (
     FRAME_BYTES_MAX,
     Channel,
@@ -58,7 +58,7 @@ def expect(holds: object, text: str) -> None:
 class End:
     """One end of a channel, and the doorbell of the node it belongs to."""
 
-    def __init__(self, channel: Channel, doorbell: Doorbell) -> None:
+    def __init__(self, channel: Channel, doorbell: Poller) -> None:
         self.channel = channel
         self.doorbell = doorbell
         # Whoever waited for the channel itself may have heard its first ring.
@@ -132,7 +132,7 @@ class TransportSuite:
         near_transport, far_transport = self.make(near_bytes_max), self.make(far_bytes_max)
         accepted: list[Channel] = []
         ends: list[End] = []
-        with Doorbell() as near_bell, Doorbell() as far_bell:
+        with Poller() as near_bell, Poller() as far_bell:
 
             def accept(channel: Channel) -> None:
                 accepted.append(channel)
@@ -370,7 +370,7 @@ class TransportSuite:
     @_in_trio
     async def test_listening_where_somebody_listens_says_so(self) -> None:
         async with self.wired() as wires:
-            with Doorbell() as bell:
+            with Poller() as bell:
                 text = await _refusal(self._listen(wires.url, bell))
             expect("in use" in text, f"this does not say that it is in use: {text}")
             expect(wires.url in text, f"this does not name {wires.url}: {text}")
@@ -378,7 +378,7 @@ class TransportSuite:
     @_in_trio
     async def test_listening_after_the_listener_left_works_again(self) -> None:
         transport = self.make(FRAME_BYTES_MAX)
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with transport.listen(self.url, bell, Channel.close) as url:
                 pass
             async with trio.open_nursery() as nursery:
@@ -391,7 +391,7 @@ class TransportSuite:
     async def test_url_without_sense_is_refused_by_name(self) -> None:
         transport = self.make(FRAME_BYTES_MAX)
         scheme = transport.schemes[0]
-        with Doorbell() as bell:
+        with Poller() as bell:
             for url in ("nonsense", f"{scheme}://", f"{scheme}:///path", f"{scheme}://a b/c?d"):
                 async with trio.open_nursery() as nursery:
                     text = await _refusal(transport.connect(url, bell, nursery))
@@ -399,7 +399,7 @@ class TransportSuite:
                 text = await _refusal(self._listen(url, bell))
                 expect(url in text, f"this does not name {url}: {text}")
 
-    async def _listen(self, url: str, doorbell: Doorbell) -> None:
+    async def _listen(self, url: str, doorbell: Poller) -> None:
         async with self.make(FRAME_BYTES_MAX).listen(url, doorbell, Channel.close):
             pass
 
@@ -436,7 +436,7 @@ class TransportSuite:
                     expect(channel.receive_nowait() == [], "frames out of nowhere")
 
 
-async def _answer_until(doorbell: Doorbell, accepted: list[Channel]) -> None:
+async def _answer_until(doorbell: Poller, accepted: list[Channel]) -> None:
     while not accepted:
         await doorbell.wait(math.inf)
 
@@ -463,7 +463,7 @@ async def _drained(end: End) -> list[bytes]:
     return await end.some()
 
 
-async def _echo(doorbell: Doorbell, channels: set[Channel]) -> None:
+async def _echo(doorbell: Poller, channels: set[Channel]) -> None:
     for channel in channels:
         doorbell.ring(channel)
     while True:

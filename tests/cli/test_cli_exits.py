@@ -28,7 +28,7 @@ from paxos.errors import (
 )
 from paxos.net import handshake
 from paxos.net.handshake import Welcome
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, TransportError
 from statemachines.edge_config.client import AnswerInvalid, RequestInvalid
 from statemachines.edge_config.machine import EdgeConfig
@@ -128,7 +128,7 @@ def against_a_silent_replica(
 
 async def serve_silently(store: EdgeConfig | None, task_status: trio.TaskStatus[str]) -> None:
     url = "tcp://127.0.0.1:0"
-    with Doorbell() as doorbell:
+    with Poller() as doorbell:
         transport = transports.transport_for(url)
         accepted: list[Channel] = []
         async with transport.listen(url, doorbell, accepted.append) as listening:

@@ -28,7 +28,7 @@ from paxos.core.messages import (
 )
 from paxos.net import handshake
 from paxos.net.handshake import Welcome
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.net.status import NEWS, members_document
 from paxos.operations.live import LiveCluster
 from paxos.transport import Channel, ChannelClosed
@@ -57,7 +57,7 @@ class Scripted:
 
     async def _run(self, node: int, answer: Answer, *, task_status: trio.TaskStatus[None]) -> None:
         greeted: set[Channel] = set()
-        with Doorbell() as bell:
+        with Poller() as bell:
             transport = transport_for(URLS[node])
             async with transport.listen(URLS[node], bell, bell.ring):
                 task_status.started()

@@ -9,7 +9,7 @@ import trio
 
 import paxos
 import transports
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import Channel, Transport, TransportError
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -25,7 +25,7 @@ class Doors:
     def transport_for(self, _url: str) -> Transport:
         return self  # type: ignore[return-value]
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         self.dialled.append(url)
         if url not in self.inside:
             raise TransportError(f"{url}: nobody knows the way")

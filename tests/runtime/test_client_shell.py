@@ -125,14 +125,14 @@ async def test_write_that_follows_in_the_callback_costs_no_second_wake_up(
         await cluster.start()
         async with cluster.client() as client:
             await client.submit(ledger_name, b"x")
-            wait: Callable[[float], Awaitable[list[Channel]]] = client._doorbell.wait
+            wait: Callable[[float], Awaitable[list[Channel]]] = client._poller.wait
 
             async def counted(deadline: float) -> list[Channel]:
                 nonlocal waits
                 waits += 1
                 return await wait(deadline)
 
-            monkeypatch.setattr(client._doorbell, "wait", counted)
+            monkeypatch.setattr(client._poller, "wait", counted)
             client.submit_nowait(ledger_name, [b"x"], follow)
             await everything.wait()
     assert waits <= writes + 5

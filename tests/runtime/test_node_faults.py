@@ -18,7 +18,7 @@ from paxos.core.messages import CatchUp, StatusRequest, Submit
 from paxos.core.state_machine import Stamp
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.runtime.log_writer import room_min
 from paxos.runtime.options import NodeOptions
 from paxos.storage.base import Damage, DataDamaged, Loaded, StorageFailed, WrongIdentity
@@ -181,7 +181,7 @@ async def test_client_that_sends_nonsense_is_cut_off_and_no_other(
         await cluster.start()
         async with cluster.client() as client, trio.open_nursery() as nursery:
             await client.submit(ledger_name, b"before")
-            with Doorbell() as doorbell:
+            with Poller() as doorbell:
                 url = cluster.file.urls[1]
                 channel = await transport_for(url).connect(url, doorbell, nursery)
                 channel.send_nowait([handshake.encode(Hello("", Kind.CLIENT)), frame])
@@ -198,7 +198,7 @@ async def test_peer_that_sends_nonsense_is_cut_off_and_the_node_goes_on(
         await cluster.start(1, 2)
         file = cluster.file
         hello = Hello(file.cluster, Kind.REPLICA, 3, file.node(3).incarnation, 9, 1, FEATURE)
-        with Doorbell() as doorbell:
+        with Poller() as doorbell:
             channel = await transport_for(file.urls[1]).connect(file.urls[1], doorbell, nursery)
             # A vote, then what only a client may say: the rest of the pass is not looked at.
             ask = codec.encode(StatusRequest(1))
@@ -216,7 +216,7 @@ async def test_malformed_submission_body_is_refused_on_every_node_alike(
         await cluster.start()
         leader = await cluster.leader()
         async with cluster.client() as client, trio.open_nursery() as nursery:
-            with Doorbell() as doorbell:
+            with Poller() as doorbell:
                 url = cluster.file.urls[leader]
                 channel = await transport_for(url).connect(url, doorbell, nursery)
                 whole = codec.encode(Submit(1, 1, 0, ledger_name, (b"x" * 50,)))
@@ -316,7 +316,7 @@ async def cluster_open(file: paxos.ClusterFile, node: int, **options: Any) -> No
         raise AssertionError("it was not refused")
 
 
-async def frames_until_closed(channel: Channel, doorbell: Doorbell) -> list[bytes]:
+async def frames_until_closed(channel: Channel, doorbell: Poller) -> list[bytes]:
     """Take frames until the other side closes the channel."""
     frames: list[bytes] = []
     doorbell.ring(channel)

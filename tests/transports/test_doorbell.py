@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import Channel
 
 
@@ -34,11 +34,9 @@ class Silent:
         raise NotImplementedError
 
 
-def in_trio(
-    test: Callable[[Doorbell], Awaitable[None]], clock: trio.abc.Clock | None = None
-) -> None:
+def in_trio(test: Callable[[Poller], Awaitable[None]], clock: trio.abc.Clock | None = None) -> None:
     async def run() -> None:
-        with trio.fail_after(10), Doorbell() as bell:
+        with trio.fail_after(10), Poller() as bell:
             await test(bell)
 
     trio.run(run, clock=clock)
@@ -47,7 +45,7 @@ def in_trio(
 def test_ring_before_the_wait_is_returned_once_in_order() -> None:
     one, two = Silent(), Silent()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         for channel in (one, two, one):
             bell.ring(channel)
         assert await bell.wait(math.inf) == [one, two]
@@ -59,7 +57,7 @@ def test_ring_before_the_wait_is_returned_once_in_order() -> None:
 def test_ring_during_the_wait_wakes_the_waiting_task() -> None:
     one = Silent()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         async def ring() -> None:
             await wait_all_tasks_blocked()
             bell.ring(one)
@@ -72,7 +70,7 @@ def test_ring_during_the_wait_wakes_the_waiting_task() -> None:
 
 
 def test_ring_without_a_channel_wakes_with_an_empty_list() -> None:
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         async def ring() -> None:
             await wait_all_tasks_blocked()
             bell.ring()
@@ -89,7 +87,7 @@ def test_ring_without_a_channel_wakes_with_an_empty_list() -> None:
 def test_rings_from_threads_are_all_heard() -> None:
     channels = [Silent() for _ in range(200)]
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         def ring(mine: list[Silent]) -> None:
             for channel in mine:
                 bell.ring(channel)
@@ -111,7 +109,7 @@ def test_ring_from_a_thread_for_each_wait_is_never_lost() -> None:
     one = Silent()
     rounds = 500
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         heard = threading.Semaphore(0)
 
         def ring() -> None:
@@ -133,7 +131,7 @@ def test_ring_from_a_thread_for_each_wait_is_never_lost() -> None:
 def test_ring_while_a_wait_is_cancelled_is_in_the_next() -> None:
     one = Silent()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         with trio.CancelScope() as scope:
             scope.cancel()
             bell.ring(one)
@@ -145,7 +143,7 @@ def test_ring_while_a_wait_is_cancelled_is_in_the_next() -> None:
 
 
 def test_wait_on_virtual_time_jumps_to_its_deadline() -> None:
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         start = trio.current_time()
         assert await bell.wait(start + 5) == []
         assert trio.current_time() - start == pytest.approx(5)
@@ -163,11 +161,11 @@ def test_wait_goes_by_its_own_deadline_whatever_the_one_before_was(
 ) -> None:
     one = Silent()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         start = trio.current_time()
 
         async def ring() -> None:
-            with Doorbell() as clock:
+            with Poller() as clock:
                 for at in (1, 8):
                     assert await clock.wait(start + at) == []
                     bell.ring(one)
@@ -184,9 +182,9 @@ def test_wait_goes_by_its_own_deadline_whatever_the_one_before_was(
 
 
 def test_doorbell_when_closed_leaves_no_task_behind() -> None:
-    async def test(_: Doorbell) -> None:
+    async def test(_: Poller) -> None:
         before = trio.lowlevel.current_statistics().tasks_living
-        with Doorbell() as bell:
+        with Poller() as bell:
             assert await bell.wait(trio.current_time() + 0.01) == []
             assert trio.lowlevel.current_statistics().tasks_living == before + 1
         await wait_all_tasks_blocked()
@@ -198,7 +196,7 @@ def test_doorbell_when_closed_leaves_no_task_behind() -> None:
 def test_wait_after_its_deadline_returns_at_once_and_still_sees_what_rang() -> None:
     one = Silent()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         assert await bell.wait(-math.inf) == []
         bell.ring(one)
         assert await bell.wait(-math.inf) == [one]
@@ -209,7 +207,7 @@ def test_wait_after_its_deadline_returns_at_once_and_still_sees_what_rang() -> N
 def test_wait_that_returns_at_once_lets_other_tasks_run() -> None:
     one = Silent()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         others = 0
 
         async def other() -> None:
@@ -232,7 +230,7 @@ def test_socket_with_data_rings_until_it_is_read() -> None:
     one = Silent()
     near, far = socket.socketpair()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         near.setblocking(False)
         bell.watch_channel(near, one, lambda: None)
         far.send(b"x")
@@ -252,7 +250,7 @@ def test_socket_with_data_during_the_wait_is_in_what_that_wait_returns() -> None
     one = Silent()
     near, far = socket.socketpair()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         async def send() -> None:
             await wait_all_tasks_blocked()
             far.send(b"x")
@@ -273,7 +271,7 @@ def test_socket_with_room_is_flushed_only_while_that_is_wanted() -> None:
     near, far = socket.socketpair()
     flushed: list[int] = []
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         def flush() -> None:
             flushed.append(1)
             bell.want_writable(near, False)
@@ -299,7 +297,7 @@ def test_doorbell_when_closed_leaves_no_descriptor_open() -> None:
         return len(os.listdir("/dev/fd"))
 
     before = open_descriptors()
-    bell = Doorbell()
+    bell = Poller()
     bell.ring(cast("Channel", Silent()))
     bell.close()
     bell.close()
@@ -310,7 +308,7 @@ def test_doorbell_when_closed_leaves_no_descriptor_open() -> None:
 def test_patient_wait_returns_what_comes_soon_and_hears_a_ring_from_a_thread() -> None:
     channel = Silent()
 
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         bell.patience_s = 5.0
         thread = threading.Timer(0.01, bell.ring, (channel,))
         thread.start()
@@ -324,7 +322,7 @@ def test_patient_wait_returns_what_comes_soon_and_hears_a_ring_from_a_thread() -
 
 
 def test_patient_doorbell_that_is_always_rung_lets_other_tasks_run_now_and_then() -> None:
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         bell.patience_s = 0.001
         ran = trio.Event()
         async with trio.open_nursery() as nursery:
@@ -337,7 +335,7 @@ def test_patient_doorbell_that_is_always_rung_lets_other_tasks_run_now_and_then(
 
 
 def test_doorbell_has_no_patience_while_a_channel_is_open_that_tasks_must_serve() -> None:
-    async def test(bell: Doorbell) -> None:
+    async def test(bell: Poller) -> None:
         async def carry(channel: Silent) -> None:
             bell.ring(channel)
 

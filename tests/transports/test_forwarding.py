@@ -7,7 +7,7 @@ import math
 import pytest
 import trio
 
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import Channel
 from transports.forwarded_for import Forwarders
 from transports.websocket import WebSocketTransport
@@ -44,7 +44,7 @@ def test_origin_is_what_the_last_proxy_that_is_named_saw(
 async def test_channel_behind_a_named_proxy_has_the_address_of_the_client(named: list[str]) -> None:
     accepted: list[Channel] = []
     transport = WebSocketTransport(forwarders=Forwarders(named))
-    with Doorbell() as bell:
+    with Poller() as bell:
 
         def accept(channel: Channel) -> None:
             accepted.append(channel)

@@ -19,7 +19,7 @@ from trio.testing import MockClock
 from paxos.core.ids import Voter
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Rejected, Welcome
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.runtime import connections
 from paxos.runtime.connections import (
     ClientDown,
@@ -57,7 +57,7 @@ class Node:
         options: NodeOptions | None = None,
         url: str = "",
     ) -> None:
-        self.bell = Doorbell()
+        self.bell = Poller()
         self.events: list[LinkEvent] = []
         self.frames: list[tuple[Origin, bytes]] = []
         self.url = url or MEMBERS[node].url
@@ -73,7 +73,7 @@ class Node:
             identity=Identity(CLUSTER, node, 100 + node),
             boot=boot or node,
             members=world.members,
-            doorbell=self.bell,
+            poller=self.bell,
             transport_for=transport_for,
             rng=random.Random(node),
             options=options or NodeOptions(),
@@ -111,7 +111,7 @@ class Node:
 class Stranger:
     """One raw channel to a node, in the hands of the test."""
 
-    def __init__(self, channel: Channel, bell: Doorbell) -> None:
+    def __init__(self, channel: Channel, bell: Poller) -> None:
         self.channel = channel
         self.bell = bell
         bell.ring(channel)
@@ -154,7 +154,7 @@ class World:
         self.network = MemoryNetwork()
         self.members = dict(MEMBERS)
         self._nursery = nursery
-        self._bells: list[Doorbell] = []
+        self._bells: list[Poller] = []
 
     async def node(
         self, node: int, boot: int = 0, options: NodeOptions | None = None, url: str = ""
@@ -164,7 +164,7 @@ class World:
         return started
 
     async def stranger(self, to: str = "n1", name: str = "stranger") -> Stranger:
-        bell = Doorbell()
+        bell = Poller()
         self._bells.append(bell)
         channel = await self.network.transport(name).connect(f"memory://{to}", bell, self._nursery)
         return Stranger(channel, bell)
@@ -573,7 +573,7 @@ def test_attempts_at_a_peer_that_refuses_back_off_further_than_at_one_that_is_aw
     attempts: list[float],
 ) -> None:
     async def test(world: World) -> None:
-        bell = Doorbell()
+        bell = Poller()
 
         def refuse(channel: Channel) -> None:
             channel.send_nowait([handshake.encode(Rejected("not you"))])
@@ -602,7 +602,7 @@ def test_attempts_at_a_peer_that_refuses_back_off_further_than_at_one_that_is_aw
 )
 def test_answer_of_another_than_the_dialled_is_not_believed(answer: bytes, says: str) -> None:
     async def test(world: World) -> None:
-        bell = Doorbell()
+        bell = Poller()
 
         def accept(channel: Channel) -> None:
             channel.send_nowait([answer, b"a message"])
@@ -625,7 +625,7 @@ def test_frames_that_came_before_the_dialler_knew_the_channel_are_not_overlooked
     connect = MemoryTransport.connect
 
     async def slow(
-        self: MemoryTransport, url: str, doorbell: Doorbell, nursery: trio.Nursery
+        self: MemoryTransport, url: str, doorbell: Poller, nursery: trio.Nursery
     ) -> Channel:
         channel = await connect(self, url, doorbell, nursery)
         # As with a WebSocket, whose tasks run before the caller does: its ring goes to nobody.
@@ -633,7 +633,7 @@ def test_frames_that_came_before_the_dialler_knew_the_channel_are_not_overlooked
         return channel
 
     async def test(world: World) -> None:
-        bell = Doorbell()
+        bell = Poller()
 
         def accept(channel: Channel) -> None:
             channel.send_nowait([handshake.encode(Welcome(CLUSTER, 1, 101, 5)), b"early"])

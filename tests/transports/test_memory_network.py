@@ -6,12 +6,12 @@ import outcome
 import pytest
 import trio
 
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, TransportError
 from transports.memory import DEFAULT_NETWORK, MemoryNetwork, MemoryTransport
 
 
-async def _connect(network: MemoryNetwork, dialler: str, bell: Doorbell) -> Channel:
+async def _connect(network: MemoryNetwork, dialler: str, bell: Poller) -> Channel:
     async with trio.open_nursery() as nursery:
         attempt = await outcome.acapture(
             network.transport(dialler).connect, "memory://hub", bell, nursery
@@ -22,7 +22,7 @@ async def _connect(network: MemoryNetwork, dialler: str, bell: Doorbell) -> Chan
 def test_cut_between_two_names_closes_both_ends_and_no_other_channel() -> None:
     async def run() -> None:
         network, accepted = MemoryNetwork(), list[Channel]()
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with network.transport("hub").listen("memory://hub", bell, accepted.append):
                 one = await _connect(network, "one", bell)
                 two = await _connect(network, "two", bell)
@@ -42,7 +42,7 @@ def test_cut_between_two_names_closes_both_ends_and_no_other_channel() -> None:
 def test_connect_over_a_cut_link_fails_until_it_is_healed() -> None:
     async def run() -> None:
         network = MemoryNetwork()
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with network.transport("hub").listen("memory://hub", bell, lambda _: None):
                 network.cut("one", "hub")
                 with pytest.raises(TransportError, match="the link is cut"):
@@ -56,7 +56,7 @@ def test_connect_over_a_cut_link_fails_until_it_is_healed() -> None:
 
 def test_names_on_one_network_are_unknown_on_another() -> None:
     async def run() -> None:
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with (
                 MemoryNetwork().transport("hub").listen("memory://hub", bell, lambda _: None)
             ):
@@ -68,7 +68,7 @@ def test_names_on_one_network_are_unknown_on_another() -> None:
 
 def test_transport_without_a_network_uses_the_one_of_the_process() -> None:
     async def run() -> None:
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with MemoryTransport().listen("memory://hub", bell, lambda _: None):
                 assert not (await _connect(DEFAULT_NETWORK, "one", bell)).closed
 

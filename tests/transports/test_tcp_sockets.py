@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import trio
 
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from transports import tcp
 from transports.framing import wrap
@@ -25,7 +25,7 @@ from transports.tcp import TcpTransport
 class Listening:
     """A transport that listens, and the channels it accepted."""
 
-    def __init__(self, bell: Doorbell, accepted: list[Channel], port: int) -> None:
+    def __init__(self, bell: Poller, accepted: list[Channel], port: int) -> None:
         self.bell = bell
         self.accepted = accepted
         self.port = port
@@ -55,7 +55,7 @@ class Listening:
 @contextlib.asynccontextmanager
 async def listening() -> AsyncGenerator[Listening, None]:
     accepted: list[Channel] = []
-    with Doorbell() as bell:
+    with Poller() as bell:
         async with TcpTransport().listen("tcp://127.0.0.1:0", bell, accepted.append) as url:
             yield Listening(bell, accepted, int(url.rpartition(":")[2]))
 
@@ -235,7 +235,7 @@ def test_connecting_to_a_host_that_never_answers_is_given_up(
         await trio.sleep_forever()
 
     async def run() -> None:
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with trio.open_nursery() as nursery:
                 with pytest.raises(TransportError, match=r"^tcp://192\.0\.2\.1:7001: no answer"):
                     await TcpTransport().connect("tcp://192.0.2.1:7001", bell, nursery)
@@ -253,7 +253,7 @@ def test_connecting_to_a_host_that_never_answers_is_given_up(
 )
 def test_listening_where_it_cannot_be_says_what_to_do(url: str, says: str) -> None:
     async def run() -> None:
-        with Doorbell() as bell, pytest.raises(TransportError) as caught:
+        with Poller() as bell, pytest.raises(TransportError) as caught:
             async with TcpTransport().listen(url, bell, Channel.close):
                 raise AssertionError("it listens")
         assert url in str(caught.value)

@@ -29,7 +29,7 @@ from paxos.net.handshake import (
     encode,
 )
 from paxos.net.peer_identity import Role
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.security import credentials as credentials_module
 from paxos.security.credentials import Credentials
 from paxos.transport import Channel, ChannelClosed, Proven, Transport, TransportError
@@ -110,7 +110,7 @@ def transport(scheme: str, credentials: Any) -> Transport:
 class Side:
     """A doorbell that is answered all the time, as a node does, and what came by it."""
 
-    def __init__(self, bell: Doorbell, nursery: trio.Nursery) -> None:
+    def __init__(self, bell: Poller, nursery: trio.Nursery) -> None:
         self.bell = bell
         self.nursery = nursery
         self.url = ""
@@ -163,7 +163,7 @@ class Side:
 @asynccontextmanager
 async def sides(scheme: str, credentials: Any) -> AsyncGenerator[tuple[Side, Side], None]:
     """One side that listens, and one that may dial it."""
-    with Doorbell() as far_bell, Doorbell() as near_bell:
+    with Poller() as far_bell, Poller() as near_bell:
         async with trio.open_nursery() as nursery:
             far, near = Side(far_bell, nursery), Side(near_bell, nursery)
             there = transport(scheme, credentials)
@@ -404,7 +404,7 @@ def test_frames_in_pieces_of_any_size_arrive_whole(certificates: Certificates) -
 def test_url_that_needs_certificates_without_any_says_where_they_are_named(scheme: str) -> None:
     async def listen() -> None:
         url = f"{scheme}://127.0.0.1:0"
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with transports.transport_for(url).listen(url, bell, lambda _: None):
                 pass
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import transports
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import Channel, TransportError
 from tests.transports.connect_proxy import LOGIN, connect_proxy
 from transports.address import Address
@@ -26,7 +26,7 @@ def _no_other_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
 async def echoed(listen: str, dial: str, named: Callable[[str], dict[str, Any]]) -> list[str]:
     """Send a frame through a proxy and back; return where the proxy was asked to connect."""
     accepted: list[Channel] = []
-    with Doorbell() as bell:
+    with Poller() as bell:
 
         def accept(channel: Channel) -> None:
             accepted.append(channel)
@@ -61,7 +61,7 @@ async def test_frames_go_through_the_proxy_that_is_named(scheme: str) -> None:
 
 
 async def test_this_machine_is_dialled_directly() -> None:
-    with Doorbell() as bell:
+    with Poller() as bell:
         plain = transports.transport_for("tcp://127.0.0.1:0")
         async with (
             plain.listen("tcp://127.0.0.1:0", bell, lambda _: None) as url,
@@ -88,7 +88,7 @@ async def test_proxy_that_refuses_is_named_without_its_password(answer: bytes, t
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     places = {"node-1.invalid:7001": listener.socket.getsockname()[1]}
     async with listener, connect_proxy(places, answer) as proxy:
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with trio.open_nursery() as nursery:
                 with pytest.raises(TransportError) as caught:
                     await transports.transport_for(url, proxy=proxy.url).connect(url, bell, nursery)
@@ -101,7 +101,7 @@ async def test_proxy_that_refuses_is_named_without_its_password(answer: bytes, t
 async def test_proxy_that_wants_a_password_says_so() -> None:
     url = "tcp://node-1.invalid:7001"
     async with connect_proxy({}) as proxy:
-        with Doorbell() as bell:
+        with Poller() as bell:
             async with trio.open_nursery() as nursery:
                 for login, told in (("", "none is given"), ("edge-7:wrong@", "refused")):
                     named = f"http://{login}{proxy.url.partition('@')[2]}"
@@ -134,7 +134,7 @@ def test_proxy_that_makes_no_sense_is_refused_without_its_password(
 @pytest.mark.parametrize("host", ["b\xfccher.example", "no host"])
 async def test_host_that_no_proxy_can_be_asked_for_is_refused(host: str) -> None:
     url = f"tcp://{host}:7001"
-    with Doorbell() as bell:
+    with Poller() as bell:
         async with connect_proxy({}) as proxy, trio.open_nursery() as nursery:
             with pytest.raises(TransportError, match="no host is called so"):
                 await transports.transport_for(url, proxy=proxy.url).connect(url, bell, nursery)

@@ -8,14 +8,14 @@ from itertools import count
 import pytest
 from trio.testing import trio_test
 
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.testing.transport_suite import TransportSuite
 from paxos.transport import Channel, TransportError
 from transports.unix import UnixTransport
 
 
 async def listen(url):
-    with Doorbell() as bell:
+    with Poller() as bell:
         async with UnixTransport().listen(url, bell, Channel.close):
             pass
 

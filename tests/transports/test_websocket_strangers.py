@@ -15,7 +15,7 @@ import trio_websocket
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.transport import Channel, ChannelClosed, FrameInvalid, TransportError
 from transports import websocket
 from transports.framing import wrap
@@ -30,7 +30,7 @@ UPGRADE = (
 class Listening:
     """A transport that listens, and the channels it accepted."""
 
-    def __init__(self, bell: Doorbell, accepted: list[Channel], url: str) -> None:
+    def __init__(self, bell: Poller, accepted: list[Channel], url: str) -> None:
         self.bell = bell
         self.accepted = accepted
         self.url = url
@@ -66,7 +66,7 @@ class Listening:
 @contextlib.asynccontextmanager
 async def listening() -> AsyncGenerator[Listening, None]:
     accepted: list[Channel] = []
-    with Doorbell() as bell:
+    with Poller() as bell:
 
         def accept(channel: Channel) -> None:
             accepted.append(channel)
@@ -210,7 +210,7 @@ def test_web_page_is_let_in_only_where_its_origin_is_allowed(
     async def run() -> None:
         accepted: list[Channel] = []
         transport = WebSocketTransport(origins=["https://console.example/"])
-        with trio.fail_after(20), Doorbell() as bell:
+        with trio.fail_after(20), Poller() as bell:
             async with transport.listen("ws://127.0.0.1:0", bell, accepted.append) as url:
                 assert await status_for(urlsplit(url).port or 0, *headers) == status
                 while status == 101 and not accepted:
@@ -256,7 +256,7 @@ def refusal(answer: bytes) -> str:
     async def run() -> str:
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         url = f"ws://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
-        with Doorbell() as bell, trio.fail_after(10):
+        with Poller() as bell, trio.fail_after(10):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(trio.serve_listeners, serve, listeners)
                 with pytest.raises(TransportError) as caught:
@@ -270,7 +270,7 @@ def refusal(answer: bytes) -> str:
 
 def test_leaving_with_open_channels_takes_no_time_and_tells_the_other_side() -> None:
     async def run() -> None:
-        with trio.fail_after(10), Doorbell() as bell:
+        with trio.fail_after(10), Poller() as bell:
             async with trio.open_nursery() as nursery:
                 async with listening() as there:
                     near = await WebSocketTransport().connect(there.url, bell, nursery)

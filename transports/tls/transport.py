@@ -30,7 +30,7 @@ from transports.tls.stream import introduce, watch_certificates
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
-    from paxos.net.poller import Doorbell
+    from paxos.net.poller import Poller
     from paxos.security.credentials import Credentials
 
 READ_BYTES = 64 * 1024
@@ -53,7 +53,7 @@ class TlsChannel(TcpChannel):
         self,
         sock: socket.socket,
         session: Session,
-        doorbell: Doorbell,
+        doorbell: Poller,
         buffer: bytearray,
         frame_bytes_max: int,
     ) -> None:
@@ -86,13 +86,13 @@ class TlsChannel(TcpChannel):
         if not frames:
             self._raise_fault()
         if self._cutter.fault or self._ended or length == len(self._buffer):
-            self._doorbell.ring(self)  # the rest on the next pass
+            self._poller.ring(self)  # the rest on the next pass
         return self._session.believe(self, frames)
 
     def expel(self, why: str) -> None:
         """End it because the other side's certificate counts no more. It rings."""
         self._ended = why
-        self._doorbell.ring(self)
+        self._poller.ring(self)
 
     def _read(self) -> None:
         try:
@@ -162,7 +162,7 @@ class TlsTransport:
         self._frame_bytes_max = frame_bytes_max
         self._buffer = bytearray(READ_BYTES)
 
-    async def connect(self, url: str, doorbell: Doorbell, nursery: trio.Nursery) -> Channel:
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See the port."""
         where = address.parse(url, *self.schemes)
         session = Session(self._credentials, listening=False)
@@ -176,14 +176,14 @@ class TlsTransport:
         return self._channel(sock, session, doorbell)
 
     def listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
         """See the port. Who is refused is told why, and so is the log."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
     async def _listen(
-        self, url: str, doorbell: Doorbell, accept: Callable[[Channel], None]
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
         bound = address.bound_url("tls", listener)
@@ -204,5 +204,5 @@ class TlsTransport:
             yield bound
             nursery.cancel_scope.cancel()
 
-    def _channel(self, sock: socket.socket, session: Session, doorbell: Doorbell) -> TlsChannel:
+    def _channel(self, sock: socket.socket, session: Session, doorbell: Poller) -> TlsChannel:
         return TlsChannel(sock, session, doorbell, self._buffer, self._frame_bytes_max)

@@ -20,7 +20,7 @@ from paxos.core.messages import ClientAnswer, ClientMessage, StatusAnswer
 from paxos.exception_groups import plain_errors
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Welcome
-from paxos.net.poller import Doorbell
+from paxos.net.poller import Poller
 from paxos.net.status import NEWS
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
@@ -50,13 +50,13 @@ async def conversing(
     Raises:
         ConversationFailed: It could not be reached, or refused.
     """
-    with plain_errors(), Doorbell() as doorbell:
+    with plain_errors(), Poller() as poller:
         async with trio.open_nursery() as nursery:
             try:
-                channel = await transport_for(url).connect(url, doorbell, nursery)
+                channel = await transport_for(url).connect(url, poller, nursery)
             except TransportError as error:
                 raise ConversationFailed(str(error)) from error
-            conversation = Conversation(channel, doorbell)
+            conversation = Conversation(channel, poller)
             try:
                 await conversation.greet(cluster)
                 yield conversation
@@ -68,9 +68,9 @@ async def conversing(
 class Conversation:
     """An open connection. Made by ``conversing``; for one task at a time."""
 
-    def __init__(self, channel: Channel, doorbell: Doorbell) -> None:
+    def __init__(self, channel: Channel, poller: Poller) -> None:
         self._channel = channel
-        self._doorbell = doorbell
+        self._poller = poller
         self._frames: list[bytes] = []
         self.members: Mapping[NodeId, str] = {}
         """URL by node id, as the node said."""
@@ -79,7 +79,7 @@ class Conversation:
         """Say who is asking, and hear who answers."""
         # Nodes keep places for clients that name this feature: what operators ask comes so.
         self._send(handshake.encode(Hello(cluster, Kind.CLIENT, feature=FEATURE_MEMBERSHIP)))
-        self._doorbell.ring(self._channel)
+        self._poller.ring(self._channel)
         try:
             welcome: Welcome = handshake.decode_answer(await self._frame())
         except (handshake.HandshakeRefused, handshake.HandshakeInvalid) as error:
@@ -122,7 +122,7 @@ class Conversation:
     async def _frame(self) -> bytes:
         try:
             while not self._frames:
-                await self._doorbell.wait(math.inf)
+                await self._poller.wait(math.inf)
                 self._frames = self._channel.receive_nowait()
         except ChannelClosed as error:
             raise ConversationFailed(str(error)) from error
