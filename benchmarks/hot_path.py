@@ -241,7 +241,7 @@ class PassingNode(Node):
                 self._known_clients.add(client)
                 links.events.append(ClientUp(client))
         self._due = self._replica.next_deadline()
-        self._pass(cast("list[Channel]", arrived))
+        self._iterate(cast("list[Channel]", arrived))
         self._snapshots.step()
         # What the node's other tasks would do by now.
         written = self._writer.written_bytes

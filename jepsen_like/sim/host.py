@@ -21,11 +21,11 @@ from paxos.core.effects import Send
 from paxos.core.events import DiskFull, Event
 from paxos.core.ids import Voter
 from paxos.core.records import Record
-from paxos.core.step_order import Passes
+from paxos.core.step_order import StepOrder
 from paxos.storage.base import StorageFailed
 
 
-class Machine(Passes, ABC):
+class Machine(StepOrder, ABC):
     """What one node runs on, over all its lives.
 
     Args:
@@ -131,7 +131,7 @@ class Machine(Passes, ABC):
 
     def _let_all_leave(self) -> None:
         """Go on as long as what a write has released leads to another."""
-        while self._let_leave():
+        while self._send_and_write():
             pass
 
     def _synced(self, life: int) -> None:

@@ -380,7 +380,7 @@ class SimNode(Machine):
     def _pass(self) -> None:
         if not self.up or self.paused or (self._syncing and self._inline_sync):
             return
-        if self._make_pass():
+        if self._run_iteration():
             self._let_all_leave()
         self._plan_wake(self.replica.next_deadline())
 

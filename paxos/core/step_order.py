@@ -36,7 +36,7 @@ from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.messages import ClientAnswer, PeerMessage
 
 
-class Passes:
+class StepOrder:
     """A node, as far as it makes passes.
 
     Args:
@@ -73,13 +73,13 @@ class Passes:
         self._now = now
         self._to_self: deque[PeerMessage] = deque()
 
-    def _make_pass(self) -> bool:
+    def _run_iteration(self) -> bool:
         """Make one pass. Return whether a write released something: then another may follow."""
         self._take_arrived()
         self._take_deadline()
-        return self._let_leave()
+        return self._send_and_write()
 
-    def _let_leave(self) -> bool:
+    def _send_and_write(self) -> bool:
         """Send, write, and send what waited for a write. Return whether anything had."""
         self._flush()
         self._apply(True)

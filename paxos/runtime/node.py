@@ -73,7 +73,7 @@ from paxos.core.reads.staleness import Ages
 from paxos.core.records import PeerLogRecord
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
 from paxos.core.state_machine import StateMachine
-from paxos.core.step_order import Passes
+from paxos.core.step_order import StepOrder
 from paxos.errors import NoReplicaReachable
 from paxos.exception_groups import plain_errors
 from paxos.logging import setup as log_setup
@@ -212,7 +212,7 @@ def _disk_for(setup: NodeSetup, poller: Poller) -> Disk:
     return InlineDisk(setup.storage)
 
 
-class Node(Passes):
+class Node(StepOrder):
     """A replica on a real clock, disk and network. Made by ``running``."""
 
     client: Client
@@ -490,7 +490,7 @@ class Node(Passes):
                 wake = self._due
                 if self._large.queues or self._replica.backpressure.deferred:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
-                self._pass(await self._poller.wait(wake))
+                self._iterate(await self._poller.wait(wake))
         except StatesDiffer as error:
             self._look_for_troubles()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
@@ -502,9 +502,9 @@ class Node(Passes):
 
     # --- a pass -----------------------------------------------------------------------------------
 
-    def _pass(self, channels: Sequence[Channel]) -> None:
+    def _iterate(self, channels: Sequence[Channel]) -> None:
         self._taken = self._links.take(channels)
-        self._make_pass()
+        self._run_iteration()
         self._room.look()
         if self._findings:
             self._look_for_mending()

@@ -61,7 +61,7 @@ from paxos.core.records import AcceptedRecord, DecidedRecord, Record, replay
 from paxos.core.replica import ALL_ROLES, Replica, Role
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
-from paxos.core.step_order import Passes
+from paxos.core.step_order import StepOrder
 
 Machines = Mapping[str, StateMachine]
 
@@ -362,7 +362,7 @@ class Stepped:
         self.log[node].extend(persist.records)
 
 
-class _Node(Passes):
+class _Node(StepOrder):
     """One life of a node: it makes the passes of the node that ships, one for each event."""
 
     def __init__(self, cluster: Stepped, node: NodeId) -> None:
@@ -375,11 +375,11 @@ class _Node(Passes):
 
     def take(self, event: Event) -> None:
         self._arrived.append(event)
-        if self._make_pass():
+        if self._run_iteration():
             self.let_all_leave()
 
     def let_all_leave(self) -> None:
-        while self._let_leave():
+        while self._send_and_write():
             pass
 
     def _react(self, event: Event, now: Instant) -> list[Effect]:

@@ -7,13 +7,13 @@ from paxos.core.effects import Compact, Effect, Persist, Reply, Send
 from paxos.core.events import DeadlinePassed, DiskFull, Event, Received, Submitted
 from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.messages import CatchUp, ClientAnswer, Redirect, TakeOver
-from paxos.core.step_order import Passes
+from paxos.core.step_order import StepOrder
 
 ME, PEER = Voter(1, 101), Voter(2, 102)
 ASK, VOTE = CatchUp(7), TakeOver(Ballot(1, 1))
 
 
-class Noted(Passes):
+class Noted(StepOrder):
     """A node that notes what it does, around a replica that does as it is told."""
 
     def __init__(self, wants: dict[type, list[Effect]], durable: bool = True) -> None:
@@ -44,7 +44,7 @@ class Noted(Passes):
 
     def make_pass(self, *events: Event) -> bool:
         self.arrived = list(events)
-        return self._make_pass()
+        return self._run_iteration()
 
     def _read_clocks(self) -> Instant:
         self.did.append("reads clocks")
