@@ -32,7 +32,7 @@ from paxos.core.replica import Replica
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.net.poller import Poller
-from paxos.runtime.connections import ClientUp, LinkEvent, Links, Member, PeerUp, Taken
+from paxos.runtime.connections import ClientUp, ConnectionEvent, Connections, Member, PeerUp, Taken
 from paxos.runtime.disk_space import RESERVE_EVERY_BYTES
 from paxos.runtime.node import Node, NodeSetup
 from paxos.runtime.recovery import recover
@@ -70,12 +70,12 @@ _NOWHERE = cast("Channel", None)
 """What arrives here came on no channel."""
 
 
-class _Wires(Links):
+class _Wires(Connections):
     """Links without sockets: what arrives is given to a pass, and what leaves is kept."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.events: list[LinkEvent] = []
+        self.events: list[ConnectionEvent] = []
         self.to_peers: dict[NodeId, list[bytes]] = {}
         self.to_clients: dict[ClientId, list[bytes]] = {}
 
@@ -86,7 +86,7 @@ class _Wires(Links):
         """Take each for what has arrived, not for where."""
         return list(cast("Iterable[Taken]", channels))
 
-    def take_events(self) -> list[LinkEvent]:
+    def take_events(self) -> list[ConnectionEvent]:
         events, self.events = self.events, []
         return events
 
@@ -103,7 +103,7 @@ class _Snapshots(SnapshotTasks):
     """Snapshots that are saved a piece at a time by whoever calls ``step``, not by a task."""
 
     def __init__(
-        self, setup: NodeSetup, links: Links, tell: Tell, ring: Callable[[], None]
+        self, setup: NodeSetup, links: Connections, tell: Tell, ring: Callable[[], None]
     ) -> None:
         node = setup.identity.node
         super().__init__(setup.storage, setup.options, setup.limits, node, links, tell, ring)
@@ -158,7 +158,7 @@ class PassingNode(Node):
         now: What its clocks show.
     """
 
-    _links: _Wires
+    _connections: _Wires
     _snapshots: _Snapshots
 
     def __init__(
@@ -178,12 +178,12 @@ class PassingNode(Node):
             node_status=node_status,
         )
         super().__init__(setup, recover(storage, setup.identity), _Silent())
-        self._links.events += [PeerUp(each, FEATURE) for each in VOTERS if each != self._me]
+        self._connections.events += [PeerUp(each, FEATURE) for each in VOTERS if each != self._me]
         storage.reserve()
         self._reserved_at = 0
         self._known_clients: set[ClientId] = set()
 
-    def _make_links(self, machines: Mapping[str, StateMachine]) -> _Wires:
+    def _make_connections(self, machines: Mapping[str, StateMachine]) -> _Wires:
         return _Wires(
             identity=self._setup.identity,
             boot=self._me.node,
@@ -196,7 +196,7 @@ class PassingNode(Node):
         )
 
     def _make_snapshots(self) -> _Snapshots:
-        return _Snapshots(self._setup, self._links, self._tell, self._poller.ring)
+        return _Snapshots(self._setup, self._connections, self._tell, self._poller.ring)
 
     def _read_clocks(self) -> Instant:
         return self.now
@@ -209,12 +209,12 @@ class PassingNode(Node):
     @property
     def to_peers(self) -> dict[NodeId, list[bytes]]:
         """Frames of the last pass, by node."""
-        return self._links.to_peers
+        return self._connections.to_peers
 
     @property
     def to_clients(self) -> dict[ClientId, list[bytes]]:
         """Frames of the last pass, by client."""
-        return self._links.to_clients
+        return self._connections.to_clients
 
     @property
     def saving(self) -> bool:
@@ -232,7 +232,7 @@ class PassingNode(Node):
         peers: Iterable[tuple[Voter, bytes]] = (),
     ) -> None:
         """Make a pass with frames that arrived together, each on a connection of its own."""
-        links = self._links
+        links = self._connections
         links.to_peers, links.to_clients = {}, {}
         arrived = [Taken(_NOWHERE, peer, [frame]) for peer, frame in peers]
         for client, frame in clients:

@@ -158,7 +158,7 @@ class PeerWentBack:
     peer: Voter
 
 
-LinkEvent = PeerUp | PeerDown | ClientUp | ClientDown | WentBack | PeerWentBack
+ConnectionEvent = PeerUp | PeerDown | ClientUp | ClientDown | WentBack | PeerWentBack
 
 
 class Taken(NamedTuple):
@@ -170,7 +170,7 @@ class Taken(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class PeerLink:
+class PeerConnection:
     """One peer, as this node's connection to it stands.
 
     Attributes:
@@ -191,15 +191,15 @@ class PeerLink:
 
 
 @dataclass(frozen=True, slots=True)
-class LinksStatus:
+class ConnectionsStatus:
     """All connections of a node at one moment."""
 
-    peers: tuple[PeerLink, ...]
+    peers: tuple[PeerConnection, ...]
     clients: int
     frames_bad: int
 
 
-class _Link:
+class _Connection:
     """One open channel and what is known of its other end."""
 
     __slots__ = (
@@ -252,7 +252,7 @@ def _party_of(channel: Channel) -> str:
     return host_of(channel.remote)
 
 
-class Links:
+class Connections:
     """Every connection of one node.
 
     Args:
@@ -324,23 +324,25 @@ class Links:
         self._repeats = Repeats(self._log)
         self._silence_s = SILENCE_TIMEOUTS * election_timeout_s
 
-        self._links: dict[Channel, _Link] = {}
+        self._connections: dict[Channel, _Connection] = {}
         """Every open channel."""
-        self._peers: dict[NodeId, _Link] = {}
-        """The one link to each connected peer; a subset of ``_links``."""
-        self._clients: dict[ClientId, _Link] = {}
-        """The link of each client; a subset of ``_links``."""
-        self._greetings = Places[_Link](GREETINGS_MAX)
+        self._peers: dict[NodeId, _Connection] = {}
+        """The one link to each connected peer; a subset of ``_connections``."""
+        self._clients: dict[ClientId, _Connection] = {}
+        """The link of each client; a subset of ``_connections``."""
+        self._greetings = Places[_Connection](GREETINGS_MAX)
         """Who has not said yet who it is, and dialled this node."""
         self._clients_seen = 0
         self._operators = 0
         """How many of the clients are operators."""
-        self._unfinished = Unfinished[_Link](
-            options.unfinished_bytes_max, options.frame_timeout_s, lambda link: link.party
+        self._unfinished = Unfinished[_Connection](
+            options.unfinished_bytes_max,
+            options.frame_timeout_s,
+            lambda connection: connection.party,
         )
         self._now = 0.0
         """When the present pass began."""
-        self._events: list[LinkEvent] = []
+        self._events: list[ConnectionEvent] = []
         self._dropped: dict[NodeId, int] = {}
         self._trouble: dict[NodeId, str] = {}
         self._notes: dict[NodeId, str] = {}
@@ -371,8 +373,8 @@ class Links:
                 nursery.start_soon(self._watch_silence)
                 task_status.started(bound)
         finally:
-            for link in list(self._links.values()):
-                self._drop(link, "this node stops")
+            for connection in list(self._connections.values()):
+                self._drop(connection, "this node stops")
 
     async def listen(
         self, url: str, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
@@ -405,16 +407,16 @@ class Links:
         pause_s = RETRY_FIRST_S
         with scope:
             while True:
-                link = await self._dial(peer, self._hello(peer), nursery)
-                if link is not None:
-                    await link.gone.wait()
-                if link is not None and link.origin is not None:
+                connection = await self._dial(peer, self._hello(peer), nursery)
+                if connection is not None:
+                    await connection.gone.wait()
+                if connection is not None and connection.origin is not None:
                     pause_s = RETRY_FIRST_S
                 await trio.sleep(pause_s * self._rng.uniform(0.5, 1.0))
-                refused = link is not None and link.origin is None
+                refused = connection is not None and connection.origin is None
                 pause_s = min(2 * pause_s, RETRY_REFUSED_MAX_S if refused else RETRY_MAX_S)
 
-    async def _dial(self, peer: Voter, hello: Hello, nursery: trio.Nursery) -> _Link | None:
+    async def _dial(self, peer: Voter, hello: Hello, nursery: trio.Nursery) -> _Connection | None:
         member = self._members.get(peer.node)
         if member is None:
             return None  # left a moment ago
@@ -424,13 +426,13 @@ class Links:
         except TransportError as error:
             self._note_trouble(peer.node, str(error))
             return None
-        link = self._open(channel, peer)
-        link.said = hello
+        connection = self._open(channel, peer)
+        connection.said = hello
         try:
             channel.send_nowait([handshake.encode(hello)])
         except ChannelClosed as error:
-            self._drop(link, str(error))
-        return link
+            self._drop(connection, str(error))
+        return connection
 
     async def _watch_silence(self) -> None:
         interval_s = max(CHECK_INTERVAL_S, min(self._rival_window_s / 10, 2.5))
@@ -443,14 +445,19 @@ class Links:
                 # This process itself was held up, by a slow sync or a suspended machine: what came
                 # meanwhile has not been taken yet, and nobody can be called silent.
                 continue
-            for link in list(self._links.values()):
-                if link.origin is None:
-                    if now - link.opened > HANDSHAKE_TIMEOUT_S:
-                        self._fail(link, f"no handshake within {HANDSHAKE_TIMEOUT_S:g} s")
-                elif isinstance(link.origin, Voter) and now - link.heard > self._silence_s:
-                    self._drop(link, f"silent for {now - link.heard:.1f} s")
-            for link in self._unfinished.overdue(now):
-                self._reject_frame(link, f"no whole frame in {self._options.frame_timeout_s:g} s")
+            for connection in list(self._connections.values()):
+                if connection.origin is None:
+                    if now - connection.opened > HANDSHAKE_TIMEOUT_S:
+                        self._fail(connection, f"no handshake within {HANDSHAKE_TIMEOUT_S:g} s")
+                elif (
+                    isinstance(connection.origin, Voter)
+                    and now - connection.heard > self._silence_s
+                ):
+                    self._drop(connection, f"silent for {now - connection.heard:.1f} s")
+            for connection in self._unfinished.overdue(now):
+                self._reject_frame(
+                    connection, f"no whole frame in {self._options.frame_timeout_s:g} s"
+                )
             self._bound_outboxes()
             if self._leaving:
                 self._end_leaving(now)
@@ -489,9 +496,9 @@ class Links:
             self._members[node] = member
             self._voters[node] = Voter(node, member.incarnation)
             self._dropped.setdefault(node, 0)
-            link = self._peers.get(node)
-            if link is not None and link.origin != self._voters[node]:
-                self._drop(link, f"node {node} has another incarnation")
+            connection = self._peers.get(node)
+            if connection is not None and connection.origin != self._voters[node]:
+                self._drop(connection, f"node {node} has another incarnation")
         self._next_node = next_node
         self._feature = feature
         urls = {node: member.url for node, member in sorted(members.items())}
@@ -508,9 +515,11 @@ class Links:
         del self._members[node], self._voters[node]
         self._trouble.pop(node, None)
         self._notes.pop(node, None)
-        for link in list(self._links.values()):
-            if link is self._peers.get(node) or (link.expected and link.expected.node == node):
-                self._drop(link, why)
+        for connection in list(self._connections.values()):
+            if connection is self._peers.get(node) or (
+                connection.expected and connection.expected.node == node
+            ):
+                self._drop(connection, why)
         scope = self._dialling.pop(node, None)
         if scope is not None:
             scope.cancel()
@@ -528,46 +537,50 @@ class Links:
         return [Taken(channel, *self._take(channel, now)) for channel in channels]
 
     def _take(self, channel: Channel, now: float) -> tuple[Origin, list[bytes]]:
-        link = self._links.get(channel)
-        if link is None:
+        connection = self._connections.get(channel)
+        if connection is None:
             return None, []
         try:
             frames = channel.receive_nowait()
         except FrameInvalid as error:
             self._frames_bad += 1
-            self._fail(link, str(error))
+            self._fail(connection, str(error))
             return None, []
         except ChannelClosed as error:
-            self._fail(link, str(error))
+            self._fail(connection, str(error))
             return None, []
-        if link.gathering is not None:
-            self._note_unfinished(link, link.gathering, bool(frames), now)
+        if connection.gathering is not None:
+            self._note_unfinished(connection, connection.gathering, bool(frames), now)
         if frames:
-            link.heard = now
-            if link.origin is None:
-                frames = self._greet(link, frames)
-        return link.origin, frames
+            connection.heard = now
+            if connection.origin is None:
+                frames = self._greet(connection, frames)
+        return connection.origin, frames
 
-    def _note_unfinished(self, link: _Link, channel: Gathering, anew: bool, now: float) -> None:
+    def _note_unfinished(
+        self, connection: _Connection, channel: Gathering, anew: bool, now: float
+    ) -> None:
         """Bound what is held for frames that are not whole, over all clients."""
         size = channel.held_bytes
-        if not size and not self._unfinished.holds(link):
+        if not size and not self._unfinished.holds(connection):
             return  # nearly always
-        if link.origin is None and size > handshake.HANDSHAKE_BYTES_MAX:
-            self._reject_frame(link, "more than a handshake before it said who it is")
+        if connection.origin is None and size > handshake.HANDSHAKE_BYTES_MAX:
+            self._reject_frame(connection, "more than a handshake before it said who it is")
             return
         is_amid_frame = channel.is_amid_frame
-        excess = self._unfinished.note(link, size, now, is_amid_frame=is_amid_frame, anew=anew)
+        excess = self._unfinished.note(
+            connection, size, now, is_amid_frame=is_amid_frame, anew=anew
+        )
         while excess is not None:
             most = self._options.unfinished_bytes_max
             self._reject_frame(excess, f"frames that are not whole hold over {most} bytes")
             excess = self._unfinished.excess()
 
-    def _reject_frame(self, link: _Link, why: str) -> None:
+    def _reject_frame(self, connection: _Connection, why: str) -> None:
         self._frames_bad += 1
-        remote = link.channel.remote
+        remote = connection.channel.remote
         self._repeats.warn("client cut off", why, trio.current_time(), remote=remote)
-        self._drop(link, why)
+        self._drop(connection, why)
 
     def reject(self, channel: Channel, reason: str, frame: bytes = b"") -> None:
         """Close a channel with a frame that makes no sense to the codec; counted and reported.
@@ -575,21 +588,21 @@ class Links:
         Other connections are untouched. A peer that is dialled is dialled again. One that dialled
         may refuse this node's answer to it: that is no nonsense, and passed on.
         """
-        link = self._links.get(channel)
-        if link is None:
+        connection = self._connections.get(channel)
+        if connection is None:
             return
-        refusal = handshake.late_refusal(frame) if isinstance(link.origin, Voter) else None
+        refusal = handshake.late_refusal(frame) if isinstance(connection.origin, Voter) else None
         if refusal is not None:
-            assert isinstance(link.origin, Voter)
-            self._hear_refusal(link.origin, refusal)
-            self._drop(link, refusal)
+            assert isinstance(connection.origin, Voter)
+            self._hear_refusal(connection.origin, refusal)
+            self._drop(connection, refusal)
         else:
             self._frames_bad += 1
-            fields = {"remote": channel.remote, "origin": str(link.origin)}
+            fields = {"remote": channel.remote, "origin": str(connection.origin)}
             self._repeats.warn("bad frame", reason, self._now, **fields)
-            self._drop(link, reason)
+            self._drop(connection, reason)
 
-    def take_events(self) -> list[LinkEvent]:
+    def take_events(self) -> list[ConnectionEvent]:
         """Return what happened to connections since the last call, in order.
 
         Call it after all ``take`` calls of a pass, also when ``wait`` returned no channel, and
@@ -607,11 +620,14 @@ class Links:
         Returns:
             Whether they were taken. Nothing is known about whether they will arrive.
         """
-        link = self._peers.get(to)
-        if link is None or link.channel.unsent_bytes > self._options.peer_unsent_bytes_max:
+        connection = self._peers.get(to)
+        if (
+            connection is None
+            or connection.channel.unsent_bytes > self._options.peer_unsent_bytes_max
+        ):
             self._dropped[to] = self._dropped.get(to, 0) + 1
             return False
-        return self._transmit(link, frames)
+        return self._transmit(connection, frames)
 
     def reply(self, client: ClientId, frames: Sequence[bytes]) -> bool:
         """Send frames to a client; one that does not read its answers is disconnected instead.
@@ -619,50 +635,53 @@ class Links:
         Returns:
             Whether they were taken; False for a client that is gone.
         """
-        link = self._clients.get(client)
-        if link is None:
+        connection = self._clients.get(client)
+        if connection is None:
             return False
-        if link.channel.unsent_bytes > self._options.client_unsent_bytes_max:
+        if connection.channel.unsent_bytes > self._options.client_unsent_bytes_max:
             self.disconnect_slow(client)
             return False
-        link.told = self._now
-        return self._transmit(link, frames)
+        connection.told = self._now
+        return self._transmit(connection, frames)
 
     def disconnect_slow(self, client: ClientId) -> None:
         """Disconnect a client that does not read its answers, unless it is gone already."""
-        link = self._clients.get(client)
-        if link is not None:
+        connection = self._clients.get(client)
+        if connection is not None:
             why = "it does not read its answers"
-            fields = {"remote": link.channel.remote, "unsent_bytes": link.channel.unsent_bytes}
+            fields = {
+                "remote": connection.channel.remote,
+                "unsent_bytes": connection.channel.unsent_bytes,
+            }
             self._repeats.warn("client cut off", why, self._now, **fields)
-            self._drop(link, why)
+            self._drop(connection, why)
 
     def peer_unsent_bytes(self, node: NodeId) -> int:
         """Return what a peer has not taken yet."""
-        link = self._peers.get(node)
-        return 0 if link is None else link.channel.unsent_bytes
+        connection = self._peers.get(node)
+        return 0 if connection is None else connection.channel.unsent_bytes
 
     def client_unsent_bytes(self, client: ClientId) -> int:
         """Return what a client has not taken yet."""
-        link = self._clients.get(client)
-        return 0 if link is None else link.channel.unsent_bytes
+        connection = self._clients.get(client)
+        return 0 if connection is None else connection.channel.unsent_bytes
 
-    def status(self) -> LinksStatus:
+    def status(self) -> ConnectionsStatus:
         """Return how every connection stands."""
         known = sorted({*self._members, *self._peers} - {self._welcome.node})
-        return LinksStatus(
+        return ConnectionsStatus(
             tuple(self._peer_status(node) for node in known),
             len(self._clients),
             self._frames_bad,
         )
 
-    def _peer_status(self, node: NodeId) -> PeerLink:
-        link = self._peers.get(node)
-        return PeerLink(
+    def _peer_status(self, node: NodeId) -> PeerConnection:
+        connection = self._peers.get(node)
+        return PeerConnection(
             node,
-            connected=link is not None,
-            remote=link.channel.remote if link else "",
-            unsent_bytes=link.channel.unsent_bytes if link else 0,
+            connected=connection is not None,
+            remote=connection.channel.remote if connection else "",
+            unsent_bytes=connection.channel.unsent_bytes if connection else 0,
             sends_dropped=self._dropped.get(node, 0),
             trouble=self._notes.get(node) or self._trouble.get(node, ""),
         )
@@ -670,61 +689,63 @@ class Links:
     # --- channels come and go -----------------------------------------------------------------
 
     def _accept(self, channel: Channel) -> None:
-        link = self._open(channel, None)
-        leaving = self._greetings.take(link, link.party)
+        connection = self._open(channel, None)
+        leaving = self._greetings.take(connection, connection.party)
         if leaving is not None:
             why = f"{GREETINGS_MAX} others have not said yet who they are either"
             now = trio.current_time()
             self._repeats.warn("connection refused", why, now, remote=leaving.channel.remote)
             self._drop(leaving, why)
 
-    def _open(self, channel: Channel, expected: Voter | None) -> _Link:
-        link = _Link(channel, expected, trio.current_time())
-        self._links[channel] = link
+    def _open(self, channel: Channel, expected: Voter | None) -> _Connection:
+        connection = _Connection(channel, expected, trio.current_time())
+        self._connections[channel] = connection
         # What came before the channel was known here rang for nobody.
         self._poller.ring(channel)
-        return link
+        return connection
 
-    def _transmit(self, link: _Link, frames: Sequence[bytes]) -> bool:
+    def _transmit(self, connection: _Connection, frames: Sequence[bytes]) -> bool:
         try:
-            link.channel.send_nowait(frames)
+            connection.channel.send_nowait(frames)
         except ChannelClosed as error:
-            self._drop(link, str(error))
+            self._drop(connection, str(error))
             return False
         except ValueError as error:
             # Senders split their messages to fit, but a custom transport may have a lower limit.
-            self._log.error("frame too large to send", remote=link.channel.remote, why=str(error))
-            self._drop(link, str(error))
+            self._log.error(
+                "frame too large to send", remote=connection.channel.remote, why=str(error)
+            )
+            self._drop(connection, str(error))
             return False
         return True
 
-    def _fail(self, link: _Link, why: str) -> None:
+    def _fail(self, connection: _Connection, why: str) -> None:
         """Drop a link for a reason that the dialling side should see in its status."""
-        if link.expected is not None and link.origin is None:
-            self._note_trouble(link.expected.node, f"{link.channel.remote}: {why}")
-        self._drop(link, why)
+        if connection.expected is not None and connection.origin is None:
+            self._note_trouble(connection.expected.node, f"{connection.channel.remote}: {why}")
+        self._drop(connection, why)
 
-    def _drop(self, link: _Link, why: str) -> None:
-        if self._links.pop(link.channel, None) is None:
+    def _drop(self, connection: _Connection, why: str) -> None:
+        if self._connections.pop(connection.channel, None) is None:
             return
-        link.channel.close()
-        self._greetings.leave(link)
-        self._unfinished.forget(link)
-        origin = link.origin
+        connection.channel.close()
+        self._greetings.leave(connection)
+        self._unfinished.forget(connection)
+        origin = connection.origin
         if isinstance(origin, Voter):
             del self._peers[origin.node]
             self._events.append(PeerDown(origin))
             self._log.info(
-                "peer disconnected", peer=origin.node, remote=link.channel.remote, why=why
+                "peer disconnected", peer=origin.node, remote=connection.channel.remote, why=why
             )
         elif origin is not None:
             del self._clients[origin]
-            self._operators -= link.is_operator
+            self._operators -= connection.is_operator
             self._events.append(ClientDown(origin))
             self._log.debug(
-                "client disconnected", client=origin, remote=link.channel.remote, why=why
+                "client disconnected", client=origin, remote=connection.channel.remote, why=why
             )
-        link.gone.set()
+        connection.gone.set()
         # This may run outside the node's pass: its task must wake to take the event.
         self._poller.ring()
 
@@ -751,48 +772,48 @@ class Links:
             me.settings,
         )
 
-    def _greet(self, link: _Link, frames: list[bytes]) -> list[bytes]:
+    def _greet(self, connection: _Connection, frames: list[bytes]) -> list[bytes]:
         """Deal with the first frame; return those behind it, none if the link was dropped."""
-        if link.expected is None:
-            admitted = self._answer(link, frames[0])
+        if connection.expected is None:
+            admitted = self._answer(connection, frames[0])
         else:
-            admitted = self._conclude(link, link.expected, frames[0])
+            admitted = self._conclude(connection, connection.expected, frames[0])
         return frames[1:] if admitted else []
 
-    def _answer(self, link: _Link, frame: bytes) -> bool:
+    def _answer(self, connection: _Connection, frame: bytes) -> bool:
         """The side that was dialled: judge the Hello, answer it."""
         try:
             hello = handshake.decode_hello(frame)
         except handshake.HandshakeInvalid as error:
             self._frames_bad += 1
-            return self._refuse(link, str(error))
+            return self._refuse(connection, str(error))
         believed = self._believed(hello)
         reason = handshake.refusal(hello, self._welcome, believed, self._feature)
         if reason is None:
-            reason = self._overcrowding(link, hello)
+            reason = self._overcrowding(connection, hello)
         elif self._was_removed(hello):
             reason = (
                 f"node {hello.node} was removed from cluster {hello.cluster}: stop it, and wipe its"
                 " data directory; its id is never used again"
             )
         if reason is not None:
-            return self._refuse(link, reason)
+            return self._refuse(connection, reason)
         peer, welcome = Voter(hello.node, hello.incarnation), self._welcome
         if hello.kind is Kind.REPLICA:
             if self._lacks(hello.your_log):
-                return self._go_back(link, peer, hello.your_log)
+                return self._go_back(connection, peer, hello.your_log)
             welcome = replace(welcome, your_log=self._log_of(peer))
         try:
-            link.channel.send_nowait([handshake.encode(handshake.reply(hello, welcome))])
+            connection.channel.send_nowait([handshake.encode(handshake.reply(hello, welcome))])
         except ChannelClosed as error:
-            self._drop(link, str(error))
+            self._drop(connection, str(error))
             return False
         if hello.kind is Kind.CLIENT:
-            link.is_operator = is_operator(hello)
-            self._admit_client(link)
+            connection.is_operator = is_operator(hello)
+            self._admit_client(connection)
         else:
-            link.feature = hello.feature
-            self._admit_peer(link, peer, hello.boot, hello.settings)
+            connection.feature = hello.feature
+            self._admit_peer(connection, peer, hello.boot, hello.settings)
         return True
 
     def _was_removed(self, hello: Hello) -> bool:
@@ -811,33 +832,33 @@ class Links:
             return self._voters
         return {**self._voters, node: Voter(node, hello.incarnation)}
 
-    def _conclude(self, link: _Link, expected: Voter, frame: bytes) -> bool:
+    def _conclude(self, connection: _Connection, expected: Voter, frame: bytes) -> bool:
         """The side that dialled: judge the answer."""
-        assert link.said is not None
+        assert connection.said is not None
         try:
             welcome = handshake.decode_answer(frame)
         except handshake.HandshakeRefused as error:
             self._hear_refusal(expected, str(error))
-            self._fail(link, str(error))
+            self._fail(connection, str(error))
             return False
         except handshake.HandshakeInvalid as error:
-            self._fail(link, str(error))
+            self._fail(connection, str(error))
             return False
-        reason = handshake.misdirection(welcome, link.said, expected, self._feature)
+        reason = handshake.misdirection(welcome, connection.said, expected, self._feature)
         if reason is not None:
-            self._fail(link, reason)
+            self._fail(connection, reason)
             return False
         if self._lacks(welcome.your_log):
-            return self._go_back(link, expected, welcome.your_log)
-        link.feature = welcome.feature
-        self._admit_peer(link, expected, welcome.boot, welcome.settings)
+            return self._go_back(connection, expected, welcome.your_log)
+        connection.feature = welcome.feature
+        self._admit_peer(connection, expected, welcome.boot, welcome.settings)
         return True
 
-    def _go_back(self, link: _Link, peer: Voter, end: LogEnd) -> bool:
+    def _go_back(self, connection: _Connection, peer: Voter, end: LogEnd) -> bool:
         """This node is an older copy of itself: say so, and nothing else."""
         self._events.append(WentBack(peer, end))
         return self._refuse(
-            link,
+            connection,
             f"{handshake.WENT_BACK}: node {self._welcome.node} once held batch {end.batch} of its"
             " log, and lacks it now. It is an older copy, or its disk lost what it had synced",
         )
@@ -848,28 +869,29 @@ class Links:
             self._events.append(PeerWentBack(peer))
             self._log.error("peer went back", peer=peer.node, why=reason)
 
-    def _refuse(self, link: _Link, reason: str) -> bool:
+    def _refuse(self, connection: _Connection, reason: str) -> bool:
         now = trio.current_time()
-        self._repeats.warn("connection refused", reason, now, remote=link.channel.remote)
+        self._repeats.warn("connection refused", reason, now, remote=connection.channel.remote)
         try:
-            link.channel.send_nowait([handshake.encode(Rejected(reason))])
+            connection.channel.send_nowait([handshake.encode(Rejected(reason))])
         except ChannelClosed:
             # It left before it could be told why it is not wanted: nothing is lost.
-            self._log.debug("refused connection was gone", remote=link.channel.remote)
-        self._drop(link, reason)
+            self._log.debug("refused connection was gone", remote=connection.channel.remote)
+        self._drop(connection, reason)
         return False
 
-    def _overcrowding(self, link: _Link, hello: Hello) -> str | None:
+    def _overcrowding(self, connection: _Connection, hello: Hello) -> str | None:
         """Return why there is no place for the sender of ``hello``, or None if there is."""
         if hello.kind is Kind.CLIENT:
-            return self._crowd_of_clients(is_operator(hello), link.party)
+            return self._crowd_of_clients(is_operator(hello), connection.party)
         present = self._peers.get(hello.node)
         silent_s = trio.current_time() - present.heard if present else math.inf
         if present is None or present.boot == hello.boot or silent_s > self._rival_window_s:
             return None
         return (
             f"two processes claim node {hello.node}: one at {present.channel.remote}, connected to "
-            f"node {self._welcome.node} now, and one at {link.channel.remote}: stop one of them"
+            f"node {self._welcome.node} now, and one at {connection.channel.remote}:"
+            " stop one of them"
         )
 
     def _crowd_of_clients(self, for_operator: bool, party: str) -> str | None:
@@ -899,23 +921,25 @@ class Links:
             " try another node, or raise clients_max"
         )
 
-    def _most_crowding(self, is_operator: bool, party: str) -> _Link | None:
+    def _most_crowding(self, is_operator: bool, party: str) -> _Connection | None:
         links = [each for each in self._clients.values() if each.is_operator is is_operator]
-        places = Counter(link.party for link in links)
+        places = Counter(connection.party for connection in links)
         most, count = places.most_common(1)[0]
         if count <= places[party] + 1:
             return None
-        return next(link for link in links if link.party == most)  # its oldest
+        return next(connection for connection in links if connection.party == most)  # its oldest
 
     def _bound_outboxes(self) -> None:
         """Bound what a party has not taken, whatever number of connections it has."""
         unsent = Counter[str]()
-        for link in self._clients.values():
-            unsent[link.party] += link.channel.unsent_bytes
+        for connection in self._clients.values():
+            unsent[connection.party] += connection.channel.unsent_bytes
         for party, size in unsent.items():
             if size > PARTY_OUTBOXES * self._options.client_unsent_bytes_max:
-                own = [link for link in self._clients.values() if link.party == party]
-                fullest = max(own, key=lambda link: link.channel.unsent_bytes)
+                own = [
+                    connection for connection in self._clients.values() if connection.party == party
+                ]
+                fullest = max(own, key=lambda connection: connection.channel.unsent_bytes)
                 why, remote = (
                     "its address or name does not read its answers",
                     fullest.channel.remote,
@@ -924,47 +948,51 @@ class Links:
                 self._repeats.warn("client cut off", why, trio.current_time(), **fields)
                 self._drop(fullest, why)
 
-    def _longest_idle(self, is_operator: bool) -> _Link | None:
+    def _longest_idle(self, is_operator: bool) -> _Connection | None:
         now = trio.current_time()
-        longest: _Link | None = None
-        for client, link in self._clients.items():
-            quiet_since = max(link.heard, link.told)
-            bound_s = IDLE_S if link.told >= link.heard else UNANSWERED_S
-            if link.is_operator is not is_operator or now - quiet_since < bound_s:
+        longest: _Connection | None = None
+        for client, connection in self._clients.items():
+            quiet_since = max(connection.heard, connection.told)
+            bound_s = IDLE_S if connection.told >= connection.heard else UNANSWERED_S
+            if connection.is_operator is not is_operator or now - quiet_since < bound_s:
                 continue
             if longest is not None and quiet_since >= max(longest.heard, longest.told):
                 continue
             if not self._is_waiting(client):
-                longest = link
+                longest = connection
         return longest
 
-    def _admit_client(self, link: _Link) -> None:
-        self._greetings.leave(link)
-        self._operators += link.is_operator
-        link.told = link.heard  # it was welcomed
+    def _admit_client(self, connection: _Connection) -> None:
+        self._greetings.leave(connection)
+        self._operators += connection.is_operator
+        connection.told = connection.heard  # it was welcomed
         self._clients_seen += 1
-        link.origin = self._clients_seen
-        self._clients[self._clients_seen] = link
+        connection.origin = self._clients_seen
+        self._clients[self._clients_seen] = connection
         self._events.append(ClientUp(self._clients_seen))
-        self._log.debug("client connected", client=self._clients_seen, remote=link.channel.remote)
+        self._log.debug(
+            "client connected", client=self._clients_seen, remote=connection.channel.remote
+        )
 
-    def _admit_peer(self, link: _Link, peer: Voter, boot: int, settings: str) -> None:
+    def _admit_peer(self, connection: _Connection, peer: Voter, boot: int, settings: str) -> None:
         present = self._peers.get(peer.node)
         if present is not None:
             self._drop(present, "replaced by a newer connection")
-        self._greetings.leave(link)
-        link.origin = peer
-        link.gathering = None
-        self._unfinished.forget(link)
-        link.boot = boot
-        self._peers[peer.node] = link
+        self._greetings.leave(connection)
+        connection.origin = peer
+        connection.gathering = None
+        self._unfinished.forget(connection)
+        connection.boot = boot
+        self._peers[peer.node] = connection
         self._trouble.pop(peer.node, None)
-        found = self._compare_settings(link, peer, settings)
+        found = self._compare_settings(connection, peer, settings)
         python = next((theirs for key, theirs, _ in found if key == PYTHON), "")
-        self._events.append(PeerUp(peer, link.feature, python))
-        self._log.info("peer connected", peer=peer.node, remote=link.channel.remote)
+        self._events.append(PeerUp(peer, connection.feature, python))
+        self._log.info("peer connected", peer=peer.node, remote=connection.channel.remote)
 
-    def _compare_settings(self, link: _Link, peer: Voter, settings: str) -> list[Difference]:
+    def _compare_settings(
+        self, connection: _Connection, peer: Voter, settings: str
+    ) -> list[Difference]:
         """Say what differs. Of what must not, this one is let in only until the next feature."""
         before = self._notes.pop(peer.node, "")
         found = differences(settings, self._welcome.settings)
@@ -973,7 +1001,7 @@ class Links:
         text = handshake.differing_settings(peer.node, self._welcome.node, found)
         self._notes[peer.node] = text
         if refused_differences(settings, self._welcome.settings):
-            link.feature = min(link.feature, FEATURE_COPIES - 1)
+            connection.feature = min(connection.feature, FEATURE_COPIES - 1)
         if text != before:
             self._log.warning("settings differ", peer=peer.node, what=text)
         return found

@@ -31,7 +31,7 @@ from paxos.errors import RESULT_TOO_LARGE
 from paxos.transport import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
-    from paxos.runtime.connections import Links
+    from paxos.runtime.connections import Connections
     from paxos.runtime.options import NodeOptions
 
 OVERHEAD_BYTES = 64
@@ -129,8 +129,10 @@ class LargeAnswers:
         queues: The answers that wait, by client.
     """
 
-    def __init__(self, links: Links, backpressure: Backpressure, options: NodeOptions) -> None:
-        self._links = links
+    def __init__(
+        self, links: Connections, backpressure: Backpressure, options: NodeOptions
+    ) -> None:
+        self._connections = links
         self._backpressure = backpressure
         self._timeout_s = options.frame_timeout_s
         # A full window and one frame stay below the limit at which ``Links`` disconnects a client.
@@ -153,9 +155,9 @@ class LargeAnswers:
             while is_connected and queue.messages and self._has_room(client, now):
                 message = queue.messages.popleft()
                 queue.held_bytes -= _held_bytes(message)
-                is_connected = self._links.reply(client, [codec.encode(message)])
+                is_connected = self._connections.reply(client, [codec.encode(message)])
             if queue.held_bytes > self._held_bytes_max:
-                self._links.disconnect_slow(client)
+                self._connections.disconnect_slow(client)
             if not (is_connected and queue.messages):
                 del self.queues[client]
 
@@ -164,10 +166,10 @@ class LargeAnswers:
         resumed: list[tuple[ClientId, Read | Watch]] = []
         for client in list(self._backpressure.unsent):
             if len(self._backpressure.deferred.get(client, ())) > DEFERRED_MAX:
-                self._links.disconnect_slow(client)
+                self._connections.disconnect_slow(client)
             elif client not in self.queues and self._has_room(client, now):
                 requests = self._backpressure.resume(
-                    client, self._links.client_unsent_bytes(client)
+                    client, self._connections.client_unsent_bytes(client)
                 )
                 resumed += [(client, request) for request in requests]
         return resumed
@@ -179,9 +181,9 @@ class LargeAnswers:
 
     def _has_room(self, client: ClientId, now: float) -> bool:
         """Whether the window is open. A client that keeps it full for too long is disconnected."""
-        if self._links.client_unsent_bytes(client) <= self._window_bytes:
+        if self._connections.client_unsent_bytes(client) <= self._window_bytes:
             self._blocked_since.pop(client, None)
             return True
         if now - self._blocked_since.setdefault(client, now) > self._timeout_s:
-            self._links.disconnect_slow(client)
+            self._connections.disconnect_slow(client)
         return False

@@ -85,7 +85,15 @@ from paxos.net.shared_settings import settings_text
 from paxos.net.status import NEWS, members_document, status_document
 from paxos.runtime import connections
 from paxos.runtime.command_errors import MachineTroubles, difference_fields, difference_text
-from paxos.runtime.connections import ClientDown, ClientUp, Links, Member, PeerDown, PeerUp, Taken
+from paxos.runtime.connections import (
+    ClientDown,
+    ClientUp,
+    Connections,
+    Member,
+    PeerDown,
+    PeerUp,
+    Taken,
+)
 from paxos.runtime.disk_space import RoomKeeper
 from paxos.runtime.forwarder import Elsewhere
 from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
@@ -233,7 +241,7 @@ class Node(StepOrder):
         # A witness runs none.
         machines = {} if self.part is Part.WITNESS else setup.machines
         self._with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
-        self._links = self._make_links(machines)
+        self._connections = self._make_connections(machines)
         self._writer = Writer(self._storage, _disk_for(setup, poller))
         self._stage, self._write = self._writer.stage, self._writer.write
         self._due = self._now.monotonic  # what the pass waited for, at the latest
@@ -262,7 +270,7 @@ class Node(StepOrder):
         # What the present pass has gathered, by whom it is for.
         self._to_peers: dict[NodeId, list[bytes]] = {}
         self._to_clients: dict[ClientId, list[bytes]] = {}
-        self._large = LargeAnswers(self._links, self._replica.backpressure, setup.options)
+        self._large = LargeAnswers(self._connections, self._replica.backpressure, setup.options)
         self._last_sent: tuple[Message | None, bytes] = (None, b"")
         self._peers: set[NodeId] = set()  # connected now, as the replica was told
         self._clients: set[ClientId] = set()  # likewise
@@ -286,9 +294,9 @@ class Node(StepOrder):
         self.url = setup.members[self._me.node].url
         """Where the node listens; the port that was really bound."""
 
-    def _make_links(self, machines: Mapping[str, StateMachine]) -> Links:
+    def _make_connections(self, machines: Mapping[str, StateMachine]) -> Connections:
         setup = self._setup
-        return Links(
+        return Connections(
             identity=setup.identity,
             boot=setup.rng.getrandbits(62),
             members=setup.members,
@@ -319,7 +327,7 @@ class Node(StepOrder):
             self._setup.options,
             self._setup.limits,
             self._me.node,
-            self._links,
+            self._connections,
             self._tell,
             self._poller.ring,
         )
@@ -450,7 +458,7 @@ class Node(StepOrder):
             timing = asdict(self._setup.timing)
             self._setup.recorder.note("began", node=self.id, voters=voters, timing=timing)
         self._follow_members()
-        self.url = await nursery.start(self._links.run, self.url)
+        self.url = await nursery.start(self._connections.run, self.url)
         for task in (self._room.run, *self._snapshots.tasks, self._departure.run, self._serve):
             nursery.start_soon(task)
         for finding in self._findings:
@@ -472,7 +480,7 @@ class Node(StepOrder):
         Raises:
             TransportError: It cannot be listened on.
         """
-        self.url = await nursery.start(self._links.listen, url)
+        self.url = await nursery.start(self._connections.listen, url)
 
     def close(self) -> None:
         """Wait for the write that is under way, if any."""
@@ -503,7 +511,7 @@ class Node(StepOrder):
     # --- a pass -----------------------------------------------------------------------------------
 
     def _iterate(self, channels: Sequence[Channel]) -> None:
-        self._taken = self._links.take(channels)
+        self._taken = self._connections.take(channels)
         self._run_iteration()
         self._room.look()
         if self._findings:
@@ -526,7 +534,7 @@ class Node(StepOrder):
         self._began = now
         if late_s > self._late_s or stood_s > self._late_s:
             self._log.warning("stood still", for_s=round(max(late_s, stood_s), 3))
-        self._handle_links()
+        self._handle_connections()
         self._handle_told()
         for channel, origin, frames in self._taken:
             if type(origin) is Voter:
@@ -600,19 +608,19 @@ class Node(StepOrder):
         self._last_sent = (None, b"")
         if self._to_peers:
             for node, frames in self._to_peers.items():
-                self._links.send(node, frames)
+                self._connections.send(node, frames)
             self._to_peers = {}
         if self._to_clients:
             for client, frames in self._to_clients.items():
-                self._links.reply(client, frames)
+                self._connections.reply(client, frames)
             self._to_clients = {}
         if self._large.queues:
             self._large.send(self._now.monotonic)
 
     # --- what arrived -----------------------------------------------------------------------------
 
-    def _handle_links(self) -> None:
-        for event in self._links.take_events():
+    def _handle_connections(self) -> None:
+        for event in self._connections.take_events():
             match event:
                 case PeerUp(peer, feature, python):
                     self._peers.add(peer.node)
@@ -654,7 +662,7 @@ class Node(StepOrder):
             try:
                 message = codec.decode_peer(frame)
             except codec.ProtocolError as error:
-                self._links.reject(channel, str(error), frame)
+                self._connections.reject(channel, str(error), frame)
                 return
             if type(message) is not SnapshotChunk or not self._snapshots.hold_back(peer, message):
                 self._handle(Received(peer, message))
@@ -671,7 +679,7 @@ class Node(StepOrder):
                 try:
                     self._take_client(origin, frames, submissions, reads)
                 except codec.ProtocolError as error:
-                    self._links.reject(channel, str(error))
+                    self._connections.reject(channel, str(error))
         if submissions:
             self._handle(Submitted(submissions))
         if reads:
@@ -756,7 +764,7 @@ class Node(StepOrder):
         """Talk to the members of every configuration that matters now."""
         roll = self._membership.changed(self._replica.learner.decided_through)
         if roll is not None:
-            self._links.follow(roll.members, roll.next_node, roll.feature)
+            self._connections.follow(roll.members, roll.next_node, roll.feature)
             self._log.info("members", version=roll.version, nodes=list(roll.members))
             # Clients stay connected for years too, and must know where to go when this node goes.
             urls = {node: member.url for node, member in roll.members.items()}
@@ -796,7 +804,7 @@ class Node(StepOrder):
         return self._replica.status(self._now)
 
     def _shell_status(self) -> ShellStatus:
-        connections = self._links.status()
+        connections = self._connections.status()
         configurations = self._setup.configurations
         helper = self._replica.snapshots.fetcher.helper
         return ShellStatus(

@@ -24,12 +24,12 @@ from paxos.runtime import connections
 from paxos.runtime.connections import (
     ClientDown,
     ClientUp,
-    LinkEvent,
-    Links,
+    ConnectionEvent,
+    Connections,
     Member,
     Origin,
+    PeerConnection,
     PeerDown,
-    PeerLink,
     PeerUp,
     Taken,
 )
@@ -58,7 +58,7 @@ class Node:
         url: str = "",
     ) -> None:
         self.bell = Poller()
-        self.events: list[LinkEvent] = []
+        self.events: list[ConnectionEvent] = []
         self.frames: list[tuple[Origin, bytes]] = []
         self.url = url or MEMBERS[node].url
         self._world = world
@@ -69,7 +69,7 @@ class Node:
         def transport_for(_: str) -> Transport:
             return transport
 
-        self.links = Links(
+        self.links = Connections(
             identity=Identity(CLUSTER, node, 100 + node),
             boot=boot or node,
             members=world.members,
@@ -101,10 +101,10 @@ class Node:
             with trio.move_on_after(0.01):
                 await self._passed.wait()
 
-    async def until_event(self, *events: LinkEvent) -> None:
+    async def until_event(self, *events: ConnectionEvent) -> None:
         await self.until(lambda: set(events) <= set(self.events))
 
-    def link(self, node: int) -> PeerLink:
+    def link(self, node: int) -> PeerConnection:
         return next(each for each in self.links.status().peers if each.node == node)
 
 
@@ -247,7 +247,7 @@ def test_frames_to_a_peer_that_is_not_connected_are_dropped_and_counted() -> Non
         one = await world.node(1)
         assert not one.links.send(2, [b"a", b"b"])
         assert not one.links.send(2, [b"c"])
-        assert one.link(2) == PeerLink(2, False, "", 0, 2, "")
+        assert one.link(2) == PeerConnection(2, False, "", 0, 2, "")
 
     in_world(test)
 
@@ -543,7 +543,7 @@ def test_channel_rejected_by_the_codec_is_closed_and_counted() -> None:
         client = await world.stranger()
         client.say(CLIENT)
         await client.welcome()
-        (channel,) = one.links._links
+        (channel,) = one.links._connections
         one.links.reject(channel, "no message")
         one.links.reject(channel, "no message")
         await client.end()

@@ -24,7 +24,7 @@ from paxos.runtime.snapshots.store import Progress, SnapshotFetcher, SnapshotSav
 
 if TYPE_CHECKING:
     from paxos.core.limits import Limits
-    from paxos.runtime.connections import Links
+    from paxos.runtime.connections import Connections
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import Storage
 
@@ -51,11 +51,11 @@ class SnapshotTasks:
         options: NodeOptions,
         limits: Limits,
         node: NodeId,
-        links: Links,
+        links: Connections,
         tell: Tell,
         ring: Callable[[], None],
     ) -> None:
-        self._links = links
+        self._connections = links
         self._held_back: deque[tuple[Voter, SnapshotChunk]] = deque()
         self._saver = SnapshotSaver(storage, options, node, tell)
         self._fetcher = SnapshotFetcher(storage, options, node, tell, ring)
@@ -144,10 +144,10 @@ class SnapshotTasks:
     def _send(self, fetcher: Fetcher, chunk: SnapshotChunk) -> bool:
         frames = [codec.encode(chunk)]
         if fetcher.is_client:
-            return self._links.reply(fetcher.id, frames)
-        return self._links.send(fetcher.id, frames)
+            return self._connections.reply(fetcher.id, frames)
+        return self._connections.send(fetcher.id, frames)
 
     def _unsent_bytes(self, fetcher: Fetcher) -> int:
         if fetcher.is_client:
-            return self._links.client_unsent_bytes(fetcher.id)
-        return self._links.peer_unsent_bytes(fetcher.id)
+            return self._connections.client_unsent_bytes(fetcher.id)
+        return self._connections.peer_unsent_bytes(fetcher.id)
