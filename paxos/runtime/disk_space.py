@@ -23,7 +23,7 @@ RESERVE_EVERY_BYTES = 1024 * 1024
 """Space ahead is looked at again after this much was written: cheap beside writing it."""
 
 
-class RoomKeeper:
+class DiskSpaceKeeper:
     """Keeps space ahead of the log.
 
     Args:

@@ -94,7 +94,7 @@ from paxos.runtime.connections import (
     PeerUp,
     Taken,
 )
-from paxos.runtime.disk_space import RoomKeeper
+from paxos.runtime.disk_space import DiskSpaceKeeper
 from paxos.runtime.forwarder import Elsewhere
 from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
 from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
@@ -281,7 +281,7 @@ class Node(StepOrder):
         self._elsewhere: Elsewhere | None = None
         self._told: deque[Event] = deque()  # by the node's other tasks, for the next pass
         self._disk_full_told = False
-        self._room = RoomKeeper(
+        self._room = DiskSpaceKeeper(
             self._storage,
             self._writer,
             room_min(setup.limits),
