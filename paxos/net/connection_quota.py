@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 Holder = TypeVar("Holder", bound=Hashable)
 
 
-class Places(Generic[Holder]):
+class ConnectionQuota(Generic[Holder]):
     """A number of places.
 
     Args:

@@ -28,7 +28,7 @@ from paxos.core.messages import NO_LOG_END, LogEnd
 from paxos.logging.rate_limit import Repeats
 from paxos.logging.setup import logger
 from paxos.net import handshake
-from paxos.net.connection_quota import Places, host_of
+from paxos.net.connection_quota import ConnectionQuota, host_of
 from paxos.net.handshake import Hello, Kind, Rejected, Welcome
 from paxos.net.peer_identity import Identity
 from paxos.net.peer_identity import Role as SecurityRole
@@ -330,7 +330,7 @@ class Connections:
         """The one link to each connected peer; a subset of ``_connections``."""
         self._clients: dict[ClientId, _Connection] = {}
         """The link of each client; a subset of ``_connections``."""
-        self._greetings = Places[_Connection](GREETINGS_MAX)
+        self._greetings = ConnectionQuota[_Connection](GREETINGS_MAX)
         """Who has not said yet who it is, and dialled this node."""
         self._clients_seen = 0
         self._operators = 0

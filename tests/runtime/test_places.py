@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from paxos.net.connection_quota import Places, host_of
+from paxos.net.connection_quota import ConnectionQuota, host_of
 from paxos.runtime.receive_budget import Unfinished
 
 
 def test_oldest_of_the_party_with_most_places_goes_for_one_more() -> None:
-    places = Places[int](3)
+    places = ConnectionQuota[int](3)
     assert [places.take(number, "crowd") for number in (1, 2)] == [None, None]
     assert places.take(3, "honest") is None
     assert [places.take(number, "crowd") for number in (4, 5)] == [1, 2]
@@ -16,7 +16,7 @@ def test_oldest_of_the_party_with_most_places_goes_for_one_more() -> None:
 
 
 def test_place_that_was_left_is_free_for_anybody() -> None:
-    places = Places[int](1)
+    places = ConnectionQuota[int](1)
     places.take(1, "a")
     places.leave(1)
     places.leave(1)

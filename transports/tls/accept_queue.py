@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from paxos.net.connection_quota import Places, host_of
+from paxos.net.connection_quota import ConnectionQuota, host_of
 from paxos.transport import Unproven
 from transports import address
 from transports.framing import SPEAKS_TLS
@@ -69,7 +69,7 @@ class Reception:
         self._credentials = credentials
         self._answer = answer
         self._welcome = welcome
-        self._places = Places[trio.CancelScope](PLACES)
+        self._places = ConnectionQuota[trio.CancelScope](PLACES)
         self._turns = _Turns()
         self._failures = _Failures()
         self._is_crowded = False
