@@ -34,7 +34,7 @@ from paxos.net.peer_identity import Identity
 from paxos.net.peer_identity import Role as SecurityRole
 from paxos.net.shared_settings import PYTHON, Difference, differences, refused_differences
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.receive_budget import Unfinished
+from paxos.runtime.receive_budget import ReceiveBudget
 from paxos.transport import (
     Channel,
     ChannelClosed,
@@ -335,7 +335,7 @@ class Connections:
         self._clients_seen = 0
         self._operators = 0
         """How many of the clients are operators."""
-        self._unfinished = Unfinished[_Connection](
+        self._unfinished = ReceiveBudget[_Connection](
             options.unfinished_bytes_max,
             options.frame_timeout_s,
             lambda connection: connection.party,

@@ -21,7 +21,7 @@ class _Held(NamedTuple):
     """When the frame began; infinite if none is under way."""
 
 
-class Unfinished(Generic[Holder]):
+class ReceiveBudget(Generic[Holder]):
     """Counts what holders hold.
 
     Args:

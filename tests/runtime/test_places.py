@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from paxos.net.connection_quota import ConnectionQuota, host_of
-from paxos.runtime.receive_budget import Unfinished
+from paxos.runtime.receive_budget import ReceiveBudget
 
 
 def test_oldest_of_the_party_with_most_places_goes_for_one_more() -> None:
@@ -29,7 +29,7 @@ def test_connections_of_one_machine_have_one_host() -> None:
 
 
 def test_party_that_holds_most_bytes_loses_its_most_silent_one() -> None:
-    unfinished = Unfinished[str](100, 30.0, lambda holder: holder[0])
+    unfinished = ReceiveBudget[str](100, 30.0, lambda holder: holder[0])
     for holder, size in (("honest", 40), ("c1", 20), ("c2", 30)):
         assert unfinished.note(holder, size, 0.0, is_amid_frame=True, anew=True) is None
     assert unfinished.note("c3", 30, 0.0, is_amid_frame=True, anew=True) == "c1"
