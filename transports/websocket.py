@@ -30,7 +30,7 @@ from paxos.transport import (
 from transports import address
 from transports.forwarded_for import Forwarders
 from transports.framing import HEADER_BYTES_MAX, FrameCutter, wrap
-from transports.tls.accept_queue import Reception
+from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import Session
 from transports.tls.stream import TlsStream, introduce, watch_certificates
 
@@ -373,7 +373,7 @@ class WebSocketTransport:
                     accept(channel)
 
         answer = _BAD_REQUEST if self._credentials is None else _WANTS_TLS
-        reception = Reception(self._credentials, answer, welcome)
+        reception = AcceptQueue(self._credentials, answer, welcome)
         async with reception.open(listener), trio.open_nursery() as nursery:
             if self._credentials is not None:
                 nursery.start_soon(watch_certificates, self._credentials, bound)

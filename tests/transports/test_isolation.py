@@ -14,7 +14,7 @@ from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
 from transports.http_proxy import Proxy, dial_by
-from transports.tls.accept_queue import Reception
+from transports.tls.accept_queue import AcceptQueue
 
 
 async def test_relay_answers_502_if_its_target_cannot_be_dialled() -> None:
@@ -39,7 +39,7 @@ async def test_unexpected_exception_in_one_connection_is_logged_and_ends_only_th
 
     listener = await address.bind("url", Address("127.0.0.1", 0), 8)
     with capture_logs() as logs:
-        async with Reception(None, b"", welcome).open(listener):
+        async with AcceptQueue(None, b"", welcome).open(listener):
             for _ in range(2):
                 async with await trio.open_tcp_stream(*listener.getsockname()) as stream:
                     await stream.send_all(b"G")

@@ -49,7 +49,7 @@ READ_BYTES = 64 * 1024
 """What is read at once."""
 
 
-class Reception:
+class AcceptQueue:
     """The entrance of one port.
 
     Args:

@@ -20,7 +20,7 @@ from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed
 from transports import address
 from transports.framing import wrap
 from transports.tcp import BACKLOG, CONNECT_TIMEOUT_S, TcpChannel
-from transports.tls.accept_queue import Reception
+from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import (
     WANTS_TLS,
     Session,
@@ -198,7 +198,7 @@ class TlsTransport:
                 accept(self._channel(sock, session, doorbell))
 
         answer = wrap([self._credentials.refusal(WANTS_TLS)])
-        reception = Reception(self._credentials, answer, welcome)
+        reception = AcceptQueue(self._credentials, answer, welcome)
         async with reception.open(listener), trio.open_nursery() as nursery:
             nursery.start_soon(watch_certificates, self._credentials, bound)
             yield bound
