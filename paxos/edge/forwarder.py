@@ -86,7 +86,7 @@ class _Session:
         """None while one is under way."""
 
 
-class Onward:
+class UpstreamForwarder:
     """Answers a node's clients by asking the cluster.
 
     Args:

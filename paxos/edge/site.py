@@ -29,7 +29,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Timing
 from paxos.edge.conflicts import Judged, Rule, Rules
 from paxos.edge.follower import MACHINE, Follower
-from paxos.edge.forwarder import Onward
+from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import Passage
 from paxos.edge.staleness import CopyAges
 from paxos.edge.upstream import Ways, find_ways
@@ -214,12 +214,12 @@ async def _following(
     def transport_for(url: str) -> Transport:
         return network.transport("edge") if url == _INSIDE else outside(url)
 
-    onward: Onward
+    forwarder: UpstreamForwarder
 
     def prepare(node: Node) -> None:
-        nonlocal onward
-        onward = Onward(node, MACHINE)
-        node.leave_to(onward)
+        nonlocal forwarder
+        forwarder = UpstreamForwarder(node, MACHINE)
+        node.forward_to(forwarder)
         node.tell_ages(ages)
         node.url = _INSIDE
 
@@ -241,7 +241,7 @@ async def _following(
             follower = follow(local=local)
             nursery.start_soon(follower.run)
             nursery.start_soon(
-                onward.run, ways.cluster, partial(conversing, _INSIDE, transport_for)
+                forwarder.run, ways.cluster, partial(conversing, _INSIDE, transport_for)
             )
             yield node, follower
             nursery.cancel_scope.cancel()

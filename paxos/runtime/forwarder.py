@@ -8,7 +8,7 @@ from typing import Protocol
 from paxos.core.ids import ClientId
 
 
-class Elsewhere(Protocol):
+class Forwarder(Protocol):
     """Answers clients in place of their node, by ``Node.answer``."""
 
     def take(self, client: ClientId, frames: Sequence[bytes]) -> Sequence[bytes]:

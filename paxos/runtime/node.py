@@ -95,7 +95,7 @@ from paxos.runtime.connections import (
     Taken,
 )
 from paxos.runtime.disk_space import DiskSpaceKeeper
-from paxos.runtime.forwarder import Elsewhere
+from paxos.runtime.forwarder import Forwarder
 from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
 from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
 from paxos.runtime.membership import Membership, part_at_start
@@ -278,7 +278,7 @@ class Node(StepOrder):
         self._taken: Sequence[Taken] = ()  # what has arrived for the present pass
         self._leader: NodeId = 0  # as last logged
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
-        self._elsewhere: Elsewhere | None = None
+        self._forwarder: Forwarder | None = None
         self._told: deque[Event] = deque()  # by the node's other tasks, for the next pass
         self._disk_full_told = False
         self._room = DiskSpaceKeeper(
@@ -377,9 +377,9 @@ class Node(StepOrder):
         """Have reads of a bounded age told this: for a node whose state is a copy of another's."""
         self._replica.ages = ages
 
-    def leave_to(self, elsewhere: Elsewhere) -> None:
+    def forward_to(self, forwarder: Forwarder) -> None:
         """Have somebody else answer what is asked of state machines that this node lacks."""
-        self._elsewhere = elsewhere
+        self._forwarder = forwarder
 
     def answer(self, client: ClientId, message: ClientAnswer) -> None:
         """Answer a client in the node's place; nothing happens if it is gone."""
@@ -641,8 +641,8 @@ class Node(StepOrder):
                     self._unheard.discard(client)
                     self._large.forget(client)
                     self._snapshots.forget_client(client)
-                    if self._elsewhere is not None:
-                        self._elsewhere.forget(client)
+                    if self._forwarder is not None:
+                        self._forwarder.forget(client)
                     self._handle(ClientGone(client))
                 case _:
                     assert_never(event)
@@ -699,8 +699,8 @@ class Node(StepOrder):
         submissions: list[Submission],
         reads: list[tuple[ClientId, Read]],
     ) -> None:
-        if self._elsewhere is not None:
-            frames = self._elsewhere.take(client, frames)
+        if self._forwarder is not None:
+            frames = self._forwarder.take(client, frames)
         header, wrap = codec.submission_header, codec.wrap_submission
         removed = self._departure.removal is not None  # its state never moves again
         for frame in frames:
@@ -837,7 +837,7 @@ class Node(StepOrder):
                 for name, machine in self._with_quota.items()
                 if (usage := machine.quota_usage()) is not None
             },
-            is_edge=self._elsewhere is not None,
+            is_edge=self._forwarder is not None,
         )
 
 

@@ -29,7 +29,7 @@ from paxos.storage.base import DirectoryInUse
 
 # How the node's own machinery calls a Node, and nobody else.
 MACHINERY = {
-    *("answer", "start", "close", "figures", "has_process", "leave_to", "listen", "tell_ages"),
+    *("answer", "start", "close", "figures", "has_process", "forward_to", "listen", "tell_ages"),
     "read_at_once",
 }
 
