@@ -103,7 +103,7 @@ from paxos.runtime.metrics import Figures
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.recovery import Recovery, older_copy, recover
 from paxos.runtime.redaction import redacted_status
-from paxos.runtime.removal import Departure, Removal
+from paxos.runtime.removal import Removal, RemovalWatcher
 from paxos.runtime.request_lookup import find_request
 from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.runtime.status import ShellStatus, status_fields
@@ -290,7 +290,7 @@ class Node(StepOrder):
             poller.ring,
         )
         self._snapshots = self._make_snapshots()
-        self._departure = self._make_departure()
+        self._removal_watcher = self._make_removal_watcher()
         self.url = setup.members[self._me.node].url
         """Where the node listens; the port that was really bound."""
 
@@ -332,10 +332,10 @@ class Node(StepOrder):
             self._poller.ring,
         )
 
-    def _make_departure(self) -> Departure:
+    def _make_removal_watcher(self) -> RemovalWatcher:
         timeout_s = self._setup.timing.election_timeout_s
         urls = self._membership.urls
-        return Departure(self._me, timeout_s, self._status, urls, self._ask_member)
+        return RemovalWatcher(self._me, timeout_s, self._status, urls, self._ask_member)
 
     # --- for the program that runs the node -------------------------------------------------------
 
@@ -399,7 +399,7 @@ class Node(StepOrder):
         """
         replica = self._replica
         slot = replica.executor.applied_through
-        if not self._serves or slot < at_least or self._departure.removal is not None:
+        if not self._serves or slot < at_least or self._removal_watcher.removal is not None:
             return None
         age_s = replica.ages.age(self._read_clocks().elapsed, slot) / 1e6
         if 2 * age_s > max_age or replica.snapshots.must_stop:
@@ -442,7 +442,7 @@ class Node(StepOrder):
 
         Then its process may end, and its directory be deleted. Nothing ends by itself here.
         """
-        return await self._departure.released()
+        return await self._removal_watcher.released()
 
     # --- life -------------------------------------------------------------------------------------
 
@@ -459,7 +459,12 @@ class Node(StepOrder):
             self._setup.recorder.note("began", node=self.id, voters=voters, timing=timing)
         self._follow_members()
         self.url = await nursery.start(self._connections.run, self.url)
-        for task in (self._room.run, *self._snapshots.tasks, self._departure.run, self._serve):
+        for task in (
+            self._room.run,
+            *self._snapshots.tasks,
+            self._removal_watcher.run,
+            self._serve,
+        ):
             nursery.start_soon(task)
         for finding in self._findings:
             self._log.error("damaged", what=finding)
@@ -702,7 +707,7 @@ class Node(StepOrder):
         if self._forwarder is not None:
             frames = self._forwarder.take(client, frames)
         header, wrap = codec.submission_header, codec.wrap_submission
-        removed = self._departure.removal is not None  # its state never moves again
+        removed = self._removal_watcher.removal is not None  # its state never moves again
         for frame in frames:
             if frame[:1] in _SUBMISSIONS:
                 session, first = header(frame)
@@ -711,7 +716,9 @@ class Node(StepOrder):
                 continue
             message = codec.decode_client(frame)
             if removed and isinstance(message, Read | Watch) and _is_for_any_replica(message):
-                text = f"n{self._me.node} was {self._departure.removal}: ask a member".encode()
+                text = (
+                    f"n{self._me.node} was {self._removal_watcher.removal}: ask a member".encode()
+                )
                 refused = ReadAnswer(message.number, Status.REFUSED, self.applied_through, text)
                 self._answer(client, refused)
             elif isinstance(message, Read):
@@ -771,7 +778,7 @@ class Node(StepOrder):
             for client in self._clients:
                 self._answer(client, StatusAnswer(NEWS, members_document(urls)))
             self._flush()
-            self._departure.look()
+            self._removal_watcher.look()
 
     async def _ask_member(self, url: str) -> dict[str, Any] | None:
         try:
@@ -831,7 +838,7 @@ class Node(StepOrder):
             trouble=self._snapshots.trouble,
             served_bytes=self._snapshots.served_bytes,
             troubles={peer.node: peer.trouble for peer in connections.peers if peer.trouble},
-            removal=self._departure.removal,
+            removal=self._removal_watcher.removal,
             quotas={
                 name: usage
                 for name, machine in self._with_quota.items()

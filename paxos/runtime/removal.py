@@ -57,7 +57,7 @@ class Removal(NamedTuple):
         return f"{text}: this directory may be deleted" if self.settled else text
 
 
-class Departure:
+class RemovalWatcher:
     """Finds out whether this node was removed.
 
     Args:

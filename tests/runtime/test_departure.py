@@ -15,7 +15,7 @@ from paxos.core.limits import Timing
 from paxos.core.quorum import Quorums
 from paxos.runtime.connections import LEAVING_TIMEOUTS
 from paxos.runtime.node import Node
-from paxos.runtime.removal import LOOK_TIMEOUTS, Departure, Removal, removal_in
+from paxos.runtime.removal import LOOK_TIMEOUTS, Removal, RemovalWatcher, removal_in
 from tests.runtime.test_members import Opened
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -184,7 +184,7 @@ async def test_node_asks_whom_others_name_and_skips_what_it_cannot_read() -> Non
         return answers[url]
 
     urls = list(answers)[:5]
-    departure = Departure(ME, 0.5, Standing, lambda: urls, ask)  # type: ignore[arg-type]
+    departure = RemovalWatcher(ME, 0.5, Standing, lambda: urls, ask)  # type: ignore[arg-type]
     with trio.fail_after(WAIT_S):
         await departure.run()
     assert asked == list(answers)
@@ -203,7 +203,7 @@ async def test_leader_and_node_that_hears_one_ask_nobody() -> None:
         role = "leader"
 
     for standing in (Heard, Leading):
-        departure = Departure(ME, 0.5, standing, lambda: ["memory://m1"], ask)  # type: ignore[arg-type]
+        departure = RemovalWatcher(ME, 0.5, standing, lambda: ["memory://m1"], ask)  # type: ignore[arg-type]
         with trio.move_on_after(100 * LOOK_TIMEOUTS * 0.5):
             await departure.run()
         assert departure.removal is None
