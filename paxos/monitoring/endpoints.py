@@ -22,7 +22,7 @@ from transports.address import parse
 if TYPE_CHECKING:
     from paxos.monitoring.dashboard import ClusterPage
     from paxos.monitoring.metrics import StatusMetrics
-    from paxos.runtime.metrics import Figures
+    from paxos.runtime.metrics import NodeMetrics
 
 NO_CLIENT_LIBRARY = (
     "metrics need a library that is not installed; install it with: pip install"
@@ -38,7 +38,7 @@ class NodePages:
         metrics: Makes the metrics; None where their library is not installed.
     """
 
-    def __init__(self, figures: Callable[[], Figures], metrics: StatusMetrics | None) -> None:
+    def __init__(self, figures: Callable[[], NodeMetrics], metrics: StatusMetrics | None) -> None:
         self._figures = figures
         self._metrics = metrics
         self._one_at_a_time = trio.CapacityLimiter(1)
@@ -65,7 +65,7 @@ class NodePages:
         return Page(200, text, self._metrics.kind)
 
 
-def why_not_ready(figures: Figures) -> str:
+def why_not_ready(figures: NodeMetrics) -> str:
     """Return why a node does not serve clients; empty if it does."""
     replica, shell = figures
     if replica.removed or shell.removal is not None:
@@ -80,7 +80,7 @@ def why_not_ready(figures: Figures) -> str:
 @asynccontextmanager
 async def serving(
     where: str,
-    figures: Callable[[], Figures],
+    figures: Callable[[], NodeMetrics],
     directory: Path | None,
     node: NodeId,
     cluster: ClusterPage,

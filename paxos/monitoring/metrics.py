@@ -27,7 +27,7 @@ from paxos.runtime.status import version
 from paxos.security.credentials import listening
 
 if TYPE_CHECKING:
-    from paxos.runtime.metrics import Figures
+    from paxos.runtime.metrics import NodeMetrics
 
 GAUGES = {
     "paxos_has_leader": "1 if the node knows of a leader.",
@@ -75,11 +75,11 @@ class StatusMetrics(Collector):
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
         self._version = version()
-        self._figures: Figures
+        self._figures: NodeMetrics
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
 
-    def text(self, figures: Figures) -> bytes:
+    def text(self, figures: NodeMetrics) -> bytes:
         """Return the metrics of a node.
 
         Reads files, so call it in a thread; one call at a time.
@@ -122,7 +122,7 @@ class StatusMetrics(Collector):
         yield dropped
 
 
-def _gauges(figures: Figures) -> dict[str, float]:
+def _gauges(figures: NodeMetrics) -> dict[str, float]:
     replica, shell = figures
     configuration = shell.governing.configuration
     voters = {member.node for member in configuration.members if member.part is not Part.LEARNER}

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from paxos.runtime.status import ShellStatus
 
 
-class Figures(NamedTuple):
+class NodeMetrics(NamedTuple):
     """A node at one moment.
 
     Attributes:

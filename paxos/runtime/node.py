@@ -99,7 +99,7 @@ from paxos.runtime.forwarder import Forwarder
 from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
 from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
 from paxos.runtime.membership import Membership, part_at_start
-from paxos.runtime.metrics import Figures
+from paxos.runtime.metrics import NodeMetrics
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.recovery import Recovery, older_copy, recover
 from paxos.runtime.redaction import redacted_status
@@ -369,9 +369,9 @@ class Node(StepOrder):
         bytes_max = DIGEST_BYTES_MAX_QUIET if is_quiet else DIGEST_BYTES_MAX
         return status_fields(replica, self._replica.digest(bytes_max), self._shell_status())
 
-    def figures(self) -> Figures:
+    def figures(self) -> NodeMetrics:
         """Return what monitoring shows: cheap, as it lacks the digest of the state."""
-        return Figures(self._status(), self._shell_status())
+        return NodeMetrics(self._status(), self._shell_status())
 
     def tell_ages(self, ages: Ages) -> None:
         """Have reads of a bounded age told this: for a node whose state is a copy of another's."""
