@@ -9,9 +9,9 @@ import time
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from paxos.logging.rate_limit import Repeats
+    from paxos.logging.rate_limit import LogRateLimiter
 
-_repeats: Repeats | None = None
+_repeats: LogRateLimiter | None = None
 
 
 def note_refusal(remote: str, why: str) -> None:
@@ -19,10 +19,10 @@ def note_refusal(remote: str, why: str) -> None:
     global _repeats
     if _repeats is None:
         # Not loaded before it is needed: clients refuse nobody, and log nothing.
-        from paxos.logging.rate_limit import Repeats
+        from paxos.logging.rate_limit import LogRateLimiter
         from paxos.logging.setup import logger
 
-        _repeats = Repeats(logger())
+        _repeats = LogRateLimiter(logger())
     now = time.monotonic()
     _repeats.tell(now)
     _repeats.warn("connection refused", why, now, remote=remote)

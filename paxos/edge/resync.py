@@ -32,7 +32,7 @@ GETS = 256
 """Values that are asked for together, at most."""
 
 
-class Budget:
+class RateLimiter:
     """Keeps what is fetched below a rate. A second's worth may come at once.
 
     Args:
@@ -62,7 +62,7 @@ class Loader:
     """
 
     def __init__(
-        self, machine: str, scope: Sequence[str], local: Client, budget: Budget, log: NodeLog
+        self, machine: str, scope: Sequence[str], local: Client, budget: RateLimiter, log: NodeLog
     ) -> None:
         self._machine = machine
         self._scope = scope

@@ -17,7 +17,7 @@ KINDS_MAX = 100
 _OTHER = ("more of many kinds", "")
 
 
-class Repeats:
+class LogRateLimiter:
     """Warnings, told apart by what happened and why.
 
     Args:

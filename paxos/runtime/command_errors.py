@@ -17,7 +17,7 @@ from paxos.core.acl import NotAllowed
 from paxos.core.divergence.result_diff import Difference
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.logging.format_bytes import readable, readable_pair
-from paxos.logging.rate_limit import Repeats
+from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
 
 KINDS_MAX = 100
@@ -35,7 +35,7 @@ class MachineTroubles:
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
-        self._refusals = Repeats(log)
+        self._refusals = LogRateLimiter(log)
         self._kinds: set[tuple[str, type[Exception], int]] = set()
         self._differing: Mapping[Voter, Slot] = {}
         self._differences: Mapping[Voter, Difference] = {}

@@ -25,7 +25,7 @@ import trio
 from paxos.core.config import FEATURE, FEATURE_COPIES, FEATURE_FIRST, FEATURE_MEMBERSHIP
 from paxos.core.ids import ClientId, NodeId, Voter
 from paxos.core.messages import NO_LOG_END, LogEnd
-from paxos.logging.rate_limit import Repeats
+from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from paxos.net import handshake
 from paxos.net.connection_quota import ConnectionQuota, host_of
@@ -321,7 +321,7 @@ class Connections:
         self._options = options
         self._rival_window_s = election_timeout_s
         self._log = logger(node=identity.node)
-        self._repeats = Repeats(self._log)
+        self._repeats = LogRateLimiter(self._log)
         self._silence_s = SILENCE_TIMEOUTS * election_timeout_s
 
         self._connections: dict[Channel, _Connection] = {}

@@ -5,12 +5,12 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
-from paxos.edge.resync import Budget, portions
+from paxos.edge.resync import RateLimiter, portions
 
 
 def test_budget_lets_a_second_pass_at_once_and_then_holds_the_rate() -> None:
     async def spend() -> None:
-        budget = Budget(1000)
+        budget = RateLimiter(1000)
         begun = trio.current_time()
         await budget.spend(1000)
         assert trio.current_time() == begun
