@@ -17,7 +17,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from paxos.logging.escape import one_line, visible, visible_block
+from paxos.logging.escape import escape, escape_block, one_line
 
 TROUBLE: Final = "bold red"
 LEADING: Final = "bold green"
@@ -56,9 +56,9 @@ def print_line(text: str = "", *, err: bool = False, style: str = "") -> None:
     if style and stream.isatty():
         from paxos.cli import screen
 
-        screen.console(stderr=err).print(visible(text), style=style)
+        screen.console(stderr=err).print(escape(text), style=style)
         return
-    stream.write((visible(text) if stream.isatty() else one_line(text)) + "\n")
+    stream.write((escape(text) if stream.isatty() else one_line(text)) + "\n")
     stream.flush()
 
 
@@ -85,7 +85,7 @@ def print_value(value: bytes, *, exact: bool = False) -> None:
     """
     ended = exact or value.endswith(b"\n") or not is_text(value)
     if sys.stdout.isatty():
-        text = visible_block(value_text(value))
+        text = escape_block(value_text(value))
         sys.stdout.write(text if text.endswith("\n") else text + "\n")
         sys.stdout.flush()
     else:
@@ -186,7 +186,7 @@ def _folded(front: str, text: str) -> list[str]:
     if not columns:
         return [f"{front} {text}"]
     lines = [front]
-    for gap, word in re.findall(r"( +)((?:`[^`]*`|[^ ])+)", f" {visible(text)}"):
+    for gap, word in re.findall(r"( +)((?:`[^`]*`|[^ ])+)", f" {escape(text)}"):
         if lines[-1] != front and len(lines[-1] + gap + word) > columns:
             lines.append(f"{_INDENT} {word}")
         else:

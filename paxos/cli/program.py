@@ -18,7 +18,7 @@ import click
 from paxos.cli.exits import INTERRUPTED
 from paxos.cli.help_examples import TaughtGroup
 from paxos.cli.standard_streams import standard_streams
-from paxos.logging.escape import visible_block
+from paxos.logging.escape import escape_block
 
 
 class LazyGroup(TaughtGroup):
@@ -87,7 +87,7 @@ def _shown_safely() -> Iterator[None]:
             way = f"Give it, or set {parameter.envvar} to the cluster.toml that `paxos init` wrote."
             error.message = way  # type: ignore[misc]
         if sys.stderr.isatty():  # click prints it, and would let the terminal obey it
-            error.message = visible_block(error.message)  # type: ignore[misc]
+            error.message = escape_block(error.message)  # type: ignore[misc]
         raise
 
 

@@ -15,7 +15,7 @@ from rich.table import Table
 from rich.text import Text
 
 from paxos.cli.output import Marked
-from paxos.logging.escape import visible
+from paxos.logging.escape import escape
 
 _GAP: Final = 2
 """Blanks between two columns, one of which is the line between them."""
@@ -67,14 +67,14 @@ def drawn_table(
         table.add_column(columns[at], overflow="fold", no_wrap=fits and columns[at] != folds)
     for row in cells:
         table.add_row(*(row[at] for at in shown))
-    lines: list[RenderableType] = [Text(visible(title))] if title else []
+    lines: list[RenderableType] = [Text(escape(title))] if title else []
     lines.append(table)
     if left_out:
         lines.append(Text(f"a wider terminal shows {', '.join(left_out)} too", "dim"))
     if caption:
-        lines.append(Text(visible(caption)))
+        lines.append(Text(escape(caption)))
     return Group(*lines)
 
 
 def _text(cell: str) -> Text:
-    return Text(visible(cell), cell.style if isinstance(cell, Marked) else "")
+    return Text(escape(cell), cell.style if isinstance(cell, Marked) else "")

@@ -26,12 +26,12 @@ _acting_in_a_block = re.compile(f"(?![\n\t])[{_ORDERS}{_UNDECODED}]")
 _line_end = re.compile(f"[{_LINE_ENDS}]")
 
 
-def visible(text: str) -> str:
+def escape(text: str) -> str:
     """Return a text for one line of a terminal: nothing in it acts, or ends the line."""
     return text if text.isprintable() else _acting.sub(_escape, text)
 
 
-def visible_block(text: str) -> str:
+def escape_block(text: str) -> str:
     """Return a text that stands alone on a terminal: it keeps its lines and tabs."""
     return _acting_in_a_block.sub(_escape, text)
 

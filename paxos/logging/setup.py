@@ -17,7 +17,7 @@ from typing import Any, Literal, TextIO
 
 import structlog
 
-from paxos.logging.escape import visible, visible_block
+from paxos.logging.escape import escape, escape_block
 from paxos.logging.flight_recorder import FlightRecorder
 
 LogFormat = Literal["console", "json"]
@@ -70,9 +70,9 @@ def _make_visible(_logger: object, _method: str, event: dict[str, Any]) -> dict[
     return {
         name: value
         if not isinstance(value, str)
-        else visible_block(value)
+        else escape_block(value)
         if name in _BLOCKS
-        else visible(value)
+        else escape(value)
         for name, value in event.items()
     }
 
@@ -153,5 +153,5 @@ _LOGGING.addHandler(logging.NullHandler())  # or warnings would be printed where
 
 def _as_line(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
     """Return an event as a line of text: ``leader changed: node=1 leader=2``."""
-    text = visible(str(event.pop("event")))
-    return f"{text}: " + " ".join(f"{name}={visible(str(each))}" for name, each in event.items())
+    text = escape(str(event.pop("event")))
+    return f"{text}: " + " ".join(f"{name}={escape(str(each))}" for name, each in event.items())

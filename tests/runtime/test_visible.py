@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.logging.escape import one_line, visible, visible_block
+from paxos.logging.escape import escape, escape_block, one_line
 
 
 @pytest.mark.parametrize(
@@ -21,11 +21,11 @@ from paxos.logging.escape import one_line, visible, visible_block
     ],
 )
 def test_visible_text_acts_on_no_terminal_and_ordinary_text_stays(text, shown):
-    assert visible(text) == shown
+    assert escape(text) == shown
 
 
 def test_block_keeps_its_lines_and_tabs():
-    assert visible_block("a:\n\t- \x1b[2J\r\n") == "a:\n\t- \\x1b[2J\\r\n"
+    assert escape_block("a:\n\t- \x1b[2J\r\n") == "a:\n\t- \\x1b[2J\\r\n"
 
 
 @given(st.text())

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from paxos.cli import screen
 from paxos.cli.output import print_line
-from paxos.logging.escape import visible
+from paxos.logging.escape import escape
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -74,7 +74,7 @@ class Narrator:
             print_line(f"{mark}{text}")
             return
         lines = textwrap.wrap(
-            visible(text),
+            escape(text),
             self._console.width,
             initial_indent=mark,
             subsequent_indent=" " * len(mark),
