@@ -22,16 +22,16 @@ _as_utf_8 = codecs.getincrementaldecoder("utf-8")
 _control = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")  # of no text
 
 
-def readable(data: bytes) -> str:
+def format_bytes(data: bytes) -> str:
     """Return what ``data`` says, shortened."""
     some = data[:_READ_MAX]
     shown = _text(some) or _array(some) or repr(some)
     return shown if len(shown) <= SHOWN_MAX else f"{shown[: SHOWN_MAX - 3]}..."
 
 
-def readable_pair(one: bytes, other: bytes) -> tuple[str, str]:
+def format_pair(one: bytes, other: bytes) -> tuple[str, str]:
     """Return the same of two that differ, so that this shows."""
-    shown = readable(one), readable(other)
+    shown = format_bytes(one), format_bytes(other)
     if shown[0] != shown[1]:
         return shown
     pairs = enumerate(zip(one, other, strict=False))

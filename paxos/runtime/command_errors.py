@@ -16,7 +16,7 @@ from typing import Any
 from paxos.core.acl import NotAllowed
 from paxos.core.divergence.result_diff import Difference
 from paxos.core.ids import NodeId, Slot, Voter
-from paxos.logging.format_bytes import readable, readable_pair
+from paxos.logging.format_bytes import format_bytes, format_pair
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
 
@@ -90,11 +90,11 @@ class MachineTroubles:
 
 def difference_fields(found: Difference) -> dict[str, Any]:
     """Return which command gave what here, and on the other node, for people to read."""
-    here, there = readable_pair(found.here, found.there)
+    here, there = format_pair(found.here, found.there)
     return {
         "slot": found.slot,
         "request": None if found.request is None else str(found.request),
-        "command": None if found.request is None else readable(found.command),
+        "command": None if found.request is None else format_bytes(found.command),
         "here": here,
         "there": there,
     }

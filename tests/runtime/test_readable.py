@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos.logging.format_bytes import SHOWN_MAX, readable, readable_pair
+from paxos.logging.format_bytes import SHOWN_MAX, format_bytes, format_pair
 from statemachines.edge_config.client import put_command
 
 PUT = put_command("site-7/fps", b"25", "text/plain")
@@ -29,19 +29,19 @@ PUT = put_command("site-7/fps", b"25", "text/plain")
     ],
 )
 def test_command_is_shown_as_text_or_as_the_fields_it_holds(data: bytes, shown: str) -> None:
-    assert readable(data) == shown
+    assert format_bytes(data) == shown
 
 
 @example(b"\x91" * 1000 + b"\xc0")
 @given(st.binary(max_size=2000))
 def test_any_bytes_become_one_short_line_in_which_nothing_acts(data: bytes) -> None:
-    shown = readable(data)
+    shown = format_bytes(data)
     assert shown.isprintable()
     assert 0 < len(shown) <= SHOWN_MAX
 
 
 def test_two_that_would_look_alike_are_shown_where_they_differ() -> None:
-    assert readable_pair(b"4", b"6") == ("'4'", "'6'")
-    one, other = readable_pair(b"x" * 900 + b"a", b"x" * 900 + b"b")
+    assert format_pair(b"4", b"6") == ("'4'", "'6'")
+    one, other = format_pair(b"x" * 900 + b"a", b"x" * 900 + b"b")
     assert one == f"{b'x' * 16 + b'a'!r} from byte 884 on"
     assert other == f"{b'x' * 16 + b'b'!r} from byte 884 on"
