@@ -26,7 +26,7 @@ KINDS_MAX = 100
 NOTHING: Mapping[Voter, Difference] = MappingProxyType({})
 
 
-class MachineTroubles:
+class CommandErrors:
     """What was told so far.
 
     Args:

@@ -84,7 +84,7 @@ from paxos.net.poller import Poller
 from paxos.net.shared_settings import settings_text
 from paxos.net.status import NEWS, members_document, status_document
 from paxos.runtime import connections
-from paxos.runtime.command_errors import MachineTroubles, difference_fields, difference_text
+from paxos.runtime.command_errors import CommandErrors, difference_fields, difference_text
 from paxos.runtime.connections import (
     ClientDown,
     ClientUp,
@@ -264,7 +264,7 @@ class Node(StepOrder):
         self._react, self._execute = self._replica.take, self._replica.execute
         self._serves = False
         self._name = node_name(self._me.node)  # whose rights its own program has
-        self._troubles = MachineTroubles(self._log)
+        self._troubles = CommandErrors(self._log)
         self._replica.executor.note = self._troubles.note_exception
         self._still = (0, 0.0)  # the slot applied at the last status, and since when
         # What the present pass has gathered, by whom it is for.

@@ -13,7 +13,7 @@ import paxos
 from paxos.core.acl import Grant, refusal
 from paxos.core.ids import Voter
 from paxos.logging import setup as log_setup
-from paxos.runtime.command_errors import KINDS_MAX, MachineTroubles
+from paxos.runtime.command_errors import KINDS_MAX, CommandErrors
 from tests.runtime.conftest import Ledger
 
 
@@ -128,14 +128,14 @@ async def test_every_node_logs_once_what_a_state_machine_raised(lines) -> None:
 
 
 def test_nodes_that_differ_are_told_again_only_when_there_is_news(lines) -> None:
-    troubles = MachineTroubles(log_setup.logger())
+    troubles = CommandErrors(log_setup.logger())
     for differing in ({}, {Voter(2, 1): 9}, {Voter(2, 1): 9}, {Voter(2, 1): 5, Voter(3, 1): 5}):
         troubles.look(differing)
     assert [(line["other"], line["slot"]) for line in lines()] == [(2, 9), (2, 5), (3, 5)]
 
 
 def test_exceptions_of_a_state_machine_are_told_once_per_kind_with_their_traceback(lines) -> None:
-    troubles = MachineTroubles(log_setup.logger())
+    troubles = CommandErrors(log_setup.logger())
 
     def fail(machine: str, slot: int, what: type[Exception]) -> None:
         try:
@@ -160,7 +160,7 @@ def test_exceptions_of_a_state_machine_are_told_once_per_kind_with_their_traceba
 
 
 def test_refusal_for_want_of_a_right_is_told_once_and_then_counted(lines) -> None:
-    troubles = MachineTroubles(log_setup.logger())
+    troubles = CommandErrors(log_setup.logger())
     for _ in range(3):
         troubles.note_exception("config", 7, refusal("bob", Grant("bob", "write", "config", "a")))
     (line,) = lines()
