@@ -23,7 +23,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.edge.conflicts import Judged, Rules
 from paxos.edge.digest_check import fault_of
 from paxos.edge.reporting import Reporter
-from paxos.edge.resync import Loader, RateLimiter
+from paxos.edge.resync import RateLimiter, Resynchronizer
 from paxos.edge.staleness import CopyAges, elapsed
 from paxos.edge.uploader import Sender
 from paxos.edge.upstream import Opening
@@ -140,7 +140,7 @@ class Follower:
         self._area = f"{own_prefix(site_of(scope))}{name}/"
         self._local = local
         self._budget = RateLimiter(rate)
-        self._loader = Loader(MACHINE, self._scope, local, self._budget, log)
+        self._loader = Resynchronizer(MACHINE, self._scope, local, self._budget, log)
         self._ages = ages
         self._reporter = Reporter(local, MACHINE, self._scope, name, ages, log, rng)
         self._log = log

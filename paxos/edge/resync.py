@@ -50,7 +50,7 @@ class RateLimiter:
         await trio.sleep(max(0.0, self._spent_until - now - 1))
 
 
-class Loader:
+class Resynchronizer:
     """Loads one copy.
 
     Args:
