@@ -20,7 +20,7 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.edge.follower import MACHINE
-from paxos.edge.relay_proxy import COPY, Passage
+from paxos.edge.relay_proxy import COPY, RelayProxy
 from paxos.errors import RequestRefused
 from paxos.exception_groups import plain_errors
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
@@ -118,8 +118,8 @@ async def open_edges(
             nursery.cancel_scope.cancel()
 
 
-def _passage(doors: Mapping[str, str]) -> Passage:
+def _passage(doors: Mapping[str, str]) -> RelayProxy:
     async def dial(scheme: str, url: str, _: address.Address, limit_s: float) -> trio.SocketStream:
         return await address.dial(url, address.parse(doors[url], scheme), limit_s)
 
-    return Passage(COPY, doors.keys, lambda scheme: partial(dial, scheme))
+    return RelayProxy(COPY, doors.keys, lambda scheme: partial(dial, scheme))

@@ -44,7 +44,7 @@ _READABLE = ("config", "")
 """The state machine of the copy, and the name that clients use for a liveness check."""
 
 
-class Passage:
+class RelayProxy:
     """Carries connections.
 
     Args:

@@ -30,7 +30,7 @@ from paxos.core.limits import Timing
 from paxos.edge.conflicts import Judged, Rule, Rules
 from paxos.edge.follower import MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
-from paxos.edge.relay_proxy import Passage
+from paxos.edge.relay_proxy import RelayProxy
 from paxos.edge.staleness import CopyAges
 from paxos.edge.upstream import Ways, find_ways
 from paxos.exception_groups import plain_errors
@@ -188,7 +188,7 @@ async def _open(
         await node.listen(listen, nursery)
         if pass_on:
             here = address.parse(node.url, urlsplit(node.url).scheme)
-            passage = Passage(here, lambda: follower.replicas, ways.dial_for)
+            passage = RelayProxy(here, lambda: follower.replicas, ways.dial_for)
             await nursery.start(passage.run, pass_on)
         yield node
         nursery.cancel_scope.cancel()

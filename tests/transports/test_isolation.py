@@ -9,7 +9,7 @@ import trio
 from structlog.testing import capture_logs
 
 import transports
-from paxos.edge.relay_proxy import COPY, Passage
+from paxos.edge.relay_proxy import COPY, RelayProxy
 from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
@@ -20,7 +20,7 @@ from transports.tls.accept_queue import AcceptQueue
 async def test_relay_answers_502_if_its_target_cannot_be_dialled() -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        passage = Passage(
+        passage = RelayProxy(
             Address(*closed.getsockname()), lambda: ["unix:///run/a"], transports.dialler_for
         )
         async with trio.open_nursery() as nursery:
