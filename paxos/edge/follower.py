@@ -25,7 +25,7 @@ from paxos.edge.digest_check import fault_of
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
 from paxos.edge.staleness import CopyAges, elapsed
-from paxos.edge.uploader import Sender
+from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import Opening
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused, ResultTooLarge
 from paxos.fleet.key_layout import own_prefix, site_of
@@ -112,7 +112,7 @@ class Follower:
         log: Is told when the cluster is lost and found.
         rng: Spreads what many edges do at the same time.
         rules: Decide on writes that come too late.
-        tell: Is told what became of each write; see ``Sender``.
+        tell: Is told what became of each write; see ``Uploader``.
 
     Attributes:
         copied: Set once the copy is of this scope, and was what the cluster had.
@@ -204,7 +204,7 @@ class Follower:
                 max_age = None if is_relayed else 0.0
                 present = await self._loader.load(source, there, how, max_age=max_age)
                 self._is_doubtful = False
-            sender = Sender(
+            sender = Uploader(
                 writer, self._local, MACHINE, self._area, self._log, self._rules, self._tell
             )
             async with trio.open_nursery() as nursery:
@@ -215,7 +215,7 @@ class Follower:
                 if is_relayed:
                     nursery.start_soon(self._check, cluster)
 
-    async def _send(self, sender: Sender) -> None:
+    async def _send(self, sender: Uploader) -> None:
         """Send up what is written here. Who may not write goes on following all the same."""
         while True:
             try:

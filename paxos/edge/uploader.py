@@ -72,7 +72,7 @@ class _Refused(Exception):
     """The cluster refuses a write whatever its keys are; the text says why."""
 
 
-class Sender:
+class Uploader:
     """Sends the writes of one edge.
 
     Args:

@@ -10,7 +10,7 @@ import pytest
 from paxos.client.sync.wrappers import finished
 from paxos.core.state_machine import Stamp
 from paxos.edge.conflicts import Conflict, Judged, Rules
-from paxos.edge.uploader import Head, Sender
+from paxos.edge.uploader import Head, Uploader
 from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
 from statemachines.edge_config import client
@@ -108,7 +108,7 @@ class HeadOf030(Head):
 def send_as_0_3_0(edge: Edge, *, crash: bool = False) -> None:
     """Upload one write with the key of 0.3.0; with ``crash``, stop before the edge records it."""
 
-    class SenderOf030(Sender):
+    class SenderOf030(Uploader):
         async def _look(self, head: Head) -> bool:
             return False  # no response is lost here, so only a changed key fails a transaction
 

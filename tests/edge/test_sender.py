@@ -13,7 +13,7 @@ from paxos.client.sync.wrappers import finished
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Conflict, Judged, Rule, Rules
-from paxos.edge.uploader import Head, Sender
+from paxos.edge.uploader import Head, Uploader
 from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
 from statemachines.config_copy.machine import ConfigCopy
@@ -90,7 +90,7 @@ class Edge:
         """Send the first write up, as far as the link lets it."""
         head = self.head()
         if head is not None:
-            sender = Sender(
+            sender = Uploader(
                 self.cluster, self, "config", AREA, logger(), self.rules, self.judged.append
             )
             try:
