@@ -32,7 +32,7 @@ from paxos.edge.follower import MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import RelayProxy
 from paxos.edge.staleness import CopyAges
-from paxos.edge.upstream import Ways, find_ways
+from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.exception_groups import plain_errors
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
@@ -113,17 +113,17 @@ async def open_edge(
     """
     scope = names(scope)
     _check_prefixes(scope, rules)
-    ways = find_ways(upstream, via, transport_for)
+    routes = find_routes(upstream, via, transport_for)
     transports.transport_for(listen)
     if pass_on and not listen.startswith("tcp://"):
         raise ConfigurationInvalid(f"pass_on needs an edge that listens on tcp://, not on {listen}")
     if rate < 1:
         raise ConfigurationInvalid(f"rate={rate}: an edge needs at least 1 byte per second")
-    ages = CopyAges(ways.source)
+    ages = CopyAges(routes.source)
     follow = partial(
         Follower,
-        ways.cluster,
-        ways.relay,
+        routes.cluster,
+        routes.relay,
         scope,
         rate=rate,
         ages=ages,
@@ -132,7 +132,7 @@ async def open_edge(
         rules=Rules(rules),
         tell=tell,
     )
-    opening = partial(_open, Path(data), scope, ages, follow, listen, pass_on, ways)
+    opening = partial(_open, Path(data), scope, ages, follow, listen, pass_on, routes)
     if trio.lowlevel.in_trio_task():
         async with opening() as edge:
             yield edge
@@ -173,12 +173,12 @@ async def _open(
     follow: Callable[..., Follower],
     listen: str,
     pass_on: str,
-    ways: Ways,
+    routes: UpstreamRoutes,
 ) -> AsyncIterator[Node]:
     cluster = await trio.to_thread.run_sync(_found_or_load, data)
     follow = partial(follow, name=cluster.cluster[:12])
     async with (
-        _following(cluster, ages, follow, listen, ways) as (node, follower),
+        _following(cluster, ages, follow, listen, routes) as (node, follower),
         trio.open_nursery() as nursery,
     ):
         if not _has_copy(data, scope):
@@ -188,7 +188,7 @@ async def _open(
         await node.listen(listen, nursery)
         if pass_on:
             here = address.parse(node.url, urlsplit(node.url).scheme)
-            passage = RelayProxy(here, lambda: follower.replicas, ways.dial_for)
+            passage = RelayProxy(here, lambda: follower.replicas, routes.dial_for)
             await nursery.start(passage.run, pass_on)
         yield node
         nursery.cancel_scope.cancel()
@@ -200,7 +200,7 @@ async def _following(
     ages: CopyAges,
     follow: Callable[..., Follower],
     listen: str,
-    ways: Ways,
+    routes: UpstreamRoutes,
 ) -> AsyncIterator[tuple[Node, Follower]]:
     """Run an edge that answers nobody but itself yet."""
     network = MemoryNetwork()
@@ -224,7 +224,7 @@ async def _following(
         node.url = _INSIDE
 
     cluster = replace(cluster, timing=_TIMING)
-    if ways.is_secure and cluster.serving.http_values == "auto":
+    if routes.is_secure and cluster.serving.http_values == "auto":
         cluster = replace(cluster, serving=replace(cluster.serving, http_values="hide"))
     with plain_errors():
         async with (
@@ -241,7 +241,7 @@ async def _following(
             follower = follow(local=local)
             nursery.start_soon(follower.run)
             nursery.start_soon(
-                forwarder.run, ways.cluster, partial(conversing, _INSIDE, transport_for)
+                forwarder.run, routes.cluster, partial(conversing, _INSIDE, transport_for)
             )
             yield node, follower
             nursery.cancel_scope.cancel()

@@ -29,7 +29,7 @@ Opening = Callable[[], AbstractAsyncContextManager[Client]]
 
 
 @dataclass(frozen=True, slots=True)
-class Ways:
+class UpstreamRoutes:
     """The ways of one edge.
 
     Attributes:
@@ -47,7 +47,9 @@ class Ways:
     is_secure: bool = False
 
 
-def find_ways(upstream: service.Target, via: str, transport_for: service.TransportFor) -> Ways:
+def find_routes(
+    upstream: service.Target, via: str, transport_for: service.TransportFor
+) -> UpstreamRoutes:
     """Return how to reach a cluster.
 
     Args:
@@ -64,7 +66,7 @@ def find_ways(upstream: service.Target, via: str, transport_for: service.Transpo
     urls = target.urls.values() if isinstance(target, ClusterFile) else target
     is_secure = any(map(is_encrypted, urls))
     if not via:
-        return Ways(
+        return UpstreamRoutes(
             partial(_open_cluster, target, transport_for),
             None,
             transports.dialler_for,
@@ -73,7 +75,7 @@ def find_ways(upstream: service.Target, via: str, transport_for: service.Transpo
         )
     dial: address.Dial = partial(dial_by, Proxy(address.parse(via, "tcp")))
     through = partial(cast(Any, transport_for), dial=dial)
-    return Ways(
+    return UpstreamRoutes(
         partial(_open_cluster, target, through),
         partial(
             service.open_client,
