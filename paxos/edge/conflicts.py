@@ -108,7 +108,7 @@ class Rules:
 
 
 @dataclass(frozen=True, slots=True)
-class Judged:
+class UploadResult:
     """A write of a site that the cluster has decided on.
 
     Attributes:
@@ -134,3 +134,7 @@ def value_of(operation: Put | Delete) -> Any:
     if isinstance(operation, Delete):
         return None
     return plain(operation.value, operation.content_type)
+
+
+Judged = UploadResult
+"""The name of ``UploadResult`` in release 0.3.0."""

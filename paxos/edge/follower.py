@@ -20,7 +20,7 @@ import trio
 
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
-from paxos.edge.conflicts import Judged, Rules
+from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.digest_check import fault_of
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
@@ -132,7 +132,7 @@ class Follower:
         log: NodeLog,
         rng: random.Random,
         rules: Rules,
-        tell: Callable[[Judged], object],
+        tell: Callable[[UploadResult], object],
     ) -> None:
         self._cluster = cluster
         self._relay = relay

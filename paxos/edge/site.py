@@ -27,7 +27,7 @@ from paxos.client.admin.node_connection import conversing
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Timing
-from paxos.edge.conflicts import Judged, Rule, Rules
+from paxos.edge.conflicts import Rule, Rules, UploadResult
 from paxos.edge.follower import MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import RelayProxy
@@ -78,7 +78,7 @@ async def open_edge(
     pass_on: str = "",
     rate: int = RATE,
     rules: Mapping[str, Rule | str] = MappingProxyType({}),
-    tell: Callable[[Judged], object] = lambda judged: None,
+    tell: Callable[[UploadResult], object] = lambda judged: None,
     transport_for: service.TransportFor = transports.transport_for,
 ) -> AsyncIterator[Node]:
     """Run an edge inside the context: a copy of a part of a cluster's configuration.

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from paxos.core.state_machine import CommandFailed
-from paxos.edge.conflicts import Conflict, Judged, Rules, value_of
+from paxos.edge.conflicts import Conflict, Rules, UploadResult, value_of
 from paxos.edge.quota import retry_while_full
 from paxos.logging.setup import NodeLog
 from statemachines.common.client import MachineClient
@@ -94,7 +94,7 @@ class Uploader:
         area: str,
         log: NodeLog,
         rules: Rules,
-        tell: Callable[[Judged], object],
+        tell: Callable[[UploadResult], object],
     ) -> None:
         self._config = EdgeConfigClient(upstream, machine)
         self._local = local
@@ -230,18 +230,18 @@ class Uploader:
         """Tell, and then note, what a mark says of a write: it was set at this revision."""
         wanted = {each.key: value_of(each) for each in head.operations()}
         if mark.endswith(DONE):
-            self._tell(Judged(wanted, at, {}))
+            self._tell(UploadResult(wanted, at, {}))
             await self._note(head.number, at, mark)
             return
         found = {key: _plain((await self._config.get(key)).item) for key in wanted}
         keys = ", ".join(wanted)
         if mark.endswith(OTHERWISE):
             self._log.info("a write came too late, and a rule settled it", keys=keys)
-            self._tell(Judged(wanted, at, found))
+            self._tell(UploadResult(wanted, at, found))
         else:
             kept_as = self._file(head)
             self._log.warning("a write of this site was put aside", keys=keys, kept_as=kept_as)
-            self._tell(Judged(wanted, None, found, kept_as))
+            self._tell(UploadResult(wanted, None, found, kept_as))
         await self._note(head.number, None, mark)
 
     async def _note(self, number: int, revision: int | None, before: bytes | None) -> None:

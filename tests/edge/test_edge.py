@@ -16,7 +16,7 @@ import paxos
 from paxos import service
 from paxos.core.errors import ConfigurationInvalid
 from paxos.edge import follower
-from paxos.edge.conflicts import Judged
+from paxos.edge.conflicts import UploadResult
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.client import EdgeConfigClient, put_command
@@ -319,7 +319,7 @@ async def test_command_line_shows_and_forgets_writes_that_came_too_late(tmp_path
         await edge.config.put("site-7/fps", 30)
     async with main.up() as client:
         await client.config.put("site-7/fps", 20)
-        said: trio.MemorySendChannel[Judged]
+        said: trio.MemorySendChannel[UploadResult]
         said, judged = trio.open_memory_channel(1)
         async with open_edge(
             [main.url], tmp_path / "edge", scope=SCOPE, listen=ANY_PORT, tell=said.send_nowait

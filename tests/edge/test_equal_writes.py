@@ -9,7 +9,7 @@ import pytest
 
 from paxos.client.sync.wrappers import finished
 from paxos.core.state_machine import Stamp
-from paxos.edge.conflicts import Conflict, Judged, Rules
+from paxos.edge.conflicts import Conflict, Rules, UploadResult
 from paxos.edge.uploader import Head, Uploader
 from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
@@ -112,7 +112,7 @@ def send_as_0_3_0(edge: Edge, *, crash: bool = False) -> None:
         async def _look(self, head: Head) -> bool:
             return False  # no response is lost here, so only a changed key fails a transaction
 
-    def tell(_judged: Judged) -> None:
+    def tell(_judged: UploadResult) -> None:
         if crash:
             raise OutcomeUnknown("the edge was killed")
 

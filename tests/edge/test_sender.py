@@ -12,7 +12,7 @@ import pytest
 from paxos.client.sync.wrappers import finished
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed, Stamp
-from paxos.edge.conflicts import Conflict, Judged, Rule, Rules
+from paxos.edge.conflicts import Conflict, Rule, Rules, UploadResult
 from paxos.edge.uploader import Head, Uploader
 from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
@@ -64,7 +64,7 @@ class Edge:
         self.machine = ConfigCopy()
         self.cluster = cluster
         self.slot = 0
-        self.judged: list[Judged] = []
+        self.judged: list[UploadResult] = []
         self.rules = Rules({})
         follow(cluster.machine, self.machine)
 
@@ -179,8 +179,8 @@ def test_write_whose_key_was_changed_meanwhile_is_filed_with_what_stands_on_it()
     assert edge.value("a/2") == b"apart"
     assert conflicts(cluster) == {b"site", b"site again"}
     assert edge.value(file) == b'{"a/1":"%s/0"}' % file.encode()
-    assert edge.judged[0] == Judged({"a/1": b"site"}, None, {"a/1": b"cluster"}, file)
-    assert edge.judged[2] == Judged({"a/2": b"apart"}, 5, {})
+    assert edge.judged[0] == UploadResult({"a/1": b"site"}, None, {"a/1": b"cluster"}, file)
+    assert edge.judged[2] == UploadResult({"a/2": b"apart"}, 5, {})
 
 
 def test_transaction_at_an_edge_goes_up_whole_or_not_at_all() -> None:

@@ -19,7 +19,7 @@ import trio
 from paxos.client.freshness import Answer
 from paxos.core.client_events import Done
 from paxos.core.state_machine import CommandFailed, Stamp
-from paxos.edge.conflicts import Judged, Rules
+from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
 from paxos.edge.staleness import CopyAges
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
@@ -220,7 +220,7 @@ class Edge(Place):
         """To the cluster."""
         self.near = Link(rng, *way[:2])
         """To the relay."""
-        self.judged: list[Judged] = []
+        self.judged: list[UploadResult] = []
         self.errors: list[str] = []
         self.ages = CopyAges("")
         self.look: Callable[[Edge], None] = lambda edge: None
