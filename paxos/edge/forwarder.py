@@ -20,7 +20,7 @@ from typing import NoReturn
 import trio
 
 from paxos import codec
-from paxos.client.admin.node_connection import Conversation
+from paxos.client.admin.node_connection import NodeConnection
 from paxos.client.client import Client
 from paxos.client.freshness import MAX_AGE_S, LevelName
 from paxos.core.acl import ACCESS
@@ -65,7 +65,7 @@ REQUESTS_MAX = 10_000
 NO_ANSWER = "this edge gets no answer from the cluster"
 STARTING = "this edge is starting"
 
-Talk = Callable[[], AbstractAsyncContextManager[Conversation]]
+Talk = Callable[[], AbstractAsyncContextManager[NodeConnection]]
 
 _LEVELS: Mapping[Level, LevelName] = {
     Level.LOCAL: "local",

@@ -23,7 +23,7 @@ import trio
 import transports
 from paxos import cluster as cluster_file
 from paxos import service
-from paxos.client.admin.node_connection import conversing
+from paxos.client.admin.node_connection import connect_to_node
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Timing
@@ -241,7 +241,7 @@ async def _following(
             follower = follow(local=local)
             nursery.start_soon(follower.run)
             nursery.start_soon(
-                forwarder.run, routes.cluster, partial(conversing, _INSIDE, transport_for)
+                forwarder.run, routes.cluster, partial(connect_to_node, _INSIDE, transport_for)
             )
             yield node, follower
             nursery.cancel_scope.cancel()

@@ -16,7 +16,7 @@ from trio.testing import trio_test
 import paxos
 import transports
 from paxos import cluster, service
-from paxos.client.admin.node_connection import Conversation, conversing
+from paxos.client.admin.node_connection import NodeConnection, connect_to_node
 from paxos.core.messages import (
     FreshRead,
     Level,
@@ -72,7 +72,7 @@ async def edge(site: WHERE) -> AsyncIterator[str]:
         yield node.url
 
 
-async def answer_to(talk: Conversation, *messages: object) -> object:
+async def answer_to(talk: NodeConnection, *messages: object) -> object:
     for message in messages:
         talk.say(message)
     with trio.fail_after(10):
@@ -82,7 +82,7 @@ async def answer_to(talk: Conversation, *messages: object) -> object:
 @trio_test
 async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(site: WHERE) -> None:
     async with site[0].up() as client:
-        async with edge(site) as url, conversing(url, transports.transport_for) as talk:
+        async with edge(site) as url, connect_to_node(url, transports.transport_for) as talk:
             while True:
                 opened = await answer_to(talk, OpenSession(7))
                 assert isinstance(opened, SessionOpened)
@@ -90,10 +90,10 @@ async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(si
                 first = await answer_to(talk, submit)
                 if isinstance(first, Results) and first.results[0].status != Status.EXPIRED:
                     break
-            async with conversing(url, transports.transport_for) as again:
+            async with connect_to_node(url, transports.transport_for) as again:
                 assert await answer_to(again, submit) == first
             assert [each.data for each in first.results] == [b"1", b"2"]
-        async with edge(site) as url, conversing(url, transports.transport_for) as talk:
+        async with edge(site) as url, connect_to_node(url, transports.transport_for) as talk:
             expired = await answer_to(talk, submit)
             while not isinstance(expired, Results):  # it is starting
                 expired = await answer_to(talk, submit)
@@ -143,7 +143,7 @@ async def test_edge_survives_questions_that_no_client_of_ours_asks(site: WHERE) 
         site[0].up(),
         edge(site) as url,
         service.open_client([url]) as client,
-        conversing(url, transports.transport_for) as talk,
+        connect_to_node(url, transports.transport_for) as talk,
     ):
         await client.submit("counter", b"")  # it has started
         long = await answer_to(talk, Read(1, Level.LINEARIZABLE, "x" * 300, b"", 0))

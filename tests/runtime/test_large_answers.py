@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 import paxos
 from paxos import cluster as cluster_file
 from paxos import service
-from paxos.client.admin.node_connection import Conversation, conversing
+from paxos.client.admin.node_connection import NodeConnection, connect_to_node
 from paxos.core.client_events import Done, Failed
 from paxos.core.messages import Level, OpenSession, Read, Results, SessionOpened, Status, Submit
 from paxos.edge.site import open_edge
@@ -121,7 +121,7 @@ async def test_oversized_request_is_refused_and_the_client_stays_usable(
         assert (await client.read("sized", b"2")).data == bytes(2)
 
 
-async def status_of(talk: Conversation, submit: Submit) -> tuple[int, bytes]:
+async def status_of(talk: NodeConnection, submit: Submit) -> tuple[int, bytes]:
     talk.say(submit)
     answer = await talk.hear()
     assert isinstance(answer, Results)
@@ -130,7 +130,7 @@ async def status_of(talk: Conversation, submit: Submit) -> tuple[int, bytes]:
 
 async def test_retry_gets_the_same_error_also_from_a_snapshot(short_lived_path: Path) -> None:
     async with replica(short_lived_path, Sized()) as node:
-        async with conversing(node.url, transport_for) as talk:
+        async with connect_to_node(node.url, transport_for) as talk:
             talk.say(OpenSession(1))
             opened = await talk.hear()
             assert isinstance(opened, SessionOpened)
@@ -141,7 +141,7 @@ async def test_retry_gets_the_same_error_also_from_a_snapshot(short_lived_path: 
     machine = Sized()
     async with (
         replica(short_lived_path, machine) as node,
-        conversing(node.url, transport_for) as talk,
+        connect_to_node(node.url, transport_for) as talk,
     ):
         assert await status_of(talk, submit) == first
     assert first[0] == Status.FAILED
@@ -154,7 +154,7 @@ async def test_client_that_does_not_read_gets_few_answers_computed_and_is_discon
     machine = Sized()
     async with (
         replica(short_lived_path, machine, frame_timeout_s=0.2) as node,
-        conversing(node.url, transport_for) as talk,
+        connect_to_node(node.url, transport_for) as talk,
     ):
         for number in range(1, 201):
             talk.say(Read(number, Level.LINEARIZABLE, "sized", b"1000000", 0))

@@ -14,7 +14,7 @@ from typing import Any
 
 import trio
 
-from paxos.client.admin.node_connection import Conversation, ConversationFailed, conversing
+from paxos.client.admin.node_connection import NodeConnection, NodeConnectionFailed, connect_to_node
 from paxos.codec.configuration_json import governing_from
 from paxos.core.config import FEATURE_REQUESTS, Governing, Member
 from paxos.core.errors import ConfigurationInvalid, PaxosError
@@ -115,23 +115,25 @@ async def node_status(
     """
     try:
         with trio.move_on_after(timeout_s):
-            async with conversing(url, transport_for, cluster=cluster) as conversation:
+            async with connect_to_node(url, transport_for, cluster=cluster) as conversation:
                 document = await _ask(conversation, StatusRequest(1))
                 if request is not None:
                     knows = document.get("feature_known", 0) >= FEATURE_REQUESTS
                     question = FindRequest(2, *request)
                     document["request"] = await _ask(conversation, question) if knows else None
                 return document
-    except ConversationFailed as error:
+    except NodeConnectionFailed as error:
         raise NoReplicaReachable(error.reason) from error
     raise NoReplicaReachable(f"{url}: no answer within {timeout_s:g} s")
 
 
-async def _ask(conversation: Conversation, question: StatusRequest | FindRequest) -> dict[str, Any]:
+async def _ask(
+    conversation: NodeConnection, question: StatusRequest | FindRequest
+) -> dict[str, Any]:
     conversation.say(question)
     answer = await conversation.hear()
     if not isinstance(answer, StatusAnswer):
-        raise ConversationFailed(f"asked for a status, got {answer}")
+        raise NodeConnectionFailed(f"asked for a status, got {answer}")
     document: dict[str, Any] = json.loads(answer.document)
     return document
 

@@ -25,7 +25,7 @@ from paxos.net.status import NEWS
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 
-class ConversationFailed(PaxosError):
+class NodeConnectionFailed(PaxosError):
     """The node could not be reached, refused, or the connection broke; ``reason`` says which."""
 
     def __init__(self, reason: str) -> None:
@@ -34,12 +34,12 @@ class ConversationFailed(PaxosError):
 
 
 @asynccontextmanager
-async def conversing(
+async def connect_to_node(
     url: str,
     transport_for: Callable[[str], Transport],
     *,
     cluster: str = "",
-) -> AsyncIterator[Conversation]:
+) -> AsyncIterator[NodeConnection]:
     """Talk to the node at ``url`` inside the context.
 
     Args:
@@ -48,15 +48,15 @@ async def conversing(
         cluster: The cluster's id it must belong to; empty for any.
 
     Raises:
-        ConversationFailed: It could not be reached, or refused.
+        NodeConnectionFailed: It could not be reached, or refused.
     """
     with plain_errors(), Poller() as poller:
         async with trio.open_nursery() as nursery:
             try:
                 channel = await transport_for(url).connect(url, poller, nursery)
             except TransportError as error:
-                raise ConversationFailed(str(error)) from error
-            conversation = Conversation(channel, poller)
+                raise NodeConnectionFailed(str(error)) from error
+            conversation = NodeConnection(channel, poller)
             try:
                 await conversation.greet(cluster)
                 yield conversation
@@ -65,8 +65,8 @@ async def conversing(
                 nursery.cancel_scope.cancel()
 
 
-class Conversation:
-    """An open connection. Made by ``conversing``; for one task at a time."""
+class NodeConnection:
+    """An open connection. Made by ``connect_to_node``; for one task at a time."""
 
     def __init__(self, channel: Channel, poller: Poller) -> None:
         self._channel = channel
@@ -83,9 +83,9 @@ class Conversation:
         try:
             welcome: Welcome = handshake.decode_answer(await self._frame())
         except (handshake.HandshakeRefused, handshake.HandshakeInvalid) as error:
-            raise ConversationFailed(str(error)) from error
+            raise NodeConnectionFailed(str(error)) from error
         if cluster and welcome.cluster != cluster:
-            raise ConversationFailed(
+            raise NodeConnectionFailed(
                 f"reached a node of cluster {welcome.cluster}, not of {cluster}"
             )
         self.members = welcome.members
@@ -94,7 +94,7 @@ class Conversation:
         """Send a message.
 
         Raises:
-            ConversationFailed: The connection is gone.
+            NodeConnectionFailed: The connection is gone.
         """
         self._send(codec.encode(message))
 
@@ -102,14 +102,14 @@ class Conversation:
         """Wait for the next message that answers something: news that nobody asked for is not.
 
         Raises:
-            ConversationFailed: The connection is gone, or what came makes no sense.
+            NodeConnectionFailed: The connection is gone, or what came makes no sense.
         """
         while True:
             frame = await self._frame()
             try:
                 answer = codec.decode_answer(frame)
             except codec.ProtocolError as error:
-                raise ConversationFailed(str(error)) from error
+                raise NodeConnectionFailed(str(error)) from error
             if not isinstance(answer, StatusAnswer) or answer.number != NEWS:
                 return answer
 
@@ -117,7 +117,7 @@ class Conversation:
         try:
             self._channel.send_nowait([frame])
         except ChannelClosed as error:
-            raise ConversationFailed(str(error)) from error
+            raise NodeConnectionFailed(str(error)) from error
 
     async def _frame(self) -> bytes:
         try:
@@ -125,5 +125,5 @@ class Conversation:
                 await self._poller.wait(math.inf)
                 self._frames = self._channel.receive_nowait()
         except ChannelClosed as error:
-            raise ConversationFailed(str(error)) from error
+            raise NodeConnectionFailed(str(error)) from error
         return self._frames.pop(0)

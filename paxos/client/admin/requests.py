@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import trio
 
-from paxos.client.admin.node_connection import ConversationFailed, conversing
+from paxos.client.admin.node_connection import NodeConnectionFailed, connect_to_node
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 from paxos.core.messages import (
@@ -92,7 +92,7 @@ async def ask_leader(
                         return done
                 if attempt.cancelled_caught:
                     search.failed(url, f"no answer within {ATTEMPT_S:g} s")
-            except ConversationFailed as error:
+            except NodeConnectionFailed as error:
                 search.failed(url, error.reason)
             if search.hint is None:
                 await trio.sleep(PAUSE_S)
@@ -109,7 +109,7 @@ async def _ask_once(
     search: _Search,
 ) -> AdminDone | None:
     """Ask one node; None if it does not lead."""
-    opened = conversing(url, transport_for, cluster=cluster)
+    opened = connect_to_node(url, transport_for, cluster=cluster)
     async with opened as conversation:
         search.learn(conversation.members.values())
         conversation.say(request)
@@ -176,7 +176,7 @@ async def take_snapshot(
     """
     try:
         with trio.move_on_after(timeout):
-            opened = conversing(url, transport_for, cluster=cluster)
+            opened = connect_to_node(url, transport_for, cluster=cluster)
             async with opened as conversation:
                 conversation.say(TakeSnapshot(1))
                 while True:
@@ -185,7 +185,7 @@ async def take_snapshot(
                         return answer.name
                     if isinstance(answer, AdminAnswer):
                         raise AdminRefused(answer.text)
-    except ConversationFailed as error:
+    except NodeConnectionFailed as error:
         raise NoReplicaReachable(troubles_text({url: error.reason})) from error
     raise NoReplicaReachable(f"{url}: no snapshot within {timeout:g} s")
 
@@ -220,13 +220,13 @@ async def fetch_snapshot(
     with trio.move_on_after(timeout) as silence:
         while not download.whole:
             try:
-                opened = conversing(url, transport_for, cluster=cluster)
+                opened = connect_to_node(url, transport_for, cluster=cluster)
                 async with opened as conversation:
                     while not download.whole:
                         conversation.say(SnapshotRequest(name, download.size))
                         await download.take(await conversation.hear())
                         silence.deadline = trio.current_time() + timeout
-            except ConversationFailed as error:
+            except NodeConnectionFailed as error:
                 why = error.reason
                 await trio.sleep(PAUSE_S)
     if not download.whole:
