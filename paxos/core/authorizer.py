@@ -20,7 +20,7 @@ _WHOLE_COMMAND = (Need("write"),)
 _WHOLE_QUERY = (Need("read"),)
 
 
-class Judge:
+class Authorizer:
     """Judges by one node's rights and state machines.
 
     Args:

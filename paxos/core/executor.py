@@ -19,7 +19,7 @@ from operator import attrgetter, itemgetter
 from typing import NoReturn, cast
 
 from paxos.core.acl import ACCESS, Did, NotAllowed, no_rights, plain
-from paxos.core.authorizer import Judge
+from paxos.core.authorizer import Authorizer
 from paxos.core.config import FEATURE_FIRST, FEATURE_OWNERS, Governing
 from paxos.core.divergence.recent_results import RecentResults
 from paxos.core.errors import ConfigurationInvalid, InvariantBroken, ensure
@@ -140,8 +140,8 @@ class Executor:
         self._unpack = unpack
         self._session_requests_max = session_requests_max
         self._sessions = SessionTable(sessions_max)
-        self._judge = Judge(self._machines, self._sessions)
-        self.rights = self._judge.rights
+        self._authorizer = Authorizer(self._machines, self._sessions)
+        self.rights = self._authorizer.rights
         self.rights.feature = FEATURE_FIRST
         self._applied_through: Slot = 0
         self._moment = Moment(0, 0)  # replicated time, which never goes back, and the calendar
@@ -303,7 +303,7 @@ class Executor:
             if isinstance(submission, Submit):
                 position = self._apply_submit(submission, position, applied, name)
             elif isinstance(submission, OpenSession):
-                applied.opened.append((submission.nonce, self._judge.open_session(name)))
+                applied.opened.append((submission.nonce, self._authorizer.open_session(name)))
             elif isinstance(submission, Proved):
                 name = submission.name
                 continue
@@ -321,7 +321,7 @@ class Executor:
             if machine == ACCESS:
                 return Status.DONE, self.rights.query(name, query)
             if self.rights.grants:
-                self._judge.check_query(name, machine, query)
+                self._authorizer.check_query(name, machine, query)
             return Status.DONE, only_bytes(self._machines[machine].query(query))
         except MemoryError:
             raise
@@ -346,10 +346,10 @@ class Executor:
             return Status.FAILED, f"state machine {machine!r} cannot be watched".encode()
         try:
             if is_new and self.rights.grants:
-                self._judge.check_query(name, machine, query)
+                self._authorizer.check_query(name, machine, query)
             answer = watched.watch(query)
             if answer is not None and not is_new and self.rights.grants:
-                self._judge.check_query(name, machine, query)
+                self._authorizer.check_query(name, machine, query)
             return None if answer is None else (Status.DONE, only_bytes(answer))
         except MemoryError:
             raise
@@ -504,11 +504,11 @@ class Executor:
         slot, session_id = self._applied_through, submit.session
         out = applied.of(session_id, name) if name else applied.results.setdefault(session_id, [])
         # Without a grant everything is allowed, and nothing is asked.
-        judge = self._judge if self.rights.grants else None
-        if judge is None:
+        authorizer = self._authorizer if self.rights.grants else None
+        if authorizer is None:
             session = self._sessions.use(session_id)
         else:
-            session = judge.session_of(session_id, name)
+            session = authorizer.session_of(session_id, name)
         if session is None:
             status, why = self._no_session(session_id, name)
             numbers = range(submit.first, submit.first + len(submit.commands))
@@ -517,7 +517,7 @@ class Executor:
         session.acknowledge(submit.acked_through)
         acked_through, results = session.acked_through, session.results
         highest = acked_through + self._session_requests_max
-        if judge is None and len(submit.commands) > 1:
+        if authorizer is None and len(submit.commands) > 1:
             made = self._apply_together(submit, session, highest, position)
             if made:
                 out.extend(made)
@@ -534,14 +534,14 @@ class Executor:
                     continue
                 # What goes wrong in a command is its result, alike on every replica.
                 try:
-                    if judge is not None:
-                        judge.check_command(name, submit.machine, command)
+                    if authorizer is not None:
+                        authorizer.check_command(name, submit.machine, command)
                     at = _new_stamp((slot, position, time))
                     if has_calendar:
                         at.calendar = calendar
                     if feature >= FEATURE_OWNERS:
                         at.feature = feature
-                        if judge is not None:
+                        if authorizer is not None:
                             at.caller = plain(name)
                     given = apply(command, at)
                     data = given if isinstance(given, bytes) else refuse_result(given)
@@ -554,7 +554,7 @@ class Executor:
                 result = results[request] = _new_result((request, status, slot, data))
                 position += 1
             out.append(result)
-        if judge is None and self.rights.grants:
+        if authorizer is None and self.rights.grants:
             session.owner = name  # the first grant came in it, and may be asked for again
         return position
 

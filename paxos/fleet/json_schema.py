@@ -44,7 +44,7 @@ class Fault(NamedTuple):
         return f"at {self.place}: {self.text}" if self.place else self.text
 
 
-class Judge:
+class Validator:
     """A JSON Schema that values are held against.
 
     Args:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxos.fleet.json_schema import Judge
+from paxos.fleet.json_schema import Validator
 from paxos.fleet.key_layout import SCHEMAS
 from paxos.fleet.validating_store import (
     ANY,
@@ -70,7 +70,7 @@ class Schemas:
             RequestInvalid: No key begins so, or there are too many schemas.
         """
         prefix = _checked(prefix)
-        judge = Judge(schema)
+        judge = Validator(schema)
         value = json_value(schema)
         while True:
             there, known = await self._listed()
@@ -88,7 +88,7 @@ class Schemas:
 
     async def try_out(self, prefix: str, schema: object) -> tuple[Misfit, ...]:
         """Return which values would not fit, and change nothing. Raises as ``set``."""
-        return await self._misfits(_checked(prefix), Judge(schema))
+        return await self._misfits(_checked(prefix), Validator(schema))
 
     async def misfits(self, prefix: str) -> tuple[Misfit, ...]:
         """Return which values do not fit the schema that a prefix has; none if it has none."""
@@ -128,7 +128,7 @@ class Schemas:
         revision, known = (0, ()) if there is None else (there.mod_revision, prefixes_in(there))
         return Condition(SCHEMAS, "revision", "==", revision), known
 
-    async def _misfits(self, prefix: str, judge: Judge) -> tuple[Misfit, ...]:
+    async def _misfits(self, prefix: str, judge: Validator) -> tuple[Misfit, ...]:
         same = prefix.partition(ANY)[0]  # what all keys that it counts for begin with
         found: list[Misfit] = []
         async for item in self._store.items(same):

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import NoReplicaReachable, RequestRefused
-from paxos.fleet.json_schema import Fault, Judge, SchemaInvalid
+from paxos.fleet.json_schema import Fault, SchemaInvalid, Validator
 from paxos.fleet.key_layout import SCHEMAS, is_setting
 from statemachines.common.client import Level, MachineClient
 from statemachines.config_copy.requests import about_query
@@ -100,7 +100,7 @@ class _Known:
         self.prefixes = prefixes
         self.same = same
         self.revision = revision
-        self.judges: dict[str, Judge] = {}
+        self.judges: dict[str, Validator] = {}
 
     def of(self, puts: Iterable[Put]) -> list[str]:
         """Return the prefixes whose schemas count for any of these."""
@@ -271,15 +271,15 @@ class CheckedStore(EdgeConfigClient):
             return False  # only an edge knows the question
         return True
 
-    async def _judge(self, prefix: str) -> Judge:
+    async def _judge(self, prefix: str) -> Validator:
         # At least as new as the list of prefixes: an older schema might have been replaced since.
         there = (await self.get(f"{SCHEMAS}/{prefix}", level="session")).item
         if there is None:
-            return Judge(True)  # removed since: the condition finds out
+            return Validator(True)  # removed since: the condition finds out
         return judge_of(prefix, there)
 
 
-def misfits_in(puts: Iterable[Put | KeyValue], prefix: str, judge: Judge) -> list[Misfit]:
+def misfits_in(puts: Iterable[Put | KeyValue], prefix: str, judge: Validator) -> list[Misfit]:
     """Return which of these values a schema counts for and does not fit."""
     found = []
     for put in puts:
@@ -290,14 +290,14 @@ def misfits_in(puts: Iterable[Put | KeyValue], prefix: str, judge: Judge) -> lis
     return found
 
 
-def judge_of(prefix: str, item: KeyValue) -> Judge:
+def judge_of(prefix: str, item: KeyValue) -> Validator:
     """Return what judges by a stored schema.
 
     Raises:
         SchemaInvalid: Somebody stored what is none.
     """
     try:
-        return Judge(item.json())
+        return Validator(item.json())
     except ValueError as error:
         raise SchemaInvalid(
             f"the schema of {prefix} cannot be used: {error}; set it anew, or remove it"

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, trio_test
 
-from paxos.fleet.json_schema import Judge, SchemaInvalid, SchemasUnavailable
+from paxos.fleet.json_schema import SchemaInvalid, SchemasUnavailable, Validator
 from paxos.fleet.schemas import Schemas
 from paxos.fleet.validating_config import CheckedConfig
 from paxos.fleet.validating_store import CheckedStore, ValueRefused, covers
@@ -46,34 +46,34 @@ FPS = {"type": "integer", "minimum": 1, "maximum": 60}
     ],
 )
 def test_value_is_judged_by_what_it_says(value: bytes, content_type: str, told: list[str]) -> None:
-    assert [str(fault) for fault in Judge(FPS).faults(value, content_type)] == told
+    assert [str(fault) for fault in Validator(FPS).faults(value, content_type)] == told
 
 
 def test_fault_names_the_place_in_the_value() -> None:
     schema = {"properties": {"area": {"items": {"minimum": 0}}}, "required": ["area", "name"]}
-    told = [str(fault) for fault in Judge(schema).faults(b'{"area": [4, -1]}', JSON)]
+    told = [str(fault) for fault in Validator(schema).faults(b'{"area": [4, -1]}', JSON)]
     assert told == ["at area/1: -1 is less than the minimum of 0", "'name' is a required property"]
 
 
 def test_fault_of_a_long_value_does_not_repeat_it() -> None:
-    (fault,) = Judge({"type": "integer"}).faults(b"x" * 1_000_000, TEXT)
+    (fault,) = Validator({"type": "integer"}).faults(b"x" * 1_000_000, TEXT)
     assert fault.text == "this does not fit 'type': \"integer\""
 
 
 def test_value_that_is_nested_too_deeply_is_refused_and_no_crash() -> None:
     depth = 2 * sys.getrecursionlimit()
     schema = {"$defs": {"list": {"items": {"$ref": "#/$defs/list"}}}, "$ref": "#/$defs/list"}
-    assert Judge(schema).faults(b"[" * depth + b"]" * depth, JSON)
+    assert Validator(schema).faults(b"[" * depth + b"]" * depth, JSON)
 
 
 @pytest.mark.parametrize("schema", [25, "integer", {"type": "whole"}, {"minimum": "1"}])
 def test_what_is_no_schema_is_refused(schema: Any) -> None:
     with pytest.raises(SchemaInvalid):
-        Judge(schema)
+        Validator(schema)
 
 
 def test_schema_that_refers_elsewhere_is_refused_and_fetches_nothing() -> None:
-    judge = Judge({"$ref": "http://127.0.0.1:9/schema.json"})
+    judge = Validator({"$ref": "http://127.0.0.1:9/schema.json"})
     with pytest.raises(SchemaInvalid, match=r"refers to 'http://127.0.0.1:9/schema.json'"):
         judge.faults(b"25", JSON)
 
@@ -83,7 +83,7 @@ def test_schemas_without_their_library_say_how_to_install_it(
 ) -> None:
     monkeypatch.setitem(sys.modules, "jsonschema", None)
     with pytest.raises(SchemasUnavailable, match=r"pip install 'multipaxos\[schemas\]'"):
-        Judge(FPS)
+        Validator(FPS)
 
 
 @pytest.mark.parametrize(
@@ -230,8 +230,8 @@ async def test_values_that_somebody_wrote_where_schemas_are_kept_are_told() -> N
 @given(st.recursive(st.none() | st.booleans() | st.integers() | st.text(), st.lists, max_leaves=5))
 def test_any_document_fits_the_schema_that_asks_for_it(document: Any) -> None:
     value = json.dumps(document).encode()
-    assert Judge({"const": document}).faults(value, JSON) == []
-    assert Judge({"not": {"const": document}}).faults(value, JSON) != []
+    assert Validator({"const": document}).faults(value, JSON) == []
+    assert Validator({"not": {"const": document}}).faults(value, JSON) != []
 
 
 @pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
