@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from paxos.core.acl import ACCESS, Grant, Rights, change, read_answer
+from paxos.core.acl import ACCESS, AccessControlList, Grant, change, read_answer
 from paxos.core.client_events import Done
 from paxos.core.ids import Slot
 
@@ -27,7 +27,7 @@ class Told(NamedTuple):
     """Rights as they are: ``me`` is the name that this client has proved."""
 
     me: str
-    rights: Rights
+    rights: AccessControlList
 
 
 class Access:

@@ -116,7 +116,7 @@ def is_name(text: str) -> bool:
     return short and text != EVERYONE and not text.startswith(GROUP) and not _has_controls(text)
 
 
-class Rights:
+class AccessControlList:
     """The rights table.
 
     Attributes:
@@ -326,10 +326,10 @@ def not_owner(name: str, ownership: Ownership) -> NotAllowed:
     return NotAllowed(f"{NOT_ALLOWED}{plain(name)} may not change {ownership.resource}; ask {who}")
 
 
-def read_answer(answer: bytes) -> tuple[str, Rights]:
+def read_answer(answer: bytes) -> tuple[str, AccessControlList]:
     """Return who asked, and the rights that the answer to ``query`` told."""
     first, _, rest = answer.partition(b"\n")
-    rights = Rights()
+    rights = AccessControlList()
     rights.restore([rest])
     return first.decode().removeprefix("\t"), rights
 
@@ -386,3 +386,7 @@ def grant_fault(grant: Grant) -> str:
     if path.strip("/") != path or "//" in path or len(path) > PATH_CHARS_MAX or _has_controls(path):
         return f"no right counts below {path!r}: a path is segments between single slashes"
     return ""
+
+
+Rights = AccessControlList
+"""The name of ``AccessControlList`` in release 0.3.0."""

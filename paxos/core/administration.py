@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from paxos.core.acl import ADMINISTER, Grant, Rights, refusal
+from paxos.core.acl import ADMINISTER, AccessControlList, Grant, refusal
 from paxos.core.agreement import Agreement
 from paxos.core.ballot import Ballot
 from paxos.core.config import FEATURE, FEATURE_MEMBERSHIP, Change, Configuration
@@ -181,7 +181,7 @@ class Administration:
         self._elector.handle_connected(now)
         return self._proposer.reach_out(self._decided_through, now)
 
-    def judge(self, rights: Rights) -> list[Effect]:
+    def judge(self, rights: AccessControlList) -> list[Effect]:
         """Refuse the change that was asked for if its author may not make it at this place."""
         wanted = self._membership.wanted
         if wanted is None or self._proposer.is_changing or rights.administers(self._by):

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from paxos.core.acl import ACCESS, Grant, Rights, not_owner, plain, refusal
+from paxos.core.acl import ACCESS, AccessControlList, Grant, not_owner, plain, refusal
 from paxos.core.config import FEATURE_OWNERS
 from paxos.core.ids import SessionId
 from paxos.core.sessions import Session, SessionTable
@@ -32,7 +32,7 @@ class Authorizer:
     """
 
     def __init__(self, machines: Mapping[str, StateMachine], sessions: SessionTable) -> None:
-        self.rights = Rights()
+        self.rights = AccessControlList()
         self.rights.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
         self._sessions = sessions
         self._guarded = {n: m for n, m in machines.items() if isinstance(m, Guarded)}

@@ -28,7 +28,7 @@ from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, StorageKind
 from paxos.cluster.machines import load_machines
 from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
-from paxos.core.acl import ACCESS, Rights
+from paxos.core.acl import ACCESS, AccessControlList
 from paxos.core.config import FEATURE, Governing
 from paxos.core.errors import ensure
 from paxos.core.messages import SnapshotName
@@ -62,7 +62,7 @@ class Founding:
     urls: Sequence[str]
     like: ClusterFile
     storage: StorageKind
-    rights: Rights = field(default_factory=Rights)
+    rights: AccessControlList = field(default_factory=AccessControlList)
 
 
 def found_from(
@@ -129,7 +129,9 @@ def found_from(
     return made
 
 
-def _write_state(cluster: ClusterFile, state: Snapshot, path: Path, rights: Rights) -> int:
+def _write_state(
+    cluster: ClusterFile, state: Snapshot, path: Path, rights: AccessControlList
+) -> int:
     """Write the new cluster's first snapshot once, because its parts can be read only once."""
     founding = Governing(1, cluster.configurations().latest)
     head = state.head._replace(governing=(founding,))
@@ -141,7 +143,7 @@ def _write_state(cluster: ClusterFile, state: Snapshot, path: Path, rights: Righ
 
 
 def _founding_parts(
-    cluster: ClusterFile, state: Snapshot, rights: Rights
+    cluster: ClusterFile, state: Snapshot, rights: AccessControlList
 ) -> Iterator[SnapshotPart]:
     """Give what every node begins with; machines that the old cluster did not run begin empty."""
     machines = load_machines(cluster.machines)
@@ -177,7 +179,7 @@ def _state(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
 
 
 def _without_sessions(
-    state: Snapshot, rights: Rights, proves_names: bool
+    state: Snapshot, rights: AccessControlList, proves_names: bool
 ) -> Iterator[SnapshotPart]:
     for section, parts in groupby(state.parts(), key=attrgetter("section")):
         if section == ACCESS:

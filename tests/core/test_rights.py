@@ -9,10 +9,10 @@ from paxos.core.acl import (
     CHANGES_MAX,
     EVERYONE,
     GRANTS_MAX,
+    AccessControlList,
     Did,
     Grant,
     NotAllowed,
-    Rights,
     change,
     grant_fault,
     no_rights,
@@ -26,13 +26,15 @@ ANNA = Grant("anna", ADMINISTER)
 AT = Stamp(7, 0, 1_000)
 
 
-def table(*grants: Grant) -> Rights:
-    rights = Rights()
+def table(*grants: Grant) -> AccessControlList:
+    rights = AccessControlList()
     rights.apply("anna", change("grant", (ANNA, *grants)), AT)
     return rights
 
 
-def may(rights: Rights, name: str, right: str, path: str | None, machine: str = "config") -> bool:
+def may(
+    rights: AccessControlList, name: str, right: str, path: str | None, machine: str = "config"
+) -> bool:
     return rights.why(name, machine, Need(right, path)) is not None
 
 
@@ -119,13 +121,13 @@ def test_token_alone_gives_no_right_and_its_hash_is_told_to_nobody_who_is_refuse
 
 def test_session_of_a_token_is_restored_as_its() -> None:
     (chunk,) = table(CIS).capture([(4, f"ci\t{HASH}"), (5, "anna")])
-    assert Rights().restore([chunk]) == {4: f"ci\t{HASH}", 5: "anna"}
+    assert AccessControlList().restore([chunk]) == {4: f"ci\t{HASH}", 5: "anna"}
 
 
 def test_first_right_is_to_administer_for_who_grants_it() -> None:
     for first in (Grant("bob", ADMINISTER), Grant("anna", "read", "config")):
         with pytest.raises(CommandFailed, match="the first is your own to administer"):
-            Rights().apply("anna", change("grant", [first]), AT)
+            AccessControlList().apply("anna", change("grant", [first]), AT)
 
 
 def test_last_administrator_stays() -> None:
@@ -215,7 +217,7 @@ def test_everything_is_shown_to_administrators_and_to_others_what_is_theirs() ->
         rights.query("bob", b"all")
     lines = rights.query("anna", b"all").decode().split("\n")
     assert [line.split("\t")[0] for line in lines] == ["", *["grant"] * 3, *["did"] * 3]
-    assert Rights().query("bob", b"all") == b"\tbob"
+    assert AccessControlList().query("bob", b"all") == b"\tbob"
     me, told = read_answer(rights.query("anna", b"all"))
     assert (me, told.grants.keys(), told.did) == ("anna", rights.grants.keys(), rights.did)
 
@@ -231,7 +233,7 @@ def test_snapshot_is_of_its_moment_and_restores_all() -> None:
     rights = table(Grant("bob", "member", "", "cams"), Grant("group:cams", "read", "config"))
     chunks = rights.capture([(4, "bob"), (5, "anna")])
     rights.apply("anna", change("revoke", [Grant("bob", "member", "", "cams")]), AT)
-    other = Rights()
+    other = AccessControlList()
     assert other.restore(chunks) == {4: "bob", 5: "anna"}
     assert may(other, "bob", "read", "a")
     assert other.did[0] == Did(7, 1_000, "anna", "grant anna administer")
@@ -243,4 +245,4 @@ def test_snapshot_is_of_its_moment_and_restores_all() -> None:
 
 def test_snapshot_that_holds_something_else_is_refused() -> None:
     with pytest.raises(InvariantBroken, match="hold 'what'"):
-        Rights().restore([b"what\tis\tthis"])
+        AccessControlList().restore([b"what\tis\tthis"])

@@ -13,7 +13,7 @@ from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile, StorageKind
 from paxos.codec.snapshot import read
-from paxos.core.acl import ACCESS, ADMINISTER, Grant, Rights
+from paxos.core.acl import ACCESS, ADMINISTER, AccessControlList, Grant
 from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.sessions import SessionTable
@@ -90,7 +90,7 @@ def test_rights_come_back_with_the_new_administrator_where_names_can_be_proved(
     if secure:
         pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
         old = replace(old, tls=FIRST_SETTINGS)
-    rights, alices = Rights(), Grant("alice", "read", "config", "a")
+    rights, alices = AccessControlList(), Grant("alice", "read", "config", "a")
     rights.name_administrator("anna")
     (chunk,) = rights.capture([(SESSION, "alice")])
     rest = list(state(THROUGH).parts())
@@ -104,7 +104,7 @@ def test_rights_come_back_with_the_new_administrator_where_names_can_be_proved(
     made = found_from(Snapshot(state(THROUGH).head, lambda: parts), wanted)
     assert alices in wanted.rights.grants
     _, snapshot = loaded(made, 1)
-    kept = Rights()
+    kept = AccessControlList()
     assert kept.restore(p.chunk for p in snapshot.parts() if p.section == ACCESS) == {}
     administrators = [Grant(name, ADMINISTER) for name in ("admin", "anna")]
     assert sorted(kept.grants) == ([administrators[0], alices, administrators[1]] if secure else [])

@@ -8,7 +8,7 @@ from jepsen_like.checkers.rights import ADMINISTER, Charter, Deed, Right, covers
 from jepsen_like.sim.plan import draw_plan_of
 from jepsen_like.sim.simulation import simulate
 from paxos.core import authorizer as judge
-from paxos.core.acl import Grant, Rights
+from paxos.core.acl import AccessControlList, Grant
 from paxos.core.state_machine import Need
 
 FIRST = (1, True, Right("anna", ADMINISTER, ""))
@@ -31,7 +31,7 @@ def test_simulated_clients_do_what_the_log_allows_them_and_no_more() -> None:
     assert refused > 100
 
 
-class Stale(Rights):
+class Stale(AccessControlList):
     """Forgets no right that was ever given."""
 
     def why(self, name: str, machine: str, need: Need) -> Grant | None:

@@ -15,7 +15,7 @@ from paxos.cli.output import print_json, print_line, serve_line
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile, StorageKind
-    from paxos.core.acl import Rights
+    from paxos.core.acl import AccessControlList
     from paxos.operations.bootstrap import Founding
 
 REPLICAS_MAX = 9
@@ -84,7 +84,7 @@ def founding_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return with_wanted
 
 
-def tell_founded(made: ClusterFile, through: int, as_json: bool, rights: Rights) -> None:
+def tell_founded(made: ClusterFile, through: int, as_json: bool, rights: AccessControlList) -> None:
     """Say what was founded, how it is run, and which rights came back."""
     if as_json:
         nodes = [{"node": entry.id, "url": entry.url, "data": entry.data} for entry in made.nodes]
