@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from paxos.fleet.rollouts import Rollouts
     from paxos.fleet.schemas import Schemas
     from paxos.fleet.sites import FleetClient
-    from paxos.fleet.validating_config import CheckedConfig
+    from paxos.fleet.validating_config import ValidatingConfig
     from statemachines.edge_config.json_client import ConfigStore
     from statemachines.recipes.counter import Counter
     from statemachines.recipes.lease import Lease
@@ -34,11 +34,11 @@ class OffersRecipes:
         return ConfigStore(self)
 
     @property
-    def checked_config(self: RecipeClient) -> CheckedConfig:
+    def checked_config(self: RecipeClient) -> ValidatingConfig:
         """The configuration store, whose changes are first checked by ``schemas``: keep it."""
-        from paxos.fleet.validating_config import CheckedConfig
+        from paxos.fleet.validating_config import ValidatingConfig
 
-        return CheckedConfig(self)
+        return ValidatingConfig(self)
 
     @property
     def schemas(self: RecipeClient) -> Schemas:

@@ -18,7 +18,7 @@ from paxos.core.client_events import Done
 from paxos.errors import RequestRefused
 from paxos.fleet.rollout_plan import ABSENT, Plan, State, state_key, value_key, was_prefix
 from paxos.fleet.sites import FleetClient
-from paxos.fleet.validating_store import CheckedStore
+from paxos.fleet.validating_store import ValidatingStore
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -65,7 +65,7 @@ class Steps:
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
         # What is new must fit its schema; what was there before is given back as it was.
-        self._checked = CheckedStore(client, machine)
+        self._checked = ValidatingStore(client, machine)
 
     async def go_on(self, seen: Seen) -> None:
         """Write the change to the next sites of the present stage, as many as one step may have.

@@ -35,7 +35,7 @@ from paxos.fleet.rollout_plan import (
 )
 from paxos.fleet.rollout_steps import Seen, Steps
 from paxos.fleet.sites import FleetClient
-from paxos.fleet.validating_store import CheckedStore, ValueRefused
+from paxos.fleet.validating_store import ValidatingStore, ValueRefused
 from statemachines.common.requests import names
 from statemachines.edge_config.client import (
     Condition,
@@ -162,7 +162,7 @@ class Rollouts:
             soak,
             tolerate,
         )
-        checked = CheckedStore(self._client, self._machine)
+        checked = ValidatingStore(self._client, self._machine)
         await checked.check(
             replace(each, key=f"{site}/{each.key}") for each in values for site in where
         )

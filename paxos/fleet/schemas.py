@@ -13,7 +13,7 @@ from paxos.fleet.json_schema import Validator
 from paxos.fleet.key_layout import SCHEMAS
 from paxos.fleet.validating_store import (
     ANY,
-    Misfit,
+    SchemaViolation,
     judge_of,
     misfits_in,
     prefixes_in,
@@ -45,7 +45,7 @@ class SchemaSet:
     """
 
     revision: int
-    misfits: tuple[Misfit, ...]
+    misfits: tuple[SchemaViolation, ...]
 
 
 class Schemas:
@@ -86,11 +86,11 @@ class Schemas:
             if done.succeeded:
                 return SchemaSet(done.revision, await self._misfits(prefix, judge))
 
-    async def try_out(self, prefix: str, schema: object) -> tuple[Misfit, ...]:
+    async def try_out(self, prefix: str, schema: object) -> tuple[SchemaViolation, ...]:
         """Return which values would not fit, and change nothing. Raises as ``set``."""
         return await self._misfits(_checked(prefix), Validator(schema))
 
-    async def misfits(self, prefix: str) -> tuple[Misfit, ...]:
+    async def misfits(self, prefix: str) -> tuple[SchemaViolation, ...]:
         """Return which values do not fit the schema that a prefix has; none if it has none."""
         prefix = _checked(prefix)
         there = await self._get(prefix)
@@ -128,9 +128,9 @@ class Schemas:
         revision, known = (0, ()) if there is None else (there.mod_revision, prefixes_in(there))
         return Condition(SCHEMAS, "revision", "==", revision), known
 
-    async def _misfits(self, prefix: str, judge: Validator) -> tuple[Misfit, ...]:
+    async def _misfits(self, prefix: str, judge: Validator) -> tuple[SchemaViolation, ...]:
         same = prefix.partition(ANY)[0]  # what all keys that it counts for begin with
-        found: list[Misfit] = []
+        found: list[SchemaViolation] = []
         async for item in self._store.items(same):
             found += misfits_in([item], prefix, judge)
         return tuple(found)

@@ -45,7 +45,7 @@ MISFITS_MAX: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Misfit:
+class SchemaViolation:
     """A value that does not fit a schema.
 
     Attributes:
@@ -70,7 +70,7 @@ class ValueRefused(RequestInvalid):
         misfits: Which, and why; the first hundred.
     """
 
-    def __init__(self, misfits: Sequence[Misfit]) -> None:
+    def __init__(self, misfits: Sequence[SchemaViolation]) -> None:
         more = len(misfits) - 1
         rest = f" (and {more} more)" if more else ""
         super().__init__(f"{misfits[0]}{rest}")
@@ -110,7 +110,7 @@ class _Known:
         return [each for each in self.prefixes if any(covers(each, key) for key in keys)]
 
 
-class CheckedStore(EdgeConfigClient):
+class ValidatingStore(EdgeConfigClient):
     """The client of the configuration, whose changes are checked. Keep it: it knows the schemas.
 
     Every method that writes raises ``ValueRefused`` before anything is sent, and
@@ -241,7 +241,7 @@ class CheckedStore(EdgeConfigClient):
                 self._level = "linearizable"
                 self._known = await self._read()
         known = self._known
-        misfits: list[Misfit] = []
+        misfits: list[SchemaViolation] = []
         for prefix in known.of(puts):
             judge = known.judges.get(prefix)
             if judge is None:
@@ -279,14 +279,16 @@ class CheckedStore(EdgeConfigClient):
         return judge_of(prefix, there)
 
 
-def misfits_in(puts: Iterable[Put | KeyValue], prefix: str, judge: Validator) -> list[Misfit]:
+def misfits_in(
+    puts: Iterable[Put | KeyValue], prefix: str, judge: Validator
+) -> list[SchemaViolation]:
     """Return which of these values a schema counts for and does not fit."""
     found = []
     for put in puts:
         if covers(prefix, put.key):
             faults = judge.faults(put.value, put.content_type)
             if faults:
-                found.append(Misfit(put.key, prefix, tuple(faults)))
+                found.append(SchemaViolation(put.key, prefix, tuple(faults)))
     return found
 
 
@@ -323,3 +325,11 @@ def prefixes_in(item: KeyValue) -> tuple[str, ...]:
 
 def _revision(item: object) -> int:
     return item.mod_revision if isinstance(item, KeyValue) else 0
+
+
+Misfit = SchemaViolation
+"""The name of ``SchemaViolation`` in release 0.3.0."""
+
+
+CheckedStore = ValidatingStore
+"""The name of ``ValidatingStore`` in release 0.3.0."""

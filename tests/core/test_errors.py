@@ -9,7 +9,7 @@ from multiprocessing import get_context
 import pytest
 
 import paxos
-from paxos.fleet.validating_store import Misfit, ValueRefused
+from paxos.fleet.validating_store import SchemaViolation, ValueRefused
 from statemachines.edge_config.client import LeaseEnded, LeasesUnavailable, RevisionCompacted
 
 ERRORS = [
@@ -19,7 +19,7 @@ ERRORS = [
     RevisionCompacted(3, 9),
     LeaseEnded(5),
     LeasesUnavailable(),
-    ValueRefused([Misfit("site-7/fps", "*/fps", ())]),
+    ValueRefused([SchemaViolation("site-7/fps", "*/fps", ())]),
 ]
 
 

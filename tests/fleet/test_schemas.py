@@ -15,8 +15,8 @@ from trio.testing import MockClock, trio_test
 
 from paxos.fleet.json_schema import SchemaInvalid, SchemasUnavailable, Validator
 from paxos.fleet.schemas import Schemas
-from paxos.fleet.validating_config import CheckedConfig
-from paxos.fleet.validating_store import CheckedStore, ValueRefused, covers
+from paxos.fleet.validating_config import ValidatingConfig
+from paxos.fleet.validating_store import ValidatingStore, ValueRefused, covers
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -108,7 +108,7 @@ async def test_change_that_does_not_fit_is_refused_before_it_is_sent() -> None:
     link = Link(OneStore())
     await Schemas(link).set("*/*/fps", FPS)
     sent = link.commands
-    config = CheckedConfig(link)
+    config = ValidatingConfig(link)
     writes: list[Callable[[], Any]] = [
         lambda: config.put("site-7/cam-3/fps", 0),
         lambda: config.compare_and_set("site-7/cam-3/fps", 0, "fast"),
@@ -119,7 +119,7 @@ async def test_change_that_does_not_fit_is_refused_before_it_is_sent() -> None:
             await write()
     entries = [Put(f"site-7/{number}/fps", b"0", JSON) for number in range(3)]
     with pytest.raises(ValueRefused, match=r"\(and 2 more\)$") as refused:
-        await CheckedStore(link).import_entries(entries)
+        await ValidatingStore(link).import_entries(entries)
     assert [misfit.key for misfit in refused.value.misfits] == [entry.key for entry in entries]
     assert link.commands == sent
 
@@ -131,7 +131,7 @@ async def test_change_that_fits_is_done_as_without_schemas(autojump_clock: MockC
     await Schemas(plain).set("other", FPS)
     key = "site-7/cam-3/fps"
     told: list[list[Any]] = []
-    for config in (CheckedStore(link), EdgeConfigClient(plain)):
+    for config in (ValidatingStore(link), EdgeConfigClient(plain)):
         each: list[Any] = [
             await config.put(key, b"25", TEXT),
             await config.compare_and_set(key, 1, b"30", TEXT),
@@ -150,7 +150,7 @@ async def test_change_that_fits_is_done_as_without_schemas(autojump_clock: MockC
 async def test_change_is_checked_again_when_a_schema_changed_in_between() -> None:
     store = OneStore()
     link = Link(store)
-    config = CheckedConfig(link)
+    config = ValidatingConfig(link)
     await config.put("site-7/fps", 100)  # it knows now that there are none
     await Schemas(Link(store)).set("site-7/fps", FPS)
     with pytest.raises(ValueRefused, match="100 is greater than the maximum of 60"):
@@ -168,7 +168,7 @@ async def test_change_is_checked_again_when_a_schema_changed_in_between() -> Non
 async def test_else_branch_that_writes_what_has_a_schema_is_refused() -> None:
     link = Link(OneStore())
     await Schemas(link).set("fps", FPS)
-    config = CheckedStore(link)
+    config = ValidatingStore(link)
     with pytest.raises(RequestInvalid, match=r"^fps has a schema, and a transaction whose else"):
         await config.transaction([], [Put("fps", b"25", TEXT)], [Put("other", b"", TEXT)])
     done = await config.transaction(
@@ -219,12 +219,12 @@ async def test_values_that_somebody_wrote_where_schemas_are_kept_are_told() -> N
     link = Link(OneStore())
     await EdgeConfigClient(link).put(".schemas", b"mine", TEXT)
     with pytest.raises(SchemaInvalid, match=r"the key \.schemas is no list of prefixes: delete it"):
-        await CheckedConfig(link).put("fps", 1)
+        await ValidatingConfig(link).put("fps", 1)
     await EdgeConfigClient(link).delete(".schemas")
     await Schemas(link).set("fps", FPS)
     await EdgeConfigClient(link).put(".schemas/fps", b"mine", TEXT)
     with pytest.raises(SchemaInvalid, match=r"the schema of fps cannot be used: .*; set it anew"):
-        await CheckedConfig(link).put("fps", 1)
+        await ValidatingConfig(link).put("fps", 1)
 
 
 @given(st.recursive(st.none() | st.booleans() | st.integers() | st.text(), st.lists, max_leaves=5))

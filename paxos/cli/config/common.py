@@ -98,11 +98,11 @@ async def open_store(
 @asynccontextmanager
 async def open_checked_store(target: Target, machine: str) -> AsyncIterator[EdgeConfigClient]:
     """As ``open_store``, for changes: what does not fit its schema is refused before it is sent."""
-    from paxos.fleet.validating_store import CheckedStore, ValueRefused
+    from paxos.fleet.validating_store import ValidatingStore, ValueRefused
 
     async with open_client(target) as client:
         try:
-            yield CheckedStore(client, machine)
+            yield ValidatingStore(client, machine)
         except ValueRefused as error:
             *before, last = error.misfits
             for misfit in before:

@@ -17,7 +17,7 @@ from paxos.cli.help_examples import TaughtCommand, TaughtGroup
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_value, warn
 from paxos.fleet.schemas import Schemas
-from paxos.fleet.validating_store import Misfit
+from paxos.fleet.validating_store import SchemaViolation
 from paxos.input.json_document import parse_json
 
 WHOLE_NUMBER = """echo '{"type": "integer", "minimum": 1}' | paxos config schema set"""
@@ -67,7 +67,7 @@ def set_(target: Target, *, machine: str, prefix: str, file: BinaryIO, dry_run: 
     """
     document = read_document(file, parse_json)
 
-    async def act() -> tuple[int | None, Sequence[Misfit]]:
+    async def act() -> tuple[int | None, Sequence[SchemaViolation]]:
         async with _schemas(target, machine) as schemas:
             if dry_run:
                 return None, await schemas.try_out(prefix, document)
@@ -108,7 +108,7 @@ def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> 
         _list(target, machine)
         return
 
-    async def act() -> tuple[object, Sequence[Misfit]]:
+    async def act() -> tuple[object, Sequence[SchemaViolation]]:
         async with _schemas(target, machine) as schemas:
             return await schemas.get(prefix), await schemas.misfits(prefix) if misfits else ()
 
@@ -165,7 +165,7 @@ def remove(target: Target, *, machine: str, prefix: str) -> None:
         print_line(f"the schema of {prefix} counts no more")
 
 
-def _tell_misfits(target: Target, misfits: Sequence[Misfit]) -> None:
+def _tell_misfits(target: Target, misfits: Sequence[SchemaViolation]) -> None:
     for misfit in misfits:
         if target.json:
             faults = [{"place": fault.place, "text": fault.text} for fault in misfit.faults]

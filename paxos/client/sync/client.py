@@ -118,9 +118,9 @@ class Client(CallsBack):
     @property
     def checked_config(self) -> Config:
         """The configuration store, whose changes are first checked by ``schemas``: keep it."""
-        from paxos.fleet.validating_config import CheckedConfig
+        from paxos.fleet.validating_config import ValidatingConfig
 
-        return Config(self, store=CheckedConfig)
+        return Config(self, store=ValidatingConfig)
 
     @property
     def schemas(self) -> Schemas:
