@@ -20,7 +20,7 @@ from paxos.edge.staleness import CopyAges, elapsed
 from paxos.errors import RequestForbidden
 from paxos.fleet.key_layout import report_key, site_of
 from paxos.fleet.reports import EdgeReport
-from paxos.fleet.sync_status import Holding, holding_of
+from paxos.fleet.sync_status import SyncStatus, sync_status_of
 from paxos.logging.setup import NodeLog
 from statemachines.common.client import MachineClient
 from statemachines.config_copy.requests import about_query, decode_about, decode_names, names_query
@@ -73,8 +73,8 @@ class Reporter:
         self._log = log
         self._rng = rng
         self._next_at = 0.0  # when it may report again
-        self._told: Holding | None = None
-        self._held = Holding()  # as was seen last, and since when
+        self._told: SyncStatus | None = None
+        self._held = SyncStatus()  # as was seen last, and since when
         self._held_since = _now()
 
     async def run(self, upstream: MachineClient, moving: Callable[[], trio.Event]) -> None:
@@ -113,7 +113,7 @@ class Reporter:
             await trio.sleep_forever()
         self._told = report.holding
 
-    async def _told_before(self) -> Holding | None:
+    async def _told_before(self) -> SyncStatus | None:
         """Return what an earlier process of this edge said last."""
         there = (await EdgeConfigClient(self._local, self._machine).get(self._key)).item
         report = there and EdgeReport.unpacked(there.value)
@@ -136,8 +136,8 @@ class Reporter:
                 self._held, self._held_since = found, since
             return revision
 
-    async def _read(self) -> tuple[int, Holding]:
-        found = Holding()
+    async def _read(self) -> tuple[int, SyncStatus]:
+        found = SyncStatus()
         revision: int | None = None
         for prefix in self._scope:
             start: str | None = ""
@@ -145,7 +145,7 @@ class Reporter:
                 query = names_query(prefix, start, DEFAULT_LIMITS.answer_items_max, revision)
                 answer = await self._local.read(self._machine, query)
                 revision, names, start = decode_names(answer.data)
-                found += holding_of((name.key, name.revision) for name in names)
+                found += sync_status_of((name.key, name.revision) for name in names)
         assert revision is not None  # a scope has a prefix
         return revision, found
 

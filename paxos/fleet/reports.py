@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Self
 
-from paxos.fleet.sync_status import Holding
+from paxos.fleet.sync_status import SyncStatus
 from statemachines.edge_config.client import json_value
 
 Health = Literal["ok", "bad"]
@@ -32,7 +32,7 @@ class EdgeReport:
         age: How old its copy was then, at most and in seconds; None if that was not known.
     """
 
-    holding: Holding
+    holding: SyncStatus
     through: int
     scope: tuple[str, ...]
     held: float
@@ -57,7 +57,7 @@ class EdgeReport:
         """Return what a value says; None if it is no such report."""
         fields = _fields(value)
         try:
-            holding = Holding(int(fields["revision"]), int(fields["keys"]))
+            holding = SyncStatus(int(fields["revision"]), int(fields["keys"]))
             scope = tuple(map(str, fields["scope"]))
             age = fields["age"]
             if not scope:

@@ -16,7 +16,7 @@ from paxos.core.client_events import Done, Outcome
 from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import ReportKey, parse_report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, is_same
-from paxos.fleet.sync_status import Holding, Holdings
+from paxos.fleet.sync_status import SyncStatus, SyncStatuses
 from statemachines.common.client import Level
 from statemachines.edge_config.client import (
     EdgeConfigClient,
@@ -245,7 +245,7 @@ class _Look:
     def __init__(
         self, keys: Mapping[str, KeySummary], desired: Mapping[str, Any], now: float
     ) -> None:
-        self._holdings = Holdings((key, item.mod_revision) for key, item in keys.items())
+        self._holdings = SyncStatuses((key, item.mod_revision) for key, item in keys.items())
         self._times = {item.mod_revision: item.time / 1e6 for item in keys.values()}
         self._desired = desired
         self._now = now
@@ -281,7 +281,7 @@ class _Look:
             told=max(each.at for each in told),
         )
 
-    def _lag(self, has: Holding, wanted: Holding) -> State:
+    def _lag(self, has: SyncStatus, wanted: SyncStatus) -> State:
         if has == wanted:
             return "fine"
         changed = self._times.get(wanted.revision, 0.0)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from paxos.fleet.key_layout import is_setting
 
 
-class Holding(NamedTuple):
+class SyncStatus(NamedTuple):
     """The settings of a scope, in short.
 
     Attributes:
@@ -25,19 +25,19 @@ class Holding(NamedTuple):
     revision: int = 0
     keys: int = 0
 
-    def __add__(self, other: object) -> Holding:
+    def __add__(self, other: object) -> SyncStatus:
         """Return that of two parts."""
-        assert isinstance(other, Holding)
-        return Holding(max(self.revision, other.revision), self.keys + other.keys)
+        assert isinstance(other, SyncStatus)
+        return SyncStatus(max(self.revision, other.revision), self.keys + other.keys)
 
 
-def holding_of(names: Iterable[tuple[str, int]]) -> Holding:
+def sync_status_of(names: Iterable[tuple[str, int]]) -> SyncStatus:
     """Return that of some keys, each with its revision; what is no setting does not count."""
     revisions = [revision for key, revision in names if is_setting(key)]
-    return Holding(max(revisions, default=0), len(revisions))
+    return SyncStatus(max(revisions, default=0), len(revisions))
 
 
-class Holdings:
+class SyncStatuses:
     """Those of any scope, by what the cluster has.
 
     Args:
@@ -48,18 +48,18 @@ class Holdings:
         found = [(key, revision) for key, revision in names if is_setting(key)]
         self._keys = [key for key, _ in found]
         self._revisions = [revision for _, revision in found]
-        self._known: dict[str, Holding] = {}  # many sites share a prefix
+        self._known: dict[str, SyncStatus] = {}  # many sites share a prefix
 
-    def of(self, scope: Sequence[str]) -> Holding:
+    def of(self, scope: Sequence[str]) -> SyncStatus:
         """Return that of a scope."""
-        total = Holding()
+        total = SyncStatus()
         for prefix in scope:
             if prefix not in self._known:
                 self._known[prefix] = self._below(prefix)
             total += self._known[prefix]
         return total
 
-    def _below(self, prefix: str) -> Holding:
+    def _below(self, prefix: str) -> SyncStatus:
         start = bisect_left(self._keys, prefix)
         stop = bisect_left(self._keys, True, start, key=lambda key: not key.startswith(prefix))
-        return Holding(max(self._revisions[start:stop], default=0), stop - start)
+        return SyncStatus(max(self._revisions[start:stop], default=0), stop - start)

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from paxos.edge import follower
 from paxos.fleet.reports import EdgeReport
-from paxos.fleet.sync_status import Holding, holding_of
+from paxos.fleet.sync_status import SyncStatus, sync_status_of
 from statemachines.edge_config import client
 from statemachines.edge_config.mvcc import VALUE
 from tests.edge.world import SCOPE, Cluster, Edge, Link, Wire, state_of
@@ -40,9 +40,9 @@ class Watched(Cluster):
     def put(self, key: str, value: bytes = b"") -> None:
         self.apply(client.put_command(key, value))
 
-    def holding(self) -> Holding:
+    def holding(self) -> SyncStatus:
         there = state_of(self.machine)
-        return holding_of((key, revision) for key, (_, revision) in there.items())
+        return sync_status_of((key, revision) for key, (_, revision) in there.items())
 
 
 async def arrive(_link: Link, _seconds: float) -> bool:

@@ -22,7 +22,7 @@ from paxos.fleet.reports import EdgeReport, ProgramReport
 from paxos.fleet.rollout_plan import SITES_MAX, Stage, ordered, staged
 from paxos.fleet.rollouts import Rollout, Rollouts
 from paxos.fleet.schemas import Schemas
-from paxos.fleet.sync_status import Holding
+from paxos.fleet.sync_status import SyncStatus
 from statemachines.edge_config.client import (
     EdgeConfigClient,
     RequestInvalid,
@@ -297,7 +297,7 @@ async def test_rollout_waits_for_edges_that_lack_the_change_unless_told_otherwis
 
     async def edge(site: str) -> None:
         through = (await config.stats()).revision
-        value = EdgeReport(Holding(1, 1), through, (f"{site}/",), 0, 0).packed()
+        value = EdgeReport(SyncStatus(1, 1), through, (f"{site}/",), 0, 0).packed()
         await config.put(report_key(site, "e", is_edge=True), value, JSON)
 
     await edge(CANARY[0])

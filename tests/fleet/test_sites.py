@@ -17,7 +17,7 @@ from paxos.fleet import fleet, sites
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.key_layout import is_setting, parse_report_key, report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, is_same
-from paxos.fleet.sync_status import Holding, Holdings, holding_of
+from paxos.fleet.sync_status import SyncStatus, SyncStatuses, sync_status_of
 from statemachines.edge_config.client import EdgeConfigClient, Put, RequestInvalid
 from statemachines.edge_config.format import JSON, TEXT
 from tests.client.ways import WAYS
@@ -48,7 +48,7 @@ class Fleeting:
         """Report as an edge that has everything."""
         scope = (f"{site}/", *more)
         items = [item async for item in self.store.items()]
-        holding = Holdings((item.key, item.mod_revision) for item in items).of(scope)
+        holding = SyncStatuses((item.key, item.mod_revision) for item in items).of(scope)
         through = (await self.store.stats()).revision
         report = EdgeReport(holding, through, scope, 0.0, 0.5)
         await self.store.put(report_key(site, name, is_edge=True), report.packed(), JSON)
@@ -215,7 +215,7 @@ def test_key_of_a_report_says_whose_it_is(site: str, is_edge: bool) -> None:
 
 
 def test_reports_are_read_as_they_were_written() -> None:
-    edge = EdgeReport(Holding(3, 2), 9, ("a/", "b/"), 1.5, None)
+    edge = EdgeReport(SyncStatus(3, 2), 9, ("a/", "b/"), 1.5, None)
     assert EdgeReport.unpacked(edge.packed()) == edge
     program = ProgramReport("bad", "lens", {"fps": 25})
     assert ProgramReport.unpacked(program.packed()) == program
@@ -234,14 +234,14 @@ def test_two_states_of_one_history_are_the_same_if_their_holdings_are(
             state.pop(key, None)
         states.append(state)
     one, other = data.draw(st.sampled_from(states)), data.draw(st.sampled_from(states))
-    assert (holding_of(one.items()) == holding_of(other.items())) is (one == other)
+    assert (sync_status_of(one.items()) == sync_status_of(other.items())) is (one == other)
 
 
 @given(st.sets(st.text("ab/.\U0010ffff", min_size=1, max_size=4)), st.text("ab/", max_size=3))
 def test_holding_of_a_prefix_counts_what_begins_so(keys: set[str], prefix: str) -> None:
     names = [(key, number) for number, key in enumerate(sorted(keys), 1)]
-    expected = holding_of(name for name in names if name[0].startswith(prefix))
-    assert Holdings(names).of([prefix]) == expected
+    expected = sync_status_of(name for name in names if name[0].startswith(prefix))
+    assert SyncStatuses(names).of([prefix]) == expected
 
 
 @pytest.mark.slow
