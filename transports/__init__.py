@@ -128,13 +128,13 @@ def transport_for(
         from transports.tls.transport import TlsTransport
 
         return TlsTransport(credentials(), dial=dial)
-    from paxos.security.anonymous_credentials import Visitor
+    from paxos.security.anonymous_credentials import AnonymousCredentials
     from transports.forwarded_for import Forwarders
     from transports.websocket import WebSocketTransport
 
     shown = None
     if scheme == "wss":
-        shown = Visitor() if credentials is None else credentials()
+        shown = AnonymousCredentials() if credentials is None else credentials()
     return WebSocketTransport(
         origins=origins, credentials=shown, forwarders=Forwarders(forwarders), dial=dial
     )

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 import trio_websocket
 
-from paxos.security.anonymous_credentials import NO_CERTIFICATES, Visitor
+from paxos.security.anonymous_credentials import NO_CERTIFICATES, AnonymousCredentials
 from paxos.transport import (
     FRAME_BYTES_MAX,
     Channel,
@@ -304,7 +304,7 @@ class WebSocketTransport:
         self,
         frame_bytes_max: int = FRAME_BYTES_MAX,
         origins: Iterable[str] = (),
-        credentials: Credentials | Visitor | None = None,
+        credentials: Credentials | AnonymousCredentials | None = None,
         forwarders: Forwarders | None = None,
         dial: address.Dial = address.dial,
     ) -> None:
@@ -329,7 +329,9 @@ class WebSocketTransport:
                 await introduce(url, plain, session)
             except BaseException as error:
                 await trio.aclose_forcefully(plain)
-                if isinstance(self._credentials, Visitor) and isinstance(error, TransportError):
+                if isinstance(self._credentials, AnonymousCredentials) and isinstance(
+                    error, TransportError
+                ):
                     raise TransportError(f"{error}; {NO_CERTIFICATES}") from error
                 raise
             stream = TlsStream(plain, session)
@@ -351,7 +353,7 @@ class WebSocketTransport:
     async def _listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
-        if isinstance(self._credentials, Visitor):
+        if isinstance(self._credentials, AnonymousCredentials):
             raise TransportError(f"{url}: cannot be listened on: {NO_CERTIFICATES}")
         path = address.path_of(url)
         listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)

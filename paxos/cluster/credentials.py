@@ -39,9 +39,11 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
         token = os.environ.get(ENVIRONMENT, "").strip() if node is None else ""
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
         if token:
-            from paxos.security.token_credentials import Bearer  # it stands on this module
+            from paxos.security.token_credentials import (
+                TokenCredentials,  # it stands on this module
+            )
 
-            return Bearer(files, token)
+            return TokenCredentials(files, token)
         return Credentials(files)
 
     return read

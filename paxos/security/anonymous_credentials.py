@@ -23,7 +23,7 @@ NO_CERTIFICATES = (
 )
 
 
-class Visitor:
+class AnonymousCredentials:
     """Shows nothing, and takes what the system's authorities say of the host that was dialled."""
 
     takes_proxies = True

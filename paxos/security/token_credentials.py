@@ -23,7 +23,7 @@ from paxos.security.settings import CredentialFiles
 from paxos.security.tokens import frame_of
 
 
-class Bearer(Credentials):
+class TokenCredentials(Credentials):
     """Shows a token.
 
     Args:

@@ -14,7 +14,7 @@ from paxos.security import credentials as module
 from paxos.security.credentials import ENDS_SOON_S, Credentials, warning
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialsInvalid
-from paxos.security.token_credentials import Bearer
+from paxos.security.token_credentials import TokenCredentials
 from tests.security.certificates import Certificates
 
 
@@ -98,7 +98,7 @@ def test_token_client_reloads_authorities_and_revocations(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     path = certificates.issue(Role.NODE, "1")
-    bearer = Bearer(certificates.files(path), "token")
+    bearer = TokenCredentials(certificates.files(path), "token")
     node = {"serialNumber": path.stem, "notAfter": "Jan  1 00:00:00 2100 GMT"}
     certificates.revoked.write_text(f"{path.stem}\n")
     assert bearer.identify(node).fault == "its certificate was revoked"

@@ -10,7 +10,7 @@ from paxos.core.errors import InvariantBroken
 from paxos.net.handshake import HandshakeRefused, Hello, Kind, decode_answer, encode
 from paxos.net.peer_identity import Role
 from paxos.security.credentials import Credentials, day, warning
-from paxos.security.token_credentials import Bearer
+from paxos.security.token_credentials import TokenCredentials
 from paxos.security.tokens import frame_of, hash_of, new_token, shown_in
 from paxos.transport import Proven, TransportError
 from tests.security.certificates import CLUSTER, Certificates
@@ -45,8 +45,8 @@ def knowing(certificates: Certificates) -> Credentials:
     return node
 
 
-def bearer(certificates: Certificates, token: str = TOKEN) -> Bearer:
-    return Bearer(certificates.files(Path("no certificate")), token)
+def bearer(certificates: Certificates, token: str = TOKEN) -> TokenCredentials:
+    return TokenCredentials(certificates.files(Path("no certificate")), token)
 
 
 def test_token_is_random_and_its_hash_is_what_a_frame_shows() -> None:

@@ -18,7 +18,7 @@ from transports.rejection_log import note_refusal
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
-    from paxos.security.anonymous_credentials import Visitor
+    from paxos.security.anonymous_credentials import AnonymousCredentials
     from paxos.security.credentials import Credentials, Expelled
 
 HANDSHAKE_TIMEOUT_S = 3.0
@@ -68,7 +68,11 @@ class Session:
     """
 
     def __init__(
-        self, credentials: Credentials | Visitor, *, listening: bool, host: str | None = None
+        self,
+        credentials: Credentials | AnonymousCredentials,
+        *,
+        listening: bool,
+        host: str | None = None,
     ) -> None:
         self._credentials = credentials
         self.arrived = ssl.MemoryBIO()
