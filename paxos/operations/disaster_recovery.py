@@ -100,7 +100,7 @@ def read_survivors(file: ClusterFile, directories: Sequence[Path]) -> list[Survi
 
 
 @dataclass(frozen=True, slots=True)
-class Remains:
+class RecoveredState:
     """What the survivors know together.
 
     Attributes:
@@ -172,7 +172,7 @@ class Remains:
         return any(survivor.compacted_through > self.through for survivor in self.survivors)
 
 
-def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> Remains:
+def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
     """Judge what the survivors know together.
 
     Raises:
@@ -201,7 +201,7 @@ def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> Remains:
             "the directories hold no state: slot 1 is in none of them, and no snapshot",
             "There is nothing to recover; `paxos init` founds an empty cluster.",
         )
-    return Remains(
+    return RecoveredState(
         survivors=tuple(survivors),
         base=base,
         values=values,
@@ -252,7 +252,7 @@ def opened_snapshot(survivor: Survivor) -> Iterator[Snapshot]:
         yield read(survivor.snapshot.size, read_at)
 
 
-def recovered_state(file: ClusterFile, remains: Remains) -> Snapshot:
+def recovered_state(file: ClusterFile, remains: RecoveredState) -> Snapshot:
     """Return the state that the survivors give together. Runs the state machines over it.
 
     Raises:

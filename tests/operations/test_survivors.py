@@ -21,7 +21,12 @@ from paxos.core.records import AcceptedRecord, DecidedRecord, Record
 from paxos.core.snapshot import Snapshot
 from paxos.core.value import Value
 from paxos.operations.bootstrap import Founding, found_from
-from paxos.operations.disaster_recovery import Remains, read_survivors, recovered_state, sum_up
+from paxos.operations.disaster_recovery import (
+    RecoveredState,
+    read_survivors,
+    recovered_state,
+    sum_up,
+)
 from paxos.operations.membership_plans import PlanRefused
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.operations.states import MACHINES, memory_urls, running, state, values, writing
@@ -59,7 +64,7 @@ def fill(
     storage.close()
 
 
-def remains(file: ClusterFile, *nodes: int) -> Remains:
+def remains(file: ClusterFile, *nodes: int) -> RecoveredState:
     return sum_up(file, read_survivors(file, [file.data_directory(node) for node in nodes]))
 
 

@@ -25,7 +25,12 @@ from paxos.cli.standard_streams import is_heard
 from paxos.cluster import ClusterFile
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.operations.bootstrap import found_from
-from paxos.operations.disaster_recovery import Remains, read_survivors, recovered_state, sum_up
+from paxos.operations.disaster_recovery import (
+    RecoveredState,
+    read_survivors,
+    recovered_state,
+    sum_up,
+)
 from paxos.storage.base import DataDamaged
 from paxos.storage.snapshots import SnapshotSpoilt
 
@@ -111,7 +116,7 @@ def _confirm(file: ClusterFile, confirmed: str | None) -> None:
         )
 
 
-def tell_remains(file: ClusterFile, remains: Remains, as_json: bool) -> None:
+def tell_remains(file: ClusterFile, remains: RecoveredState, as_json: bool) -> None:
     """Say what the directories hold, and what may be lost."""
     if as_json:
         print_json(remains_fields(file, remains))
@@ -144,7 +149,7 @@ def tell_remains(file: ClusterFile, remains: Remains, as_json: bool) -> None:
     print_line(f"  {_verdict(remains)}")
 
 
-def _verdict(remains: Remains) -> str:
+def _verdict(remains: RecoveredState) -> str:
     if not remains.may_lose:
         return (
             "SAFE      nothing that was acknowledged is lost: every quorum that decides is met here"
@@ -155,7 +160,7 @@ def _verdict(remains: Remains) -> str:
     )
 
 
-def remains_fields(file: ClusterFile, remains: Remains) -> dict[str, Any]:
+def remains_fields(file: ClusterFile, remains: RecoveredState) -> dict[str, Any]:
     """Return what is left with the fields that scripts rely on."""
     return {
         "event": "remains",
