@@ -28,7 +28,7 @@ from paxos.errors import NoReplicaReachable, RequestFailed, RequestRefused
 from paxos.fleet.sites import STATES as SITE_STATES
 from paxos.fleet.sites import Sites, site_fields
 from paxos.monitoring.http import Page
-from paxos.operations.diagnostics import Finding, different_states, findings
+from paxos.operations.diagnostics import Diagnostic, different_states, findings
 from paxos.operations.live import LiveCluster
 from paxos.operations.status import answers_of, cluster_document
 from paxos.runtime.options import HttpValues
@@ -106,7 +106,7 @@ class ClusterPage:
         own = self._node.status()
         live = LiveCluster([self._node.url], own["cluster_id"], TIMEOUT_S, self._transport_for)
         told = await live.ask_members()
-        machine_findings: list[Finding] = []
+        machine_findings: list[Diagnostic] = []
         machines = await self._machines_document(machine_findings)
         # Decided after all reads, so that nothing written after the first grant gets through.
         hides = self._values == "hide" or (self._values == "auto" and self._node.has_acls)
@@ -135,7 +135,7 @@ class ClusterPage:
             **machines,
         }
 
-    async def _machines_document(self, found: list[Finding]) -> dict[str, Any]:
+    async def _machines_document(self, found: list[Diagnostic]) -> dict[str, Any]:
         """Say what the configurations and task logs hold, as far as this node can tell now.
 
         ``found`` gets what this node may not see, where the cluster has rights.
@@ -155,7 +155,7 @@ class ClusterPage:
                     tasks[name] = await _tasks(TaskLogClient(self._client, name))
             except RequestFailed as error:  # no permission, or an edge that has only some keys
                 text, _, remedy = str(error).partition("; ")
-                found.append(Finding(f"{name} is not shown: {text}", remedy))
+                found.append(Diagnostic(f"{name} is not shown: {text}", remedy))
             except (NoReplicaReachable, RequestRefused):
                 pass  # a replica that fetches its state has nothing to tell of it yet
         return {"configurations": configurations, "fleets": fleets, "tasks": tasks}

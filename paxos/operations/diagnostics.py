@@ -17,7 +17,7 @@ QUOTA_WARNING = 0.8
 """The share of a state quota above which the status warns."""
 
 
-class Finding(NamedTuple):
+class Diagnostic(NamedTuple):
     """Something that a person should know.
 
     Attributes:
@@ -31,7 +31,7 @@ class Finding(NamedTuple):
     is_urgent: bool = False
 
 
-def findings(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> list[Finding]:
+def findings(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> list[Diagnostic]:
     """Return what is wrong with a cluster.
 
     Args:
@@ -42,7 +42,7 @@ def findings(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> list
     return sorted(found, key=lambda each: not each.is_urgent)
 
 
-def different_states(document: Mapping[str, Any]) -> Finding | None:
+def different_states(document: Mapping[str, Any]) -> Diagnostic | None:
     """Return that replicas have different states, if they do: worse than all other findings."""
     difference = differing(document["nodes"])
     if not difference:
@@ -52,10 +52,10 @@ def different_states(document: Mapping[str, Any]) -> Finding | None:
         " same release everywhere. Mend it, then replace the nodes that are wrong with"
         " `paxos member replace`."
     )
-    return Finding(f"STATES DIFFER: {difference}", remedy, is_urgent=True)
+    return Diagnostic(f"STATES DIFFER: {difference}", remedy, is_urgent=True)
 
 
-def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> Iterator[Finding]:
+def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> Iterator[Diagnostic]:
     nodes = [node for node in document["nodes"] if node["reachable"]]
     members = {each["node"]: each for each in (document["configuration"] or {}).get("members", ())}
     silent = {answer.node: answer for answer in answers if answer.document is None}
@@ -65,7 +65,7 @@ def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> I
             if silent
             else "an election takes a moment; if it lasts, the replicas' logs say why"
         )
-        yield Finding("no replica leads, so writes wait", remedy, is_urgent=True)
+        yield Diagnostic("no replica leads, so writes wait", remedy, is_urgent=True)
     heard = {node["node"] for node in nodes}
     for node in sorted(members.keys() - heard):
         silent.setdefault(node, NodeAnswer(members[node].get("url", ""), node, None, ""))
@@ -74,14 +74,14 @@ def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> I
         yield _silent(answer, part)
 
 
-def _of_limits(document: Mapping[str, Any]) -> Iterator[Finding]:
+def _of_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Report a pending ``paxos upgrade``, and quotas that are full or nearly full."""
     feature = (document["configuration"] or {}).get("feature")
     nodes = [node for node in document["nodes"] if node["reachable"]]
     if feature is None or any(node["is_edge"] for node in nodes):
         return
     if feature < FEATURE_OWNERS:
-        yield Finding(
+        yield Diagnostic(
             f"the cluster is at feature level {feature}: leases have no owners, the permissions"
             " `claim` and `submit` can read every state machine, and quotas are not enforced",
             "upgrade every node, then run `paxos upgrade`",
@@ -91,7 +91,7 @@ def _of_limits(document: Mapping[str, Any]) -> Iterator[Finding]:
         share = usage["state_bytes"] / usage["state_bytes_max"]
         if share > QUOTA_WARNING:
             is_full = share >= 1 and feature >= FEATURE_QUOTAS
-            yield Finding(
+            yield Diagnostic(
                 f"state machine {machine} uses {share:.0%} of its quota"
                 + (" and refuses new data" if is_full else ""),
                 f"delete data, or raise the quota: `paxos quota --machine {machine} --state SIZE`",
@@ -99,12 +99,12 @@ def _of_limits(document: Mapping[str, Any]) -> Iterator[Finding]:
             )
 
 
-def _silent(answer: NodeAnswer, part: str) -> Finding:
+def _silent(answer: NodeAnswer, part: str) -> Diagnostic:
     node, url = answer.node, answer.url
     who = url if node is None else f"{part or 'node'} {node}"
     why = answer.reason.removeprefix(f"{url}: ")
     text = f"{who} does not answer" + (f" at {url}" * (node is not None) if url else "")
-    return Finding(
+    return Diagnostic(
         f"{text}: {why}" if why else text,
         ""
         if node is None
@@ -114,7 +114,7 @@ def _silent(answer: NodeAnswer, part: str) -> Finding:
     )
 
 
-def _of_nodes(answers: Sequence[NodeAnswer]) -> Iterator[Finding]:
+def _of_nodes(answers: Sequence[NodeAnswer]) -> Iterator[Diagnostic]:
     for answer in answers:
         if answer.document is not None:
             name = f"node {answer.document['node']}"
@@ -122,11 +122,11 @@ def _of_nodes(answers: Sequence[NodeAnswer]) -> Iterator[Finding]:
                 yield finding._replace(text=f"{name}: {finding.text}")
 
 
-def of_node(document: Mapping[str, Any]) -> Iterator[Finding]:
+def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Say what a person should know of a node that answers, beside its figures."""
     node = document["node"]
     if document["disk_full"]:
-        yield Finding(
+        yield Diagnostic(
             "its disk is full, so it takes no writes",
             "make room there, and it goes on by itself; `paxos snapshot` frees part of its log",
             is_urgent=True,
@@ -135,15 +135,15 @@ def of_node(document: Mapping[str, Any]) -> Iterator[Finding]:
         ranges = ", ".join(f"{first} to {last}" for first, last in document["unknown"])
         doubt = f"; slots in doubt: {ranges}" if ranges else ""
         places = len(document["damage"])
-        yield Finding(
+        yield Diagnostic(
             f"damaged in {places} place{'s' * (places > 1)}, and being mended{doubt}",
             f"`paxos scrub --node {node}` there names them; replace a disk that is damaged twice",
         )
     certificate = document.get("certificate")
     if certificate and certificate["warning"]:
-        yield Finding(certificate["warning"], "`paxos cert renew` where the authority's key is")
+        yield Diagnostic(certificate["warning"], "`paxos cert renew` where the authority's key is")
     if document.get("snapshot_trouble"):
-        yield Finding(
+        yield Diagnostic(
             f"it took no snapshot: {document['snapshot_trouble']}",
             f"its log grows until it can: mend that, then `paxos snapshot --node {node}`",
         )
@@ -151,16 +151,16 @@ def of_node(document: Mapping[str, Any]) -> Iterator[Finding]:
         # Of those that are merely out of reach the table tells.
         is_refused = why.startswith(WENT_BACK) or why.endswith(MUST_BE_THE_SAME)
         if is_refused or int(peer) in document["peers"]:
-            yield Finding(f"as to node {peer}: {why}")
+            yield Diagnostic(f"as to node {peer}: {why}")
     fetching = document.get("fetching")
     if fetching:
         done = 100 * fetching["offset"] // max(1, fetching["size"])
-        yield Finding(f"it fetches a snapshot from node {fetching['from']}: {done} %")
+        yield Diagnostic(f"it fetches a snapshot from node {fetching['from']}: {done} %")
     if document.get("change"):
-        yield Finding(f"a change of members is under way: {document['change']}")
+        yield Diagnostic(f"a change of members is under way: {document['change']}")
     if document.get("removed"):
         is_done = document.get("may_be_deleted")
         then = (
             "its directory may be deleted" if is_done else "it ends once nobody needs it any more"
         )
-        yield Finding(f"it was removed from the cluster: {then}")
+        yield Diagnostic(f"it was removed from the cluster: {then}")

@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 
 from paxos.cluster import ClusterFile
 from paxos.net.peer_identity import Identity
-from paxos.operations.diagnostics import Finding
+from paxos.operations.diagnostics import Diagnostic
 from paxos.security.credentials import day, warning
 from transports import ENCRYPTED
 
@@ -51,7 +51,7 @@ class Check(NamedTuple):
 
     what: str
     found: str
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[Diagnostic, ...] = ()
 
 
 # --- the file -----------------------------------------------------------------------------------
@@ -68,13 +68,13 @@ def addresses(cluster: ClusterFile) -> Check:
     )
 
 
-def _wrong_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator[Finding]:
+def _wrong_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator[Diagnostic]:
     for url, count in Counter(entry.url for entry in cluster.nodes).items():
         if count > 1:
-            yield Finding(f"{count} nodes have the address {url}", "give each its own port")
+            yield Diagnostic(f"{count} nodes have the address {url}", "give each its own port")
     for node, host in hosts.items():
         if _is(host, "is_unspecified"):
-            yield Finding(
+            yield Diagnostic(
                 f"node {node} has the address {host}, which nobody can dial",
                 "name the machine; `paxos serve --url` says where it listens, if that is another",
             )
@@ -84,12 +84,12 @@ def _wrong_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator
     if len(local) == len(hosts):
         return
     if local:
-        yield Finding(
+        yield Diagnostic(
             f"only its own machine reaches node {', '.join(map(str, local))} at a loopback address",
             "name the machine; in a cluster that has run: `paxos member update N --url URL`",
         )
     if any(urlsplit(entry.url).scheme not in ENCRYPTED for entry in cluster.nodes):
-        yield Finding(
+        yield Diagnostic(
             "nothing is encrypted between the machines, and whoever reaches a node gets in",
             "docs/security.md has the way to certificates, also for a cluster that runs",
         )
@@ -111,7 +111,7 @@ def open_files(clients_max: int) -> Check:
     needed = clients_max + FILES_SPARE
     if allowed == resource.RLIM_INFINITY:
         return Check("open files", "any number")
-    finding = Finding(
+    finding = Diagnostic(
         f"a process may open {allowed} files, and a node with all its clients needs {needed}",
         f"`ulimit -n {needed}` where it starts, or LimitNOFILE={needed} in its systemd unit",
     )
@@ -126,24 +126,24 @@ def disk(what: str, directory: Path) -> Check:
     found = []
     if kind in IN_MEMORY:
         found.append(
-            Finding(
+            Diagnostic(
                 "it is in memory: once the machine restarts, the node's data and votes are gone",
                 "put it on a disk",
             )
         )
     if kind in OVER_A_NETWORK:
         found.append(
-            Finding(
+            Diagnostic(
                 "it is a network file system, which may lose what it said was written",
                 "use a disk of the machine",
             )
         )
     if free < ROOM_MIN:
         remedy = "make room: a node with a full disk takes no writes"
-        found.append(Finding(f"{free >> 20} MiB are left", remedy))
+        found.append(Diagnostic(f"{free >> 20} MiB are left", remedy))
     if sync_s > SYNC_SLOW_S:
         found.append(
-            Finding(
+            Diagnostic(
                 f"a sync takes {1000 * sync_s:.0f} ms, and every write waits for one",
                 "use a faster disk, or one that nothing else keeps busy",
             )
@@ -195,7 +195,7 @@ def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
     releases = {d["node"]: d.get("python") or "unknown" for d in documents}
     kinds = {release.rpartition(".")[0] for release in releases.values()}
     told = ", ".join(f"{release} on node {node}" for node, release in releases.items())
-    finding = Finding(
+    finding = Diagnostic(
         "the replicas run different releases of Python: only a node with the most common one leads",
         "change node by node, without a long pause",
     )
@@ -205,7 +205,7 @@ def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
 def certificate(own: Identity, now: float) -> Check:
     """Look whether a certificate ends soon."""
     told = warning(own, now)
-    finding = Finding(told, "`paxos cert renew` where the authority's key is")
+    finding = Diagnostic(told, "`paxos cert renew` where the authority's key is")
     return Check(f"certificate of {own}", f"until {day(own.ends)}", (finding,) * bool(told))
 
 
@@ -216,7 +216,7 @@ def clocks(offsets: Mapping[int, float]) -> Check:
         offsets: By node, by how many seconds at the least its clock differs.
     """
     found = [
-        Finding(
+        Diagnostic(
             f"the clock of node {node} differs from this machine's by {offset:+.1f} s",
             "let a time service (chrony, systemd-timesyncd) set both",
         )

@@ -28,7 +28,7 @@ from paxos.cli.output import (
     warn,
 )
 from paxos.net.urls import troubles_text
-from paxos.operations.diagnostics import Finding, different_states, findings
+from paxos.operations.diagnostics import Diagnostic, different_states, findings
 from paxos.operations.status import cluster_document
 from paxos.security.credentials import warning
 
@@ -91,7 +91,7 @@ def status(target: Target, check: bool) -> None:
         raise CommandError(Exit.REFUSED, f"the cluster needs attention: {'; '.join(urgent)}")
 
 
-def _print_for_people(document: dict[str, Any], found: Sequence[Finding]) -> None:
+def _print_for_people(document: dict[str, Any], found: Sequence[Diagnostic]) -> None:
     for finding in found:
         style = TROUBLE if finding.is_urgent or finding.remedy else ""
         warn(finding.text, style, finding.remedy)
