@@ -46,7 +46,7 @@ Progress = Callable[[int, int], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Founding:
+class BootstrapPlan:
     """What the new cluster is to be.
 
     Attributes:
@@ -65,8 +65,8 @@ class Founding:
     rights: AccessControlList = field(default_factory=AccessControlList)
 
 
-def found_from(
-    state: Snapshot, founding: Founding, progress: Progress | None = None
+def bootstrap_from(
+    state: Snapshot, founding: BootstrapPlan, progress: Progress | None = None
 ) -> ClusterFile:
     """Found a cluster whose log begins from ``state``. After a failure nothing of it is left.
 

@@ -18,7 +18,7 @@ from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
-from paxos.operations.bootstrap import SESSION_IDS_SKIPPED, Founding, found_from
+from paxos.operations.bootstrap import SESSION_IDS_SKIPPED, BootstrapPlan, bootstrap_from
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import FIRST_SETTINGS
 from paxos.storage.base import Loaded
@@ -35,8 +35,8 @@ def old(tmp_path: Path) -> ClusterFile:
     return cluster_file.found(tmp_path / "old", replicas=3, machines=MACHINES)
 
 
-def founding(old: ClusterFile, count: int, storage: StorageKind = "segments") -> Founding:
-    return Founding(old.path.parent.parent / "new", memory_urls(count), old, storage)
+def founding(old: ClusterFile, count: int, storage: StorageKind = "segments") -> BootstrapPlan:
+    return BootstrapPlan(old.path.parent.parent / "new", memory_urls(count), old, storage)
 
 
 def loaded(file: ClusterFile, node: int) -> tuple[Loaded, Snapshot]:
@@ -56,7 +56,7 @@ def loaded(file: ClusterFile, node: int) -> tuple[Loaded, Snapshot]:
 def test_founded_nodes_begin_behind_the_state_with_their_own_configuration(
     old: ClusterFile, storage: StorageKind
 ) -> None:
-    made = found_from(state(THROUGH), founding(old, 3, storage))
+    made = bootstrap_from(state(THROUGH), founding(old, 3, storage))
     assert cluster_file.load(made.path) == made
     assert made.cluster != old.cluster
     assert {each.incarnation for each in made.nodes}.isdisjoint(
@@ -76,7 +76,7 @@ def test_founded_nodes_begin_behind_the_state_with_their_own_configuration(
 def test_sessions_of_the_old_cluster_are_gone_and_their_ids_are_never_given_again(
     old: ClusterFile,
 ) -> None:
-    _, snapshot = loaded(found_from(state(THROUGH), founding(old, 1)), 1)
+    _, snapshot = loaded(bootstrap_from(state(THROUGH), founding(old, 1)), 1)
     table = SessionTable(10)
     table.restore(part.chunk for part in snapshot.parts() if part.section == SESSIONS)
     assert len(table) == 0
@@ -101,7 +101,7 @@ def test_rights_come_back_with_the_new_administrator_where_names_can_be_proved(
     ]
     wanted = founding(old, 1)
     wanted = replace(wanted, urls=["tls://127.0.0.1:7001"]) if secure else wanted
-    made = found_from(Snapshot(state(THROUGH).head, lambda: parts), wanted)
+    made = bootstrap_from(Snapshot(state(THROUGH).head, lambda: parts), wanted)
     assert alices in wanted.rights.grants
     _, snapshot = loaded(made, 1)
     kept = AccessControlList()
@@ -122,7 +122,7 @@ async def _use(file: ClusterFile) -> None:
 
 
 def test_founded_cluster_goes_on_with_the_state_and_its_slots(old: ClusterFile) -> None:
-    trio.run(_use, found_from(state(THROUGH), founding(old, 3)))
+    trio.run(_use, bootstrap_from(state(THROUGH), founding(old, 3)))
 
 
 async def _meet_old_revisions(file: ClusterFile, seen: int) -> int:
@@ -145,10 +145,10 @@ def test_revisions_given_after_a_backup_are_never_given_again_by_what_is_restore
     old: ClusterFile,
 ) -> None:
     """A condition on such a revision, or a watch from it, would meet another value in silence."""
-    first = found_from(state(THROUGH), founding(old, 1))
+    first = bootstrap_from(state(THROUGH), founding(old, 1))
     revision = trio.run(_meet_old_revisions, first, THROUGH + 2)
     again = replace(founding(old, 1), directory=old.path.parent.parent / "again")
-    assert trio.run(_meet_old_revisions, found_from(state(THROUGH), again), revision) > revision
+    assert trio.run(_meet_old_revisions, bootstrap_from(state(THROUGH), again), revision) > revision
 
 
 def sections(file: ClusterFile, node: int) -> list[str]:
@@ -171,13 +171,13 @@ def test_machines_that_the_old_cluster_did_not_run_begin_empty_on_every_node(
 ) -> None:
     task_log = "statemachines.task_log:TaskLog"
     like = replace(old, machines={"another": task_log, **MACHINES, "tasks": task_log})
-    made = found_from(state(THROUGH), replace(founding(old, 3), like=like))
+    made = bootstrap_from(state(THROUGH), replace(founding(old, 3), like=like))
     assert [sections(made, node) for node in made.urls] == [["", "another", "config", "tasks"]] * 3
     trio.run(_use_all, made)
 
 
 def test_node_of_a_cluster_founded_without_a_machine_refuses_to_run_it(old: ClusterFile) -> None:
-    made = found_from(state(THROUGH), founding(old, 1))
+    made = bootstrap_from(state(THROUGH), founding(old, 1))
     wider = replace(made, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
 
     async def start() -> None:
@@ -199,7 +199,7 @@ async def _grow(file: ClusterFile) -> None:
 def test_founded_cluster_has_its_founding_configuration_whatever_the_old_one_had(
     old: ClusterFile,
 ) -> None:
-    trio.run(_grow, found_from(state(THROUGH), founding(old, 3)))
+    trio.run(_grow, bootstrap_from(state(THROUGH), founding(old, 3)))
 
 
 def test_founding_in_a_directory_that_is_not_empty_changes_nothing(old: ClusterFile) -> None:
@@ -207,7 +207,7 @@ def test_founding_in_a_directory_that_is_not_empty_changes_nothing(old: ClusterF
     wanted.directory.mkdir()
     (wanted.directory / "mine").touch()
     with pytest.raises(DirectoryTaken, match="not an empty directory"):
-        found_from(state(THROUGH), wanted)
+        bootstrap_from(state(THROUGH), wanted)
     assert [path.name for path in wanted.directory.iterdir()] == ["mine"]
 
 
@@ -221,5 +221,5 @@ def test_founding_from_a_state_that_cannot_be_read_to_its_end_leaves_nothing(
 
     wanted = founding(old, 3)
     with pytest.raises(OSError, match="Input/output"):
-        found_from(Snapshot(whole.head, parts), wanted)
+        bootstrap_from(Snapshot(whole.head, parts), wanted)
     assert list(wanted.directory.iterdir()) == []

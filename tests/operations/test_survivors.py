@@ -20,7 +20,7 @@ from paxos.core.quorum import Quorums
 from paxos.core.records import AcceptedRecord, DecidedRecord, Record
 from paxos.core.snapshot import Snapshot
 from paxos.core.value import Value
-from paxos.operations.bootstrap import Founding, found_from
+from paxos.operations.bootstrap import BootstrapPlan, bootstrap_from
 from paxos.operations.disaster_recovery import (
     RecoveredState,
     read_survivors,
@@ -226,8 +226,8 @@ def test_recovered_cluster_runs_with_the_state_and_the_survivors_are_untouched(
     known = values(9)
     fill(file, 1, [*decided(some(known, 8, 8)), *accepted(OLD, {9: known[9]})], state(7))
     before = contents(file.data_directory(1))
-    wanted = Founding(tmp_path / "new", memory_urls(3), file, "segments")
-    made = found_from(recovered_state(file, remains(file, 1)), wanted)
+    wanted = BootstrapPlan(tmp_path / "new", memory_urls(3), file, "segments")
+    made = bootstrap_from(recovered_state(file, remains(file, 1)), wanted)
     assert contents(file.data_directory(1)) == before
     assert made.cluster != file.cluster
     trio.run(_read, made)

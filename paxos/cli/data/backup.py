@@ -147,7 +147,7 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
     clients of the old cluster had open end as unknown.
     """
     from paxos import cluster as cluster_file
-    from paxos.operations.bootstrap import found_from
+    from paxos.operations.bootstrap import bootstrap_from
 
     with damaged(file), operator_errors():
         found, _ = verify_backup(file)
@@ -164,5 +164,5 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
             model = cluster_file.parse(text or "", file)
         with bar("restoring", as_json) as progress:
             founding = wanted.founding(model)
-            made = found_from(found.snapshot, founding, progress)
+            made = bootstrap_from(found.snapshot, founding, progress)
     tell_founded(made, found.head.through, as_json, founding.rights)

@@ -16,7 +16,7 @@ from paxos.cli.output import print_json, print_line, serve_line
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile, StorageKind
     from paxos.core.acl import AccessControlList
-    from paxos.operations.bootstrap import Founding
+    from paxos.operations.bootstrap import BootstrapPlan
 
 REPLICAS_MAX = 9
 
@@ -35,16 +35,16 @@ class Wanted:
     urls: tuple[str, ...]
     storage: str
 
-    def founding(self, like: ClusterFile) -> Founding:
+    def founding(self, like: ClusterFile) -> BootstrapPlan:
         """Return it as what ``paxos.operations.bootstrap`` takes."""
-        from paxos.operations.bootstrap import Founding
+        from paxos.operations.bootstrap import BootstrapPlan
         from transports.tls_only import encrypted
 
         storage: StorageKind = "sqlite" if self.storage == "sqlite" else "segments"
         urls = self.urls
         if like.tls is not None:
             urls = tuple(encrypted(url) for url in urls)
-        return Founding(self.directory, urls, like, storage)
+        return BootstrapPlan(self.directory, urls, like, storage)
 
 
 def founding_options(command: Callable[..., Any]) -> Callable[..., Any]:

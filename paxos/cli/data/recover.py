@@ -24,7 +24,7 @@ from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import is_heard
 from paxos.cluster import ClusterFile
 from paxos.codec.snapshot import SnapshotInvalid
-from paxos.operations.bootstrap import found_from
+from paxos.operations.bootstrap import bootstrap_from
 from paxos.operations.disaster_recovery import (
     RecoveredState,
     read_survivors,
@@ -94,7 +94,7 @@ def recover(
     with operator_errors(), _damaged(), bar("recovering", as_json) as progress:
         state = recovered_state(file, remains)
         founding = wanted.founding(file)
-        made = found_from(state, founding, progress)
+        made = bootstrap_from(state, founding, progress)
     tell_founded(made, remains.through, as_json, founding.rights)
 
 
