@@ -38,7 +38,7 @@ from statemachines.config_copy.outbox import Change, Outbox
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, WAITING, EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig, holds, summary_fields
-from statemachines.edge_config.mvcc import VALUE, Version, VersionedStore
+from statemachines.edge_config.mvcc import VALUE, MvccStore, Version
 
 TAKE: Final = 40
 PART: Final = 41
@@ -327,7 +327,7 @@ class ConfigCopy(EdgeConfig):
         kept = self._store.latest.values() if how == GOES_ON else ()
         items = {item[0]: item for item in chain(kept, self._parts)}
         base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]
-        self._store = VersionedStore(self._store.keep, through, base)
+        self._store = MvccStore(self._store.keep, through, base)
         self._watches = WatchIndex()
         self._life, self._scope = life, scope
         self._parts, self._parts_count = [], 0

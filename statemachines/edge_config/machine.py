@@ -2,7 +2,7 @@
 
 Keys are paths (``site-7/cam-3/fps``), values bytes with a content type. Every change has a global
 revision from 1; a transaction's changes share one. A key may hang on a lease, and is deleted when
-that ends. This file owns what commands and queries mean; history is kept by ``VersionedStore``,
+that ends. This file owns what commands and queries mean; history is kept by ``MvccStore``,
 leases by ``Leases``, waiting watches by ``WatchIndex``, and the bytes are laid down in
 ``edge_config_format``. It never knows who asks, or anything of the log beyond the ``Stamp``.
 
@@ -37,8 +37,8 @@ from statemachines.edge_config.mvcc import (
     VALUE,
     VERSION,
     Capture,
+    MvccStore,
     Version,
-    VersionedStore,
     entry_bytes,
     version_bytes,
 )
@@ -67,7 +67,7 @@ class EdgeConfig:
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         self._limits = limits
-        self._store = VersionedStore(limits.keep_revisions)
+        self._store = MvccStore(limits.keep_revisions)
         self._leases = Leases()
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
         self._enforces_quota = False  # follows the feature level of the slot that is being applied
@@ -714,9 +714,7 @@ def _snapshot_records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fi
         yield revision, key, value, content_type, time
 
 
-def _state_from(
-    records: Iterator[Fields], gaps: bool
-) -> tuple[VersionedStore, Leases, Quota | None]:
+def _state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases, Quota | None]:
     """Return what ``_snapshot_records`` was given. With gaps, some revisions changed nothing."""
     leases, quota = Leases(), None
     try:
@@ -737,7 +735,7 @@ def _state_from(
                 continue
             key, value, content_type, created, written, version, time = record
             base.append((key, value, content_type, created, written, version, time))
-        store = VersionedStore(keep, oldest, base, *begins)
+        store = MvccStore(keep, oldest, base, *begins)
         while change is not None:
             if gaps and change[0] > store.revision + 1:
                 store.commit()
@@ -758,7 +756,7 @@ def _state_from(
     return store, leases, quota
 
 
-def _replay(store: VersionedStore, change: Fields) -> None:
+def _replay(store: MvccStore, change: Fields) -> None:
     revision, key, value, content_type, time = change
     if revision == store.revision + 2:
         store.commit()

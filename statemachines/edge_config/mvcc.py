@@ -62,7 +62,7 @@ def version_bytes(version: Version | None) -> int:
     return 0 if version is None else entry_bytes(version[KEY], version[VALUE])
 
 
-class VersionedStore:
+class MvccStore:
     """A map with history.
 
     Args:
@@ -305,7 +305,7 @@ class Capture:
         begins: The store's, then.
     """
 
-    def __init__(self, store: VersionedStore, blocks: Sequence[Sequence[str]]) -> None:
+    def __init__(self, store: MvccStore, blocks: Sequence[Sequence[str]]) -> None:
         self.revision = store.revision
         self.oldest = store.oldest
         self.keep_revisions = store.keep

@@ -75,14 +75,14 @@ def test_snapshot_keeps_what_is_forgotten_only_while_it_is_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     captures: list[weakref.ref[mvcc.Capture]] = []
-    capture_now = mvcc.VersionedStore.capture
+    capture_now = mvcc.MvccStore.capture
 
-    def capture_and_look(store: mvcc.VersionedStore) -> mvcc.Capture:
+    def capture_and_look(store: mvcc.MvccStore) -> mvcc.Capture:
         capture = capture_now(store)
         captures.append(weakref.ref(capture))
         return capture
 
-    monkeypatch.setattr(mvcc.VersionedStore, "capture", capture_and_look)
+    monkeypatch.setattr(mvcc.MvccStore, "capture", capture_and_look)
     machine = EdgeConfig(LIMITS)
     rng = Random(1)
     for number in range(100):
