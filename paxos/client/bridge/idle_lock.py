@@ -11,7 +11,7 @@ import threading
 import trio
 
 
-class Idleness(trio.abc.Instrument):
+class IdleLock(trio.abc.Instrument):
     """Knows whether the run that it is an instrument of waits.
 
     Attributes:

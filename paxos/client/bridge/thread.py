@@ -26,7 +26,7 @@ from typing import Any, cast
 
 import trio
 
-from paxos.client.bridge.idle_lock import Idleness
+from paxos.client.bridge.idle_lock import IdleLock
 from paxos.client.bridge.requests import (
     Call,
     Commands,
@@ -37,7 +37,7 @@ from paxos.client.bridge.requests import (
     Single,
     begin,
 )
-from paxos.client.bridge.waiters import Line, Waiter
+from paxos.client.bridge.waiters import Waiter, WaitQueue
 from paxos.client.client import Answer, Client
 from paxos.errors import RequestRefused
 from paxos.exception_groups import plain_errors
@@ -81,8 +81,8 @@ class ClientThread:
         # Bounded by the callers: each waits for its own request. The client bounds those it has.
         self._asked: deque[Request] = deque()
         self._given_up: deque[Request] = deque()
-        self._line = Line()
-        self._idleness = Idleness()
+        self._line = WaitQueue()
+        self._idleness = IdleLock()
         self._client: Client | None = None
         self._ident = 0  # of the thread while it runs: afterwards another may get that number
         self._woken = False

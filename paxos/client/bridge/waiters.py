@@ -18,7 +18,7 @@ LATE_S = 0.005
 """Who stands in the line for so long is woken with all others: somebody is slow, or interrupted."""
 
 
-class Line:
+class WaitQueue:
     """The threads that were told and are not woken yet. Each that wakes, wakes the next.
 
     Attributes:
@@ -72,7 +72,7 @@ class Waiter(Single):
 
     __slots__ = ("_line", "error", "lock", "told", "value")
 
-    def __init__(self, to: Commands | Queries, item: bytes, line: Line) -> None:
+    def __init__(self, to: Commands | Queries, item: bytes, line: WaitQueue) -> None:
         self.to, self.item, self.token = to, item, 0
         self._line = line
         self.told = False
