@@ -28,7 +28,7 @@ from paxos.client.freshness import freshness
 from paxos.client.leases import Leases
 from paxos.client.recipes import OffersRecipes
 from paxos.client.sync import recipes
-from paxos.client.sync.wrappers import AtOnce, Each, Port, at_once, finished, offered
+from paxos.client.sync.wrappers import Each, Port, SyncWrapper, finished, offered, synchronous
 from paxos.core.client_events import Done, Outcome
 from paxos.core.ids import Slot
 from paxos.errors import RequestRefused
@@ -258,7 +258,7 @@ def _stop(threads: Mapping[int, ClientThread]) -> None:
 # --- the configuration store ----------------------------------------------------------------------
 
 
-class Config(AtOnce[ConfigStore]):
+class Config(SyncWrapper[ConfigStore]):
     """The configuration store: the methods of ``ConfigStore``, for any thread.
 
     Args:
@@ -272,13 +272,13 @@ class Config(AtOnce[ConfigStore]):
     ) -> None:
         super().__init__(store(Port(client), machine))
 
-    put = at_once(ConfigStore.put)
-    get = at_once(ConfigStore.get)
-    delete = at_once(ConfigStore.delete)
-    list = at_once(ConfigStore.list)
-    effective = at_once(ConfigStore.effective)
-    compare_and_set = at_once(ConfigStore.compare_and_set)
-    transaction = at_once(ConfigStore.transaction)
+    put = synchronous(ConfigStore.put)
+    get = synchronous(ConfigStore.get)
+    delete = synchronous(ConfigStore.delete)
+    list = synchronous(ConfigStore.list)
+    effective = synchronous(ConfigStore.effective)
+    compare_and_set = synchronous(ConfigStore.compare_and_set)
+    transaction = synchronous(ConfigStore.transaction)
 
     def watch(self, prefix: str = "", *, after: int | None = None) -> Iterator[Change]:
         """Iterate over changes; see ``ConfigStore.watch``. Closing the client ends the wait."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from paxos.client.client import LevelName
-from paxos.client.sync.wrappers import AtOnce, Port, at_once
+from paxos.client.sync.wrappers import Port, SyncWrapper, synchronous
 from paxos.core.client_events import Outcome
 from paxos.fleet import fleet, rollouts, schemas
 
@@ -24,7 +24,7 @@ class _FleetPort(Port):
         return self._client.read_many(machine, queries, level=level)
 
 
-class Fleet(AtOnce[fleet.Fleet]):
+class Fleet(SyncWrapper[fleet.Fleet]):
     """The sites of a cluster.
 
     Args:
@@ -35,12 +35,12 @@ class Fleet(AtOnce[fleet.Fleet]):
     def __init__(self, client: Client, machine: str = "config") -> None:
         super().__init__(fleet.Fleet(_FleetPort(client), machine))
 
-    sites = at_once(fleet.Fleet.sites)
-    report = at_once(fleet.Fleet.report)
-    forget = at_once(fleet.Fleet.forget)
+    sites = synchronous(fleet.Fleet.sites)
+    report = synchronous(fleet.Fleet.report)
+    forget = synchronous(fleet.Fleet.forget)
 
 
-class Rollouts(AtOnce[rollouts.Rollouts]):
+class Rollouts(SyncWrapper[rollouts.Rollouts]):
     """The rollouts of a cluster.
 
     Args:
@@ -51,19 +51,19 @@ class Rollouts(AtOnce[rollouts.Rollouts]):
     def __init__(self, client: Client, machine: str = "config") -> None:
         super().__init__(rollouts.Rollouts(_FleetPort(client), machine))
 
-    start = at_once(rollouts.Rollouts.start)
-    drive = at_once(rollouts.Rollouts.drive)
-    get = at_once(rollouts.Rollouts.get)
-    list = at_once(rollouts.Rollouts.list)
-    health = at_once(rollouts.Rollouts.health)
-    kept = at_once(rollouts.Rollouts.kept)
-    pause = at_once(rollouts.Rollouts.pause)
-    resume = at_once(rollouts.Rollouts.resume)
-    rollback = at_once(rollouts.Rollouts.rollback)
-    forget = at_once(rollouts.Rollouts.forget)
+    start = synchronous(rollouts.Rollouts.start)
+    drive = synchronous(rollouts.Rollouts.drive)
+    get = synchronous(rollouts.Rollouts.get)
+    list = synchronous(rollouts.Rollouts.list)
+    health = synchronous(rollouts.Rollouts.health)
+    kept = synchronous(rollouts.Rollouts.kept)
+    pause = synchronous(rollouts.Rollouts.pause)
+    resume = synchronous(rollouts.Rollouts.resume)
+    rollback = synchronous(rollouts.Rollouts.rollback)
+    forget = synchronous(rollouts.Rollouts.forget)
 
 
-class Schemas(AtOnce[schemas.Schemas]):
+class Schemas(SyncWrapper[schemas.Schemas]):
     """The schemas of a cluster, by prefix.
 
     Args:
@@ -74,9 +74,9 @@ class Schemas(AtOnce[schemas.Schemas]):
     def __init__(self, client: Client, machine: str = "config") -> None:
         super().__init__(schemas.Schemas(Port(client), machine))
 
-    set = at_once(schemas.Schemas.set)
-    try_out = at_once(schemas.Schemas.try_out)
-    misfits = at_once(schemas.Schemas.misfits)
-    get = at_once(schemas.Schemas.get)
-    list = at_once(schemas.Schemas.list)
-    remove = at_once(schemas.Schemas.remove)
+    set = synchronous(schemas.Schemas.set)
+    try_out = synchronous(schemas.Schemas.try_out)
+    misfits = synchronous(schemas.Schemas.misfits)
+    get = synchronous(schemas.Schemas.get)
+    list = synchronous(schemas.Schemas.list)
+    remove = synchronous(schemas.Schemas.remove)

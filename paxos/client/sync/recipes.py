@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from paxos.client.sync.wrappers import AtOnce, Each, at_once, finished
+from paxos.client.sync.wrappers import Each, SyncWrapper, finished, synchronous
 from statemachines.recipes import (
     SECONDS,
     counter,
@@ -26,7 +26,7 @@ H_co = TypeVar("H_co", bound=lease_holder.Held, covariant=True)
 F_co = TypeVar("F_co", bound=fenced.Fenced, covariant=True)
 
 
-class Held(AtOnce[H_co]):
+class Held(SyncWrapper[H_co]):
     """Something to be held by one object at a time: for a block, or until it is released."""
 
     def acquire(self) -> bool:
@@ -39,7 +39,7 @@ class Held(AtOnce[H_co]):
         self._take(self._awaited.acquire)
         return True
 
-    release = at_once(lease_holder.Held.release)
+    release = synchronous(lease_holder.Held.release)
 
     def _take(self, taking: Callable[[], Coroutine[Any, Any, object]]) -> None:
         was_held = self.held
@@ -111,18 +111,18 @@ class Semaphore(Fenced[semaphore.Semaphore]):
 class Election(Fenced[lock.Election]):
     """An office that one process has at a time. To hold it is to be elected."""
 
-    leader = at_once(lock.Election.leader)
+    leader = synchronous(lock.Election.leader)
 
     def leaders(self) -> Iterator[Any]:
         """Iterate over who is elected: the present one first, then each change, for ever."""
         return Each(self._awaited.leaders())
 
 
-class Counter(AtOnce[counter.Counter]):
+class Counter(SyncWrapper[counter.Counter]):
     """An integer of any size that many add to; 0 until somebody does."""
 
-    get = at_once(counter.Counter.get)
-    add = at_once(counter.Counter.add)
+    get = synchronous(counter.Counter.get)
+    add = synchronous(counter.Counter.add)
 
 
 class Taken(Fenced[queue.Taken]):
@@ -134,10 +134,10 @@ class Taken(Fenced[queue.Taken]):
         return self._awaited.value
 
 
-class Queue(AtOnce[queue.Queue]):
+class Queue(SyncWrapper[queue.Queue]):
     """A queue of values, first in, first out."""
 
-    put = at_once(queue.Queue.put)
+    put = synchronous(queue.Queue.put)
 
     def get(self, *, wait: float | None = None) -> Any:
         """Take the next value out. If this raises, also by Ctrl-C, the item keeps its position.
@@ -161,10 +161,10 @@ class Entry(Held[registry.Entry]):
     """An entry of a registry: there while it is held, and again after the cluster was away."""
 
 
-class Registry(AtOnce[registry.Registry]):
+class Registry(SyncWrapper[registry.Registry]):
     """Values that are there for as long as those who gave them."""
 
-    list = at_once(registry.Registry.list)
+    list = synchronous(registry.Registry.list)
 
     def entry(self, value: object, *, seconds: float = SECONDS) -> Entry:
         """Return an entry with ``value``, to be held for as long as others shall find it."""

@@ -78,7 +78,7 @@ class Port:
         return nullcontext()
 
 
-class AtOnce(Generic[T_co]):
+class SyncWrapper(Generic[T_co]):
     """Has methods of an async client, and each returns when it is done.
 
     Args:
@@ -89,12 +89,12 @@ class AtOnce(Generic[T_co]):
         self._awaited = awaited
 
 
-def at_once(
+def synchronous(
     method: Callable[Concatenate[T, P], Coroutine[Any, Any, R]],
-) -> Callable[Concatenate[AtOnce[T], P], R]:
+) -> Callable[Concatenate[SyncWrapper[T], P], R]:
     """Return a method that does the same and returns when it is done."""
 
-    def call(self: AtOnce[T], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def call(self: SyncWrapper[T], /, *args: P.args, **kwargs: P.kwargs) -> R:
         return finished(method(self._awaited, *args, **kwargs))
 
     update_wrapper(call, method)  # for help() and the like
