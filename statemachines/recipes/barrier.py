@@ -25,7 +25,7 @@ _MET = b"met"
 """Value of the key of one who may go on: each learns it of its own key, whoever is gone by then."""
 
 
-class Meeting(Held):
+class Barrier(Held):
     """Is held once ``size`` have come. The next ``size`` make a meeting of their own.
 
     Who dies while it waits is not counted, once its lease is over.
@@ -103,7 +103,7 @@ async def _met(store: EdgeConfigClient, key: str, after: int) -> None:
 async def meet(
     client: RecipeClient, name: str, size: int, *, seconds: float, wait: float | None
 ) -> None:
-    """Wait until ``size`` have come; see ``Meeting``."""
-    meeting = Meeting(client, name, size, seconds=seconds, wait=wait)
+    """Wait until ``size`` have come; see ``Barrier``."""
+    meeting = Barrier(client, name, size, seconds=seconds, wait=wait)
     await meeting.acquire()
     await meeting.release()

@@ -9,7 +9,7 @@ from statemachines.edge_config.json_client import stored
 from statemachines.recipes import SECONDS
 from statemachines.recipes.fenced import Fenced
 from statemachines.recipes.key_layout import place
-from statemachines.recipes.prefix_view import Present, values_below
+from statemachines.recipes.prefix_view import PrefixView, values_below
 from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import join, wait_for_turn
 
@@ -64,6 +64,6 @@ class Election(Lock):
         values, _ = await values_below(self._store, self._prefix)
         return values[0] if values else None
 
-    def leaders(self) -> Present[Any]:
+    def leaders(self) -> PrefixView[Any]:
         """Iterate over who is elected: the present one first, then each change, for ever."""
-        return Present(self._store, self._prefix, lambda values: values[0] if values else None)
+        return PrefixView(self._store, self._prefix, lambda values: values[0] if values else None)

@@ -19,7 +19,7 @@ async def values_below(store: EdgeConfigClient, prefix: str) -> tuple[list[Any],
     return [plain(item.value, item.content_type) for item in found], items.revision
 
 
-class Present(Generic[T]):
+class PrefixView(Generic[T]):
     """Tells what is made of the values below a prefix: at once, and whenever that has changed.
 
     What changes while nobody asks is told as it is then. Leave the loop whenever you like.
@@ -39,7 +39,7 @@ class Present(Generic[T]):
         self._told: list[T] = []  # what was told last, if anything was
         self._after = 0
 
-    def __aiter__(self) -> Present[T]:
+    def __aiter__(self) -> PrefixView[T]:
         return self
 
     async def __anext__(self) -> T:

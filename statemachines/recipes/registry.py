@@ -10,7 +10,7 @@ from statemachines.edge_config.json_client import stored
 from statemachines.recipes import SECONDS
 from statemachines.recipes.key_layout import place
 from statemachines.recipes.lease_holder import Held
-from statemachines.recipes.prefix_view import Present, values_below
+from statemachines.recipes.prefix_view import PrefixView, values_below
 from statemachines.recipes.protocols import RecipeClient, Renewed
 
 
@@ -75,6 +75,6 @@ class Registry:
         values, _ = await values_below(self._store, self._prefix)
         return values
 
-    def watch(self) -> Present[Sequence[Any]]:
+    def watch(self) -> PrefixView[Sequence[Any]]:
         """Iterate over what ``list`` returns: now, and whenever it has changed, for ever."""
-        return Present(self._store, self._prefix, tuple)
+        return PrefixView(self._store, self._prefix, tuple)
