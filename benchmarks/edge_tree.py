@@ -29,7 +29,7 @@ from paxos.core.state_machine import Stamp
 from paxos.edge import follower as edge_follower
 from paxos.edge.conflicts import Rules
 from paxos.edge.follower import Follower
-from paxos.edge.staleness import CopyAges
+from paxos.edge.staleness import CopyStaleness
 from paxos.logging import setup as log_setup
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config.client import put_command
@@ -164,7 +164,7 @@ def follower(edge: Host, cluster: Host, relay: Host | None, rng: random.Random) 
         name="edge",
         local=local,
         rate=256 * 1024,
-        ages=CopyAges(""),
+        ages=CopyStaleness(""),
         log=log_setup.logger(node="edge"),
         rng=rng,
         rules=Rules({}),

@@ -96,7 +96,7 @@ from paxos.core.messages import (
 from paxos.core.peer_log_positions import PeerLogs
 from paxos.core.proposer import Phase
 from paxos.core.reads.barrier import Question, ReadBarrier
-from paxos.core.reads.staleness import Ages, TakenRead, arrived
+from paxos.core.reads.staleness import Staleness, TakenRead, arrived
 from paxos.core.records import Recovered
 from paxos.core.snapshots.coordinator import Snapshots
 from paxos.core.state_machine import StateMachine
@@ -225,7 +225,7 @@ class Replica:
             recovered=recovered,
         )
         self.barrier = ReadBarrier()
-        self.ages = Ages(self.elector.number, timing)
+        self.ages = Staleness(self.elector.number, timing)
         timeout_s = timing.election_timeout_s
         self.administration = Administration(me, accepts, self.agreement, self.elector, timeout_s)
         self.peer_logs = PeerLogs(recovered.peer_logs)

@@ -24,7 +24,7 @@ from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.digest_check import fault_of
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
-from paxos.edge.staleness import CopyAges, elapsed
+from paxos.edge.staleness import CopyStaleness, elapsed
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import Opening
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused, ResultTooLarge
@@ -128,7 +128,7 @@ class Follower:
         name: str,
         local: Client,
         rate: int,
-        ages: CopyAges,
+        ages: CopyStaleness,
         log: NodeLog,
         rng: random.Random,
         rules: Rules,

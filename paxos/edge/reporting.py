@@ -16,7 +16,7 @@ import trio
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.quota import retry_while_full
-from paxos.edge.staleness import CopyAges, elapsed
+from paxos.edge.staleness import CopyStaleness, elapsed
 from paxos.errors import RequestForbidden
 from paxos.fleet.key_layout import report_key, site_of
 from paxos.fleet.reports import EdgeReport
@@ -61,7 +61,7 @@ class Reporter:
         machine: str,
         scope: Sequence[str],
         name: str,
-        ages: CopyAges,
+        ages: CopyStaleness,
         log: NodeLog,
         rng: random.Random,
     ) -> None:

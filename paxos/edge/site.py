@@ -31,7 +31,7 @@ from paxos.edge.conflicts import Rule, Rules, UploadResult
 from paxos.edge.follower import MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import RelayProxy
-from paxos.edge.staleness import CopyAges
+from paxos.edge.staleness import CopyStaleness
 from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.exception_groups import plain_errors
 from paxos.logging import setup as log_setup
@@ -119,7 +119,7 @@ async def open_edge(
         raise ConfigurationInvalid(f"pass_on needs an edge that listens on tcp://, not on {listen}")
     if rate < 1:
         raise ConfigurationInvalid(f"rate={rate}: an edge needs at least 1 byte per second")
-    ages = CopyAges(routes.source)
+    ages = CopyStaleness(routes.source)
     follow = partial(
         Follower,
         routes.cluster,
@@ -169,7 +169,7 @@ def _check_prefixes(scope: tuple[str, ...], ruled: Iterable[str]) -> None:
 async def _open(
     data: Path,
     scope: tuple[str, ...],
-    ages: CopyAges,
+    ages: CopyStaleness,
     follow: Callable[..., Follower],
     listen: str,
     pass_on: str,
@@ -197,7 +197,7 @@ async def _open(
 @asynccontextmanager
 async def _following(
     cluster: ClusterFile,
-    ages: CopyAges,
+    ages: CopyStaleness,
     follow: Callable[..., Follower],
     listen: str,
     routes: UpstreamRoutes,

@@ -12,10 +12,10 @@ import trio
 
 from paxos.clocks import read_slept_us
 from paxos.core.ids import Instant, NodeId, Slot
-from paxos.core.reads.staleness import NEVER, Ages, TakenRead
+from paxos.core.reads.staleness import NEVER, Staleness, TakenRead
 
 
-class CopyAges(Ages):
+class CopyStaleness(Staleness):
     """The age of a copy, for the replica that serves it.
 
     Args:

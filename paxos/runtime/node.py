@@ -69,7 +69,7 @@ from paxos.core.messages import (
     TransferLeader,
     Watch,
 )
-from paxos.core.reads.staleness import Ages
+from paxos.core.reads.staleness import Staleness
 from paxos.core.records import PeerLogRecord
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
 from paxos.core.state_machine import StateMachine
@@ -373,7 +373,7 @@ class Node(StepOrder):
         """Return what monitoring shows: cheap, as it lacks the digest of the state."""
         return NodeMetrics(self._status(), self._shell_status())
 
-    def tell_ages(self, ages: Ages) -> None:
+    def tell_ages(self, ages: Staleness) -> None:
         """Have reads of a bounded age told this: for a node whose state is a copy of another's."""
         self._replica.ages = ages
 

@@ -22,7 +22,7 @@ from paxos.core.messages import (
 )
 from paxos.core.quorum import Quorums
 from paxos.core.reads.barrier import Question, ReadBarrier
-from paxos.core.reads.staleness import NEVER, NOTES_MAX, QUESTIONS_MAX, Ages, TakenRead
+from paxos.core.reads.staleness import NEVER, NOTES_MAX, QUESTIONS_MAX, Staleness, TakenRead
 from paxos.core.replica import Role
 from paxos.testing.stepped import Stepped, Transit
 from tests.core.test_replica import answers, machines, others, put
@@ -273,7 +273,7 @@ def taken(number: int, max_age: int = 0, at: int = 0) -> TakenRead:
     return TakenRead(number, Level.LINEARIZABLE, "r", b"", 0, max_age, at)
 
 
-def asked(ages: Ages, seconds: float, leader: NodeId = 1, slept: int = 0) -> int | None:
+def asked(ages: Staleness, seconds: float, leader: NodeId = 1, slept: int = 0) -> int | None:
     """Let a question leave; return its number, None if an answer may still come."""
     for send in ages.ask(leader, B, Instant(seconds, 0, slept)):
         assert isinstance(send.message, BarrierRequest)
@@ -283,7 +283,7 @@ def asked(ages: Ages, seconds: float, leader: NodeId = 1, slept: int = 0) -> int
 
 
 def test_question_is_repeated_after_a_while_or_to_another_leader_and_either_answer_counts() -> None:
-    ages = Ages(100)
+    ages = Staleness(100)
     ages.wait(5, taken(1))
     assert [asked(ages, 1.0), asked(ages, 1.1), asked(ages, 1.3)] == [101, None, 102]
     assert asked(ages, 1.4, leader=2) == 103
@@ -298,7 +298,7 @@ def test_question_is_repeated_after_a_while_or_to_another_leader_and_either_answ
 
 
 def test_age_counts_the_time_that_the_machine_slept() -> None:
-    ages = Ages(0)
+    ages = Staleness(0)
     number = asked(ages, 1.0, slept=5_000_000)
     assert number is not None
     ages.answered(number, 1)
@@ -306,14 +306,14 @@ def test_age_counts_the_time_that_the_machine_slept() -> None:
 
 
 def test_answer_that_was_never_asked_for_proves_nothing() -> None:
-    ages = Ages(0)
+    ages = Staleness(0)
     ages.wait(5, taken(1))
     assert ages.answered(1, 0) == []
     assert not ages.suffices(taken(2, 10**9), 0)
 
 
 def test_later_note_of_the_same_slot_takes_the_place_of_the_earlier() -> None:
-    ages = Ages(0)
+    ages = Staleness(0)
     for second in (1.0, 2.0):
         number = asked(ages, second)
         assert number is not None
@@ -322,7 +322,7 @@ def test_later_note_of_the_same_slot_takes_the_place_of_the_earlier() -> None:
 
 
 def test_notes_of_a_replica_that_stays_behind_are_bounded_and_the_oldest_still_comes_true() -> None:
-    ages = Ages(0)
+    ages = Staleness(0)
     for second in range(3 * NOTES_MAX):
         number = asked(ages, float(second))
         assert number is not None
@@ -332,7 +332,7 @@ def test_notes_of_a_replica_that_stays_behind_are_bounded_and_the_oldest_still_c
 
 
 def test_questions_without_an_answer_are_bounded() -> None:
-    ages = Ages(0)
+    ages = Staleness(0)
     ages.wait(5, taken(1))
     numbers = [asked(ages, float(second)) for second in range(QUESTIONS_MAX + 1)]
     first, second, *_ = numbers

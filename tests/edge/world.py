@@ -21,7 +21,7 @@ from paxos.core.client_events import Done
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
-from paxos.edge.staleness import CopyAges
+from paxos.edge.staleness import CopyStaleness
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config import client
@@ -222,7 +222,7 @@ class Edge(Place):
         """To the relay."""
         self.judged: list[UploadResult] = []
         self.errors: list[str] = []
-        self.ages = CopyAges("")
+        self.ages = CopyStaleness("")
         self.look: Callable[[Edge], None] = lambda edge: None
         """Called whenever the copy has changed."""
         self._cluster = cluster
@@ -244,7 +244,7 @@ class Edge(Place):
     async def run(self) -> None:
         """Follow the cluster, through any number of crashes."""
         while True:
-            self.ages = CopyAges("")
+            self.ages = CopyStaleness("")
             with trio.CancelScope() as self._life:
                 await self._follower().run()
             self.process.set(False)

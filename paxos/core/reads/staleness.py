@@ -46,7 +46,7 @@ def arrived(read: FreshRead, now: Instant) -> TakenRead:
     return TakenRead(*asked, now.elapsed)
 
 
-class Ages:
+class Staleness:
     """The notes of one replica, and the reads that wait for the next one.
 
     Args:
