@@ -68,12 +68,12 @@ class Learned:
     Attributes:
         ready: The slots that are decided now with all before them, in order: to be applied.
         writes: Decisions that need a record of their own. Nothing waits for them.
-        beaten: Whether the ballot of this node has ended: another one decided a slot of it.
+        was_preempted: Whether the ballot of this node has ended: another one decided a slot of it.
     """
 
     ready: list[tuple[Slot, Value]]
     writes: list[Effect]
-    beaten: bool
+    was_preempted: bool
 
 
 class Agreement:
@@ -273,7 +273,7 @@ class Agreement:
         """
         ready: list[tuple[Slot, Value]] = []
         writes: list[Effect] = []
-        beaten = False
+        was_preempted = False
         learner = self.learner
         for slot, value in decided:
             if learner.is_decided(slot):
@@ -283,7 +283,7 @@ class Agreement:
                 # A higher ballot has decided. This one may say nothing more, above all no
                 # watermark: it would vouch for the value that lost, where that was accepted.
                 self.stop()
-                beaten = True
+                was_preempted = True
             ready += learner.decide(slot, value)
             if not covered or slot > learner.decided_through:
                 # One write each, for the shell to group: together they may be larger than its room.
@@ -294,7 +294,7 @@ class Agreement:
                 through = watermark  # it says no more than its leader did
             self.acceptor.note_watermark(ballot, through)
         self._reconfigure(ready)
-        return Learned(ready, writes, beaten)
+        return Learned(ready, writes, was_preempted)
 
     def _reconfigure(self, ready: list[tuple[Slot, Value]]) -> None:
         """Note the changes of members among what is decided without a gap."""
@@ -332,12 +332,12 @@ class Agreement:
         Then its ballot ends, as it would if that were known.
         """
         self.configurations.install(governing)
-        beaten = not self.proposer.handle_installed(through)
-        if beaten:
+        was_preempted = not self.proposer.handle_installed(through)
+        if was_preempted:
             self.stop()
         ready = self.learner.install(through)
         self._reconfigure(ready)
-        return Learned(ready, [], beaten)
+        return Learned(ready, [], was_preempted)
 
     def forget(self, through: Slot, out: list[Effect]) -> None:
         """Let go of all slots through ``through``, which a durable snapshot covers.

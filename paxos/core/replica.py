@@ -479,7 +479,7 @@ class Replica:
 
     def _on_prepare(self, sender: Voter, m: Prepare, now: Instant, out: list[Effect]) -> None:
         self.agreement.on_prepare(sender, m, self._leader(now), now.wall, out)
-        self._check_outbid(self.acceptor.promised, BALLOT_ZERO, now, out)
+        self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
 
     def _on_promise(self, sender: Voter, m: Promise, now: Instant, out: list[Effect]) -> None:
         self._take(self.agreement.on_promise(sender, m, now), now, out)
@@ -488,7 +488,7 @@ class Replica:
     def _on_accept(self, sender: Voter, m: Accept, now: Instant, out: list[Effect]) -> None:
         if not self.agreement.on_accept(sender, m, self._leader(now), out):
             return
-        self._check_outbid(self.acceptor.promised, BALLOT_ZERO, now, out)
+        self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
         learned = self.agreement.on_watermark(m.ballot, m.decided_through)
         if learned is not None:
             self._take_later(learned, now, out)
@@ -498,20 +498,20 @@ class Replica:
     def _on_nack(self, sender: Voter, m: Nack, now: Instant, out: list[Effect]) -> None:
         self.elector.saw_promise(m.promised)
         if m.ballot == self.proposer.ballot:
-            self._check_outbid(m.promised, m.leader, now, out)
+            self._check_preempted(m.promised, m.leader, now, out)
         self._catching_up.heard(sender, m.decided_through, now, out)
 
     def _on_compacted(self, sender: Voter, m: Compacted, now: Instant, out: list[Effect]) -> None:
         self.elector.saw_promise(m.promised)
         self.agreement.on_compacted(m)
         if m.ballot == self.proposer.ballot:
-            self._check_outbid(m.promised, BALLOT_ZERO, now, out)
+            self._check_preempted(m.promised, BALLOT_ZERO, now, out)
         self._catching_up.heard(sender, max(m.through, m.decided_through), now, out)
 
     def _on_heartbeat(self, sender: Voter, m: Heartbeat, now: Instant, out: list[Effect]) -> None:
         self.elector.handle_heartbeat(sender, m, now)
         if m.connected:
-            self._check_outbid(m.ballot, m.ballot, now, out)
+            self._check_preempted(m.ballot, m.ballot, now, out)
         self._take(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
         through = self.learner.decided_through
         answer = HeartbeatAnswer(
@@ -539,7 +539,7 @@ class Replica:
     ) -> None:
         if self.elector.handle_answer(sender, m, now):
             self.proposer.read_clock(sender, m, now)
-        self._check_outbid(m.promised, m.leader, now, out)
+        self._check_preempted(m.promised, m.leader, now, out)
         # A node that was restarted may be handed answers to its earlier life, of any number.
         if self.proposer.confirms and self.elector.has_sent(m.number):
             self._confirm(sender, m.number, now, out)
@@ -591,7 +591,7 @@ class Replica:
 
     def _take_later(self, learned: Learned, now: Instant, out: list[Effect]) -> None:
         """The same, but leave what is decided to ``execute``."""
-        if learned.beaten:
+        if learned.was_preempted:
             self._stop_proposing(now, out)
             self.elector.preempted(self.proposer.ballot, BALLOT_ZERO, now)
         out.extend(learned.writes)
@@ -649,7 +649,7 @@ class Replica:
         self.agreement.propose(self.executor.time, now, out)
         self._ask_settling(False, now, out)
 
-    def _check_outbid(
+    def _check_preempted(
         self, ballot: Ballot, leader: Ballot, now: Instant, out: list[Effect]
     ) -> None:
         """Stop sending at the present ballot if ``ballot`` is above it."""
@@ -756,7 +756,7 @@ class Replica:
         self, sender: Voter, m: BarrierRequest, now: Instant, out: list[Effect]
     ) -> None:
         self.elector.saw_promise(m.promised)
-        self._check_outbid(m.promised, BALLOT_ZERO, now, out)
+        self._check_preempted(m.promised, BALLOT_ZERO, now, out)
         through = self.learner.decided_through
         if not self.proposer.confirms:
             self._drop("asked for a barrier, and does not lead")
