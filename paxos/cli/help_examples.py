@@ -26,7 +26,7 @@ def _write_examples(formatter: click.HelpFormatter, examples: Sequence[Example])
             formatter.write(f"{'':{formatter.current_indent}}{line}\n")
 
 
-class TaughtCommand(click.Command):
+class CommandWithExamples(click.Command):
     """A command with examples.
 
     Args:
@@ -67,14 +67,14 @@ class TaughtCommand(click.Command):
         super().format_epilog(ctx, formatter)
 
 
-class TaughtGroup(click.Group):
+class GroupWithExamples(click.Group):
     """A group with examples; its commands have their own.
 
     Args:
         examples: Shown at the end of ``--help``, as they stand.
     """
 
-    command_class = TaughtCommand
+    command_class = CommandWithExamples
 
     def __init__(self, *args: Any, examples: Sequence[Example] = (), **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

@@ -19,7 +19,7 @@ import trio
 
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Seconds, Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.cli.supervised import StartFailed, Supervised, supervised
@@ -53,7 +53,7 @@ class Wanted(NamedTuple):
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("one machine at a time", "paxos lock nightly-report -- echo 'I have it'"),
         ("not at all if another has it", "paxos lock nightly-report --wait 0 -- echo 'I have it'"),

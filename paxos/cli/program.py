@@ -16,12 +16,12 @@ from typing import Any
 import click
 
 from paxos.cli.exits import INTERRUPTED
-from paxos.cli.help_examples import TaughtGroup
+from paxos.cli.help_examples import GroupWithExamples
 from paxos.cli.standard_streams import standard_streams
 from paxos.logging.escape import escape_block
 
 
-class LazyGroup(TaughtGroup):
+class LazyGroup(GroupWithExamples):
     """A group whose commands are named as ``module:attribute`` and imported on use.
 
     Args:

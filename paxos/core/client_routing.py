@@ -57,7 +57,7 @@ class Routes:
             del self._owner[key]
 
 
-class Clients:
+class ClientRouting:
     """The connected clients of one node, by the number the shell gave their connections.
 
     Attributes:

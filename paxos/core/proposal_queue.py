@@ -47,7 +47,7 @@ class Batch:
     is_shared: bool = False
 
 
-class Submissions:
+class ProposalQueue:
     """Submissions that wait for a slot.
 
     Args:

@@ -25,9 +25,9 @@ from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import ClientId, Instant, Slot, Voter
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import Accept, HeartbeatAnswer, Prepare, Promise, Report
-from paxos.core.proposal_queue import Batch, Submissions
+from paxos.core.proposal_queue import Batch, ProposalQueue
 from paxos.core.records import IssuedRecord
-from paxos.core.replicated_clock import Moment, StampClock
+from paxos.core.replicated_clock import Moment, ReplicatedClock
 from paxos.core.value import NOOP, Value
 
 
@@ -85,7 +85,7 @@ class Attempt:
         is_due: Whether a state machine waits for time to pass, if need be by an empty batch.
     """
 
-    pending: Submissions
+    pending: ProposalQueue
     began: Instant = _NEVER
     prepared: Instant = _NEVER
     parts: dict[Voter, dict[Slot, Promise]] = field(default_factory=dict)
@@ -138,10 +138,10 @@ class Proposer:
         self.ballot = BALLOT_ZERO
         self._attempt = self._new_attempt()
         self._issuing = False  # whether the last ballot issued is still on its way to disk
-        self._clock = StampClock()
+        self._clock = ReplicatedClock()
 
     def _new_attempt(self) -> Attempt:
-        return Attempt(Submissions(self._limits.batch_bytes_max))
+        return Attempt(ProposalQueue(self._limits.batch_bytes_max))
 
     @property
     def issued(self) -> Ballot:

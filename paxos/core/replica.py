@@ -20,7 +20,7 @@ from paxos.core.agreement import Agreement, Learned
 from paxos.core.backpressure import SMALL_ANSWER_BYTES_MAX, Backpressure
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.catching_up import CatchingUp
-from paxos.core.client_routing import Clients
+from paxos.core.client_routing import ClientRouting
 from paxos.core.config import (
     FEATURE_AGES,
     FEATURE_COPIES,
@@ -231,7 +231,7 @@ class Replica:
         self.peer_logs = PeerLogs(recovered.peer_logs)
         self._repeated_at: Slot = recovered.compacted_through  # when those were last all written
         self._catching_up = CatchingUp(me, self.agreement, self.elector)
-        self._clients = Clients(limits)
+        self._clients = ClientRouting(limits)
         self.backpressure = Backpressure()
         self._unapplied: list[tuple[Slot, Value]] = []  # decided without a gap, for ``execute``
         self._results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # of this event

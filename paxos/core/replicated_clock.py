@@ -31,7 +31,7 @@ class Moment(NamedTuple):
     calendar: int
 
 
-class StampClock:
+class ReplicatedClock:
     """What one node knows of time: as it follows, and as it leads."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 
 from paxos import cluster
 from paxos.cli import main
-from paxos.cli.help_examples import TaughtCommand, TaughtGroup
+from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import ENVIRONMENT
 from paxos.cli.program import COMMANDS, LazyGroup
 
@@ -69,7 +69,7 @@ def test_table_of_commands_agrees_with_the_commands_themselves() -> None:
 @pytest.mark.parametrize("path", ALL_COMMANDS, ids=" ".join)
 def test_help_of_each_command_teaches_with_an_example(path: tuple[str, ...]) -> None:
     command = find(path)
-    assert isinstance(command, TaughtCommand | TaughtGroup)
+    assert isinstance(command, CommandWithExamples | GroupWithExamples)
     assert command.examples
     shown = run(*path, "--help")
     assert shown.exit_code == 0

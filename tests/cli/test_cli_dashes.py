@@ -8,11 +8,11 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from tests.cli.replicas import Replicas
 
 
-@click.command(cls=TaughtCommand, any_text=2)
+@click.command(cls=CommandWithExamples, any_text=2)
 @click.argument("key")
 @click.argument("value", required=False)
 @click.option("--if-value")
@@ -24,7 +24,7 @@ def put(**given: Any) -> None:
     click.echo(" ".join(f"{name}={value!r}" for name, value in sorted(given.items()) if value))
 
 
-@click.command(cls=TaughtCommand)
+@click.command(cls=CommandWithExamples)
 @click.argument("numbers", nargs=-1, type=int)
 def add(numbers: tuple[int, ...]) -> None:
     """Take any number of arguments."""

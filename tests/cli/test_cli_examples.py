@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from paxos.cli import main
-from paxos.cli.help_examples import TaughtCommand, TaughtGroup
+from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import ENVIRONMENT
 from paxos.cli.program import EXAMPLES
 from paxos.testing.processes import free_base_port
@@ -42,7 +42,7 @@ NEEDS_BACKUP = ("restore", "--verify")
 
 def examples(command: click.Command) -> list[str]:
     found = []
-    if isinstance(command, TaughtCommand | TaughtGroup):
+    if isinstance(command, CommandWithExamples | GroupWithExamples):
         found = [line for _, line in command.examples]
     if isinstance(command, click.Group):
         context = click.Context(command)

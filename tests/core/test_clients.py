@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos.core.client_routing import Clients, Routes
+from paxos.core.client_routing import ClientRouting, Routes
 from paxos.core.limits import Limits
 from paxos.core.messages import Level, Read, Watch
 
@@ -38,7 +38,7 @@ def test_route_oldest_of_a_connection_is_forgotten_at_the_bound() -> None:
 
 
 def test_route_of_a_nonce_is_not_that_of_a_session_with_its_number() -> None:
-    clients = Clients(LIMITS)
+    clients = ClientRouting(LIMITS)
     clients.sessions.add(1, 50)
     clients.openings.add(2, 50)
     assert (clients.sessions.owner(50), clients.openings.owner(50)) == (1, 2)
@@ -48,7 +48,7 @@ def test_route_of_a_nonce_is_not_that_of_a_session_with_its_number() -> None:
 
 
 def test_reads_are_taken_in_order_of_slot_and_arrival() -> None:
-    clients = Clients(Limits())
+    clients = ClientRouting(Limits())
     for number, slot in enumerate((5, 3, 5, 9), 1):
         assert clients.admit_read(1)
         clients.await_slot(slot, 1, read(number))
@@ -57,7 +57,7 @@ def test_reads_are_taken_in_order_of_slot_and_arrival() -> None:
 
 
 def test_reads_over_the_bound_are_not_admitted_until_one_ends() -> None:
-    clients = Clients(LIMITS)
+    clients = ClientRouting(LIMITS)
     assert [clients.admit_read(1) for _ in range(3)] == [True, True, False]
     assert clients.admit_read(2)
     clients.release_read(1)
@@ -65,7 +65,7 @@ def test_reads_over_the_bound_are_not_admitted_until_one_ends() -> None:
 
 
 def test_read_of_a_client_that_left_meanwhile_is_dropped() -> None:
-    clients = Clients(LIMITS)
+    clients = ClientRouting(LIMITS)
     clients.admit_read(1)
     clients.gone(1)
     clients.await_slot(0, 1, read(1))
@@ -73,7 +73,7 @@ def test_read_of_a_client_that_left_meanwhile_is_dropped() -> None:
 
 
 def test_client_is_waiting_while_a_read_or_a_watch_of_it_is() -> None:
-    clients = Clients(LIMITS)
+    clients = ClientRouting(LIMITS)
     assert not clients.is_waiting(1)
     clients.admit_read(1)
     assert clients.is_waiting(1)
@@ -85,7 +85,7 @@ def test_client_is_waiting_while_a_read_or_a_watch_of_it_is() -> None:
 
 
 def test_gone_client_leaves_the_others_reads_and_watches() -> None:
-    clients = Clients(LIMITS)
+    clients = ClientRouting(LIMITS)
     for client in (1, 2):
         clients.admit_read(client)
         clients.await_slot(1, client, read(client))
@@ -96,7 +96,7 @@ def test_gone_client_leaves_the_others_reads_and_watches() -> None:
 
 
 def test_watches_over_the_bound_are_refused_but_one_may_be_asked_again() -> None:
-    clients = Clients(LIMITS)
+    clients = ClientRouting(LIMITS)
     assert [clients.add_watch(1, watch(n)) for n in (1, 2, 3, 2)] == [True, True, False, True]
     clients.drop_watch(1, 1)
     clients.drop_watch(1, 2)
@@ -105,7 +105,7 @@ def test_watches_over_the_bound_are_refused_but_one_may_be_asked_again() -> None
 
 
 def test_watches_are_counted_by_state_machine_until_each_is_dropped() -> None:
-    clients = Clients(LIMITS)
+    clients = ClientRouting(LIMITS)
     for client, number in ((1, 1), (1, 1), (1, 2), (2, 1)):
         clients.add_watch(client, watch(number))
     clients.add_watch(2, Watch(2, "other", b"", 5))

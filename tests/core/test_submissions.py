@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.ids import ClientId
-from paxos.core.proposal_queue import MEMORY_S, SHARE_BYTES, Submissions
+from paxos.core.proposal_queue import MEMORY_S, SHARE_BYTES, ProposalQueue
 from tests.core.slot_queue import Pipe, median
 
 LARGE = 1024 * 1024
 SMALL, BIG, OTHER = 1, 2, 3
 
 
-def queue(*waiting: tuple[ClientId, bytes], batch_bytes_max: int = LARGE) -> Submissions:
+def queue(*waiting: tuple[ClientId, bytes], batch_bytes_max: int = LARGE) -> ProposalQueue:
     """Return a queue in which submissions wait."""
-    submissions = Submissions(batch_bytes_max)
+    submissions = ProposalQueue(batch_bytes_max)
     for client, submission in waiting:
         submissions.add(client, submission)
     return submissions

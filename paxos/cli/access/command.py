@@ -16,7 +16,7 @@ import click
 
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand, TaughtGroup
+from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, print_table, warn
 from paxos.client.access import Access
@@ -48,7 +48,7 @@ EXAMPLES = [
 ]
 
 
-@click.group(cls=TaughtGroup, examples=EXAMPLES)
+@click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def access() -> None:
     """Say who may do what.
 
@@ -89,7 +89,7 @@ def _refuse_slips(target: Target, who: str, path: str, machine: str) -> None:
 
 
 @access.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         (
             "read and write below site-7, and not site-70",
@@ -140,7 +140,7 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
 
 
 @access.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("one right", "paxos access revoke alice write site-7"),
         ("all that she was granted", "paxos access revoke alice"),
@@ -176,7 +176,7 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str) ->
 
 
 @access.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[("for a build that cannot keep a certificate", "paxos access token builds")],
 )
 @click.argument("name", metavar="NAME")
@@ -205,7 +205,7 @@ def token(target: Target, *, name: str) -> None:
 
 @access.command(
     "list",
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[("everybody's", "paxos access list"), ("your own", "paxos access list --mine")],
 )
 @click.option("--mine", is_flag=True, help="Only yours, by groups too. Anybody may ask for those.")
@@ -230,7 +230,7 @@ def list_(target: Target, *, mine: bool) -> None:
 
 
 @access.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("and by which grant?", "paxos access explain alice write site-7/cam-3/fps"),
         ("for a script: status 1 says no", "paxos access explain alice submit resize --json"),
@@ -278,7 +278,7 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
 
 
 @access.command(
-    cls=TaughtCommand, examples=[("who changed rights or members?", "paxos access log")]
+    cls=CommandWithExamples, examples=[("who changed rights or members?", "paxos access log")]
 )
 @client_options
 def log(target: Target) -> None:

@@ -10,7 +10,7 @@ import click
 from paxos.cli.bench.load import COMMANDS_MADE, Workload, put_load
 from paxos.cli.bench.measure import Load, report
 from paxos.cli.connect import run
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Seconds, Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.cli.screen import progress_bar
@@ -26,7 +26,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option(
     "--connections",
     type=click.IntRange(1, 256),

@@ -16,7 +16,7 @@ from typing import Any
 import click
 
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand, TaughtGroup
+from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import config_option, json_option, read_cluster
 from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
@@ -41,7 +41,7 @@ EXAMPLES = [
 ]
 
 
-@click.group(cls=TaughtGroup, examples=EXAMPLES)
+@click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def cert() -> None:
     """Make, renew and revoke certificates.
 
@@ -52,7 +52,7 @@ def cert() -> None:
 
 
 @cert.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[("a cluster that runs without encryption gets certificates", "paxos cert found")],
 )
 @config_option()
@@ -94,7 +94,7 @@ days_option = click.option(
 
 
 @cert.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("a client's directory, with a cluster.toml", "paxos cert issue client alice ./alice"),
         ("a worker's, for ten days", "paxos cert issue worker press-7 ./press-7 --days 10"),
@@ -138,7 +138,7 @@ def _hand_over(
 
 
 @cert.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("all that stand beside the cluster.toml", "paxos cert renew"),
         ("those in a directory that was handed over", "paxos cert renew --in ./alice"),
@@ -176,7 +176,9 @@ def renew(*, directory: Path | None, days: int, config_file: Path, as_json: bool
             _tell(made, authority.path(role, name, directory), as_json)
 
 
-@cert.command(cls=TaughtCommand, examples=[("a laptop was stolen", "paxos cert revoke client al")])
+@cert.command(
+    cls=CommandWithExamples, examples=[("a laptop was stolen", "paxos cert revoke client al")]
+)
 @_whom
 @config_option()
 @json_option
@@ -208,7 +210,7 @@ def revoke(*, role: str, name: str, config_file: Path, as_json: bool) -> None:
 
 @cert.command(
     "list",
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[("all of them", "paxos cert list"), ("for a script", "paxos cert list --json")],
 )
 @config_option()

@@ -13,7 +13,7 @@ import click
 
 from paxos.cli.connect import ask_statuses, run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import TROUBLE, Marked, print_json, print_table, warn
 from paxos.cluster import ClusterFile
@@ -31,7 +31,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @client_options
 def doctor(target: Target) -> None:
     """Look for what would go wrong: disks, clocks, limits, addresses, certificates, replicas.

@@ -14,7 +14,7 @@ import trio
 
 from paxos.cli.cluster.serve import exit_statuses, is_open, log_options, stop_when_told
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import read_cluster, show_certificate, show_certificate_for
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
@@ -51,7 +51,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option(
     "--upstream",
     required=True,

@@ -9,7 +9,7 @@ import click
 
 from paxos.cli.connect import ask_statuses, run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.client.admin.explain import Explanation, waiting_lines
@@ -24,7 +24,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("request", required=False)
 @client_options
 def explain(target: Target, request: str | None) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import base_port_option, json_option, storage_option, transport_option
 from paxos.cli.output import print_json, print_line, serve_line
 
@@ -37,7 +37,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 @click.option(
     "--replicas",

@@ -7,7 +7,7 @@ import trio
 
 from paxos.cli.admin_common import operate
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.core.config import Part
@@ -22,7 +22,7 @@ EXAMPLES = [
 ]
 
 
-@click.command("transfer-leader", cls=TaughtCommand, examples=EXAMPLES)
+@click.command("transfer-leader", cls=CommandWithExamples, examples=EXAMPLES)
 @click.option(
     "--to",
     type=click.IntRange(min=1),

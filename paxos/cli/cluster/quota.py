@@ -6,7 +6,7 @@ import click
 
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.outcomes import changes
 from paxos.cli.output import bytes_text, print_json, print_table
@@ -22,7 +22,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option(
     "--machine",
     default="config",

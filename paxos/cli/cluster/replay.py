@@ -12,7 +12,7 @@ import click
 
 from paxos.cli.data.backup import bar
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Seconds, json_option
 from paxos.cli.output import print_json, print_line
 from paxos.logging.flight_recorder import read_events
@@ -29,7 +29,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument(
     "directories",
     metavar="DATA_DIR...",

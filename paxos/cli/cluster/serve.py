@@ -22,7 +22,7 @@ import trio
 
 from paxos import service
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import config_option, read_cluster, show_certificate
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
@@ -69,7 +69,7 @@ def log_options(command: F) -> F:
     return log_format(log_level(command))
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @config_option()
 @click.option(
     "--node", type=int, required=True, metavar="N", help="Which node of the file this is."

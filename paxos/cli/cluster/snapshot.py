@@ -6,7 +6,7 @@ import click
 
 from paxos.cli.admin_common import operate
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, operator_options
 from paxos.cli.output import bytes_text, print_json, print_line, warn
 from paxos.client.admin.requests import AdminRefused
@@ -22,7 +22,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option("--node", type=click.IntRange(min=1), metavar="N", help="Only this node.")
 @operator_options
 def snapshot(target: Target, node: int | None) -> None:

@@ -16,7 +16,7 @@ import click
 import transports
 from paxos.cli.connect import ask_statuses, run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import (
     LEADING,
@@ -49,7 +49,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @client_options
 @click.option(
     "--check",

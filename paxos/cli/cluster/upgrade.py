@@ -9,7 +9,7 @@ import click
 
 from paxos.cli.admin_common import operate
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, operator_options
 from paxos.cli.output import print_json, print_line, print_table
 from paxos.client.admin.discovery import Survey
@@ -23,7 +23,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option("--show", is_flag=True, help="Only show; change nothing.")
 @click.option(
     "--to",

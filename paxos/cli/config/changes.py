@@ -21,7 +21,7 @@ from paxos.cli.config.transaction_document import parse_transaction
 from paxos.cli.config.typed_values import difference, is_as_typed, other_spellings
 from paxos.cli.connect import run
 from paxos.cli.document_file import read_document, read_value
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import Outcome, changes, tell_change
 from paxos.cli.output import print_json, print_line, warn
@@ -44,7 +44,7 @@ TAKE_IF_FREE = (
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("a text", "paxos config put site-7/cam-3/fps 25"),
         (
@@ -137,7 +137,7 @@ def put(
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[("delete a key", "paxos config delete site-7/cam-3/fps")],
     any_text=1,
 )
@@ -159,7 +159,7 @@ def delete(target: Target, *, machine: str, key: str) -> None:
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         (
             "take a key only if it is free, else read who has it",
@@ -211,7 +211,7 @@ def _transaction_result(result: KeyValue | bool | None) -> Any:
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("forget what is older than revision 900", "paxos config compact 900"),
         ("keep the last 500 revisions from now on", "paxos config compact --keep 500"),

@@ -10,7 +10,7 @@ from __future__ import annotations
 import click
 
 from paxos.cli.config import changes, conflicts, effective, importing, reads, schema
-from paxos.cli.help_examples import TaughtGroup
+from paxos.cli.help_examples import GroupWithExamples
 
 EXAMPLES = [
     ("change a key", "paxos config put site-7/cam-3/fps 25"),
@@ -19,7 +19,7 @@ EXAMPLES = [
 ]
 
 
-@click.group(cls=TaughtGroup, examples=EXAMPLES)
+@click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def config() -> None:
     """Read, change and watch the replicated configuration.
 

@@ -12,7 +12,7 @@ import click
 
 from paxos.cli.config.common import open_store, store_options
 from paxos.cli.connect import run
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, value_fields, value_text
 from paxos.cli.standard_streams import is_heard
@@ -22,7 +22,7 @@ _is_conflict = re.compile(r"(?:.*/)?\.edge/[^/]+/conflicts/\d+-[0-9a-f]{8}").ful
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("those of one site", "paxos config conflicts site-7/"),
         ("and those to come, for a script", "paxos config conflicts --follow --json"),

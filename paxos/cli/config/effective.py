@@ -13,7 +13,7 @@ from paxos.cli.config.common import (
 )
 from paxos.cli.connect import run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_table, value_text
 from statemachines.common.client import Level
@@ -22,7 +22,7 @@ from statemachines.edge_config.inheritance import read_effective
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("the settings of a device", "paxos config effective --device eu/site-7/cam-3"),
         ("and where each came from", "paxos config effective --device eu/site-7/cam-3 --explain"),

@@ -20,7 +20,7 @@ from paxos.cli.config.import_formats import FORMATS, read_entries
 from paxos.cli.connect import run
 from paxos.cli.document_file import read_document
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes, tell_change
 from paxos.cli.output import print_json, print_line, value_text, warn
@@ -29,7 +29,7 @@ from statemachines.edge_config.client import ImportResult, KeyValue, Put, import
 
 @click.command(
     "import",
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("a document of keys and values", "paxos config import fleet.json"),
         ("see first what would change", "paxos config import site-7.yaml --dry-run"),

@@ -19,7 +19,7 @@ from paxos.cli.config.common import (
 )
 from paxos.cli.connect import run, silence_option
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import (
     print_json,
@@ -47,7 +47,7 @@ from statemachines.edge_config.keys import prefix_fault
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("the value, as text", "paxos config get site-7/cam-3/fps"),
         ("exactly the value's bytes", "paxos config get site-7/logo --raw > logo.png"),
@@ -118,7 +118,7 @@ def _bound(_ctx: click.Context, _param: click.Parameter, key: str | None) -> str
 
 @click.command(
     "list",
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("every key below a prefix", "paxos config list site-7/"),
         ("the names only, as they were at revision 4", "paxos config list -k --at-revision 4"),
@@ -201,7 +201,7 @@ def _print_item(
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[("every kept change of a key", "paxos config history site-7/cam-3/fps")],
     any_text=1,
 )
@@ -240,7 +240,7 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("everything, from now on", "paxos config watch"),
         ("what there is, and then what changes", "paxos config watch site-7/ --present"),
@@ -337,7 +337,7 @@ def _event_fields(event: Event) -> dict[str, Any]:
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("everything, on standard output", "paxos config export"),
         ("one site, into a file", "paxos config export site-7/ --output site-7.json"),

@@ -13,7 +13,7 @@ from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
 from paxos.cli.document_file import read_document
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand, TaughtGroup
+from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_value, warn
 from paxos.fleet.schemas import Schemas
@@ -24,7 +24,7 @@ WHOLE_NUMBER = """echo '{"type": "integer", "minimum": 1}' | paxos config schema
 
 
 @click.group(
-    cls=TaughtGroup,
+    cls=GroupWithExamples,
     examples=[
         ("every camera's fps is a whole number", f"{WHOLE_NUMBER} '*/*/fps' -"),
         ("which prefixes have a schema", "paxos config schema show"),
@@ -46,7 +46,7 @@ async def _schemas(target: Target, machine: str) -> AsyncIterator[Schemas]:
 
 @schema.command(
     "set",
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("from standard input", f"{WHOLE_NUMBER} '*/*/fps' -"),
         (
@@ -87,7 +87,7 @@ def set_(target: Target, *, machine: str, prefix: str, file: BinaryIO, dry_run: 
 
 
 @schema.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("which prefixes have one", "paxos config schema show"),
         ("one of them", "paxos config schema show '*/*/fps'"),
@@ -144,7 +144,7 @@ def _list(target: Target, machine: str) -> None:
 
 
 @schema.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[("let any value in again", "paxos config schema remove '*/*/fps'")],
 )
 @click.argument("prefix")

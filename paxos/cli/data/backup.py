@@ -13,7 +13,7 @@ import click
 from paxos.cli.admin_common import operate, operator_errors
 from paxos.cli.data.bootstrap_options import Wanted, founding_options, tell_founded
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import OPERATOR_TIMEOUT_S, Asked, asked_options, json_option, read_cluster
 from paxos.cli.output import bytes_text, print_json, print_line
 from paxos.codec.snapshot import SnapshotInvalid
@@ -33,7 +33,7 @@ VERIFY_EXAMPLE = "paxos backup --verify monday.backup"
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("the whole state, while the cluster works", "paxos backup monday.backup"),
         ("is it whole, and what is in it?", VERIFY_EXAMPLE),
@@ -117,7 +117,7 @@ def bar(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         (
             "a new cluster of three on this machine",

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import json_option
 from paxos.cli.output import bytes_text, print_json, print_line, print_table
 from paxos.core.messages import SnapshotName
@@ -40,7 +40,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("directory", metavar="DATA_DIR", type=click.Path(path_type=Path))
 @json_option
 def inspect(directory: Path, as_json: bool) -> None:

@@ -18,7 +18,7 @@ from paxos.cli.admin_common import operator_errors
 from paxos.cli.data.backup import bar
 from paxos.cli.data.bootstrap_options import Wanted, founding_options, tell_founded
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import config_option, json_option, read_cluster
 from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import is_heard
@@ -42,7 +42,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @founding_options
 @click.option(
     "--from",

@@ -14,7 +14,7 @@ import click
 from paxos.cli.data.backup import bar
 from paxos.cli.data.inspection import name_fields, replace_hint
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import ENVIRONMENT, config_option, json_option, read_cluster
 from paxos.cli.output import bytes_text, print_json, print_line
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
@@ -32,7 +32,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("directory", metavar="[DATA_DIR]", required=False, type=click.Path(path_type=Path))
 @click.option("--node", type=click.IntRange(min=1), metavar="N", help="The node of --config.")
 @config_option(required=False)

@@ -22,7 +22,7 @@ from paxos.cli.connect import ask_statuses, exit_statuses
 from paxos.cli.demo.narrator import Narrator
 from paxos.cli.demo.scenario import STEPS, Stage, Step, StoryFailed, tell
 from paxos.cli.exits import Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, target_of
 from paxos.exception_groups import plain_errors
 from paxos.testing.processes import (
@@ -55,7 +55,7 @@ class Interrupted(Exception):
         self.number = number
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option(
     "--transport",
     type=click.Choice(["tcp", "ws"]),

@@ -9,7 +9,7 @@ import trio
 
 from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes
 from paxos.cli.output import print_json, print_line
@@ -21,7 +21,7 @@ AGAIN_S = 5.0
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("site 7 is well, and its camera runs at 25", "paxos report site-7 cam-3/fps=25"),
         ("it is not", "paxos report site-7 --health bad --detail 'cam-3 does not answer'"),

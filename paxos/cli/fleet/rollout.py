@@ -16,7 +16,7 @@ import click
 from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand, TaughtGroup
+from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Seconds, Target
 from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table, warn
 from paxos.fleet.rollout_health import Health
@@ -35,7 +35,7 @@ FASTER: Final = "paxos rollout start faster cam-3/fps=30 --canary site-7"
 
 
 @click.group(
-    cls=TaughtGroup,
+    cls=GroupWithExamples,
     examples=[
         ("to site 7, then to 1 %, 10 % and all, if those before are well", FASTER),
         ("how far is it?", "paxos rollout status faster"),
@@ -77,7 +77,7 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
 
 
 @rollout.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("to site 7, then to 1 %, 10 % and all sites", FASTER),
         (
@@ -177,7 +177,7 @@ def _settings(texts: Sequence[str], *, is_json: bool) -> dict[str, Any]:
 
 
 @rollout.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("all of them", "paxos rollout status"),
         ("one, and what holds it up", "paxos rollout status faster"),
@@ -218,7 +218,9 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
     _warn_kept(kept)
 
 
-@rollout.command(cls=TaughtCommand, examples=[("hold it for now", "paxos rollout pause faster")])
+@rollout.command(
+    cls=CommandWithExamples, examples=[("hold it for now", "paxos rollout pause faster")]
+)
 @click.argument("name")
 @store_options
 def pause(target: Target, *, machine: str, name: str) -> None:
@@ -227,7 +229,7 @@ def pause(target: Target, *, machine: str, name: str) -> None:
 
 
 @rollout.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("go on, although a site was ill", "paxos rollout resume faster"),
         ("do not wait for sites that are offline", "paxos rollout resume faster --skip"),
@@ -250,7 +252,7 @@ def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
 
 
 @rollout.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[("give every site back what it had", "paxos rollout rollback faster")],
 )
 @click.argument("name")
@@ -276,7 +278,7 @@ def rollback(target: Target, *, machine: str, name: str) -> None:
 
 
 @rollout.command(
-    cls=TaughtCommand, examples=[("once it has proved itself", "paxos rollout forget faster")]
+    cls=CommandWithExamples, examples=[("once it has proved itself", "paxos rollout forget faster")]
 )
 @click.argument("name")
 @store_options

@@ -18,7 +18,7 @@ import trio
 from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table
@@ -45,7 +45,7 @@ EXAMPLES = [
 ]
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("prefix", default="")
 @live_options
 @click.option(

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from paxos.cli.admin_common import operate
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.member.options import (
     NODES,
     PARTS,
@@ -86,7 +86,7 @@ def _names(nodes: tuple[int, ...]) -> str:
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("join, catch up, vote", "paxos member add --url tcp://127.0.0.1:7004 ./node-4"),
         (
@@ -141,7 +141,7 @@ def add(
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("a learner that has joined is to vote", "paxos member promote 4"),
         ("two at once", "paxos member promote 4 5"),
@@ -177,7 +177,7 @@ def promote(
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("shrink by one", "paxos member remove 4"),
         ("from 5 to 3 at once", "paxos member remove 4 5"),
@@ -201,7 +201,7 @@ def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> 
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         (
             "node 3 is dead, wiped, or to be moved to new hardware",
@@ -247,7 +247,7 @@ def replace(
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         (
             "node 1 shall lead while it can",
@@ -302,7 +302,7 @@ def update(
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("any majority, as at first", "paxos member quorums --majority"),
         (

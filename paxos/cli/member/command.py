@@ -6,7 +6,7 @@ safe is decided by the leader.
 
 from __future__ import annotations
 
-from paxos.cli.help_examples import TaughtGroup
+from paxos.cli.help_examples import GroupWithExamples
 from paxos.cli.member import changes, listing
 
 EXAMPLES = [
@@ -28,7 +28,7 @@ that was cut short is asked for again, and goes on where it was.
 """
 
 
-member = TaughtGroup(
+member = GroupWithExamples(
     "member",
     examples=EXAMPLES,
     epilog=EPILOG,

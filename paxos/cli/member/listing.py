@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from paxos.cli.admin_common import operate
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import LEADING, TROUBLE, Marked, print_json, print_line, print_table, warn
 from paxos.client.admin.discovery import Survey
@@ -26,7 +26,7 @@ EXAMPLES = [
 ]
 
 
-@click.command("list", cls=TaughtCommand, examples=EXAMPLES)
+@click.command("list", cls=CommandWithExamples, examples=EXAMPLES)
 @client_options
 def list_(target: Target) -> None:
     """Show the members of the latest configuration, and how each is.

@@ -15,7 +15,7 @@ import click
 from paxos.cli.connect import exit_statuses, run
 from paxos.cli.document_file import read_document, read_value
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes, tell_change
 from paxos.cli.output import print_json, print_line, print_value, value_text, warn
@@ -43,7 +43,7 @@ TWO_TASKS = (
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("any free node may run it", "paxos task submit t-1 'hello' --kind echo"),
         (
@@ -286,7 +286,7 @@ def _tell_finished(target: Target, task: Task, alone: bool) -> None:
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("it is not needed any more", "paxos task cancel t-1"),
         ("several", "paxos task cancel t-1 t-2 t-3"),
@@ -308,7 +308,7 @@ def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("after what made it fail was mended", "paxos task retry t-1"),
         (

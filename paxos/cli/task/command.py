@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import click
 
-from paxos.cli.help_examples import TaughtGroup
+from paxos.cli.help_examples import GroupWithExamples
 from paxos.cli.task import changes, explain, reads, watch
 
 EXAMPLES = [
@@ -18,7 +18,7 @@ EXAMPLES = [
 ]
 
 
-@click.group(cls=TaughtGroup, examples=EXAMPLES)
+@click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def task() -> None:
     """Submit tasks to the replicated task log, and see what becomes of them.
 

@@ -12,7 +12,7 @@ import click
 
 from paxos.cli.config.common import level_option
 from paxos.cli.connect import run
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_table
 from paxos.cli.task.common import open_log
@@ -30,7 +30,7 @@ COST_COLUMNS = (
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("why is it where it is, and what would it cost elsewhere?", "paxos task explain t-1"),
         ("for a script", "paxos task explain t-1 --json"),

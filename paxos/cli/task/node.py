@@ -8,7 +8,7 @@ import click
 
 from paxos.cli.config.common import level_option
 from paxos.cli.connect import run
-from paxos.cli.help_examples import TaughtCommand, TaughtGroup
+from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes, tell_change
@@ -30,7 +30,7 @@ EXAMPLES = [
 ]
 
 
-@click.group(cls=TaughtGroup, examples=EXAMPLES)
+@click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def node() -> None:
     """Show the nodes that run tasks, and keep new work from one.
 
@@ -41,7 +41,7 @@ def node() -> None:
 
 @node.command(
     "list",
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("every node at a glance", "paxos node list"),
         ("as it changes, until Ctrl-C", "paxos node list --live --refreshes 1"),
@@ -89,7 +89,7 @@ async def _show_live(log: TaskLogClient, level: Level, refreshes: int | None) ->
 
 
 @node.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("before its machine is serviced", "paxos node drain edge-1"),
         ("and afterwards", "paxos node drain edge-1 --undo"),

@@ -11,7 +11,7 @@ import click
 from paxos.cli.config.common import level_option
 from paxos.cli.connect import run
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.output import (
@@ -48,7 +48,7 @@ LIVE_ROWS = 40
 
 @click.command(
     "list",
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("all of them, in the order of submission", "paxos task list"),
         ("what a node has on its hands", "paxos task list --node edge-1 --state claimed"),
@@ -151,7 +151,7 @@ async def _show_live(
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("everything about a task", "paxos task show t-1"),
         ("exactly the bytes of its result", "paxos task show t-1 --raw > result"),

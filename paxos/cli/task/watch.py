@@ -6,7 +6,7 @@ import click
 
 from paxos.cli.connect import run, silence_option
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import is_heard
@@ -19,7 +19,7 @@ from statemachines.task_log.requests import Scope
 
 
 @click.command(
-    cls=TaughtCommand,
+    cls=CommandWithExamples,
     examples=[
         ("everything, from now on", "paxos task watch"),
         ("one task, until it is finished", "paxos task watch t-1"),

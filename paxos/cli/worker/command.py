@@ -24,7 +24,7 @@ import trio
 
 from paxos.cli.connect import exit_statuses, open_client
 from paxos.cli.exits import INTERRUPTED, CommandError, Exit
-from paxos.cli.help_examples import TaughtCommand
+from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
 from paxos.cli.service_streams import TellLost, serve_streams
@@ -92,7 +92,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     return command
 
 
-@click.command(cls=TaughtCommand, examples=EXAMPLES)
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option("--node", required=True, metavar="NODE", help="Its name among those that run tasks.")
 @click.option(
     "--exec",
