@@ -24,6 +24,7 @@ ALIASES = {
     "paxos.runtime.admin": "paxos.client.admin.requests",
     "paxos.runtime.client": "paxos.client._legacy",
     "paxos.security.revoked": "paxos.security.revocation",
+    "paxos.storage.past": "paxos.storage.rollback_detection",
     "statemachines.config_store": "statemachines.edge_config.json_client",
     "statemachines.edge_config_client": "statemachines.edge_config.client",
     "statemachines.edge_config_format": "statemachines.edge_config.format",

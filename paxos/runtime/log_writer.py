@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 from paxos.core.messages import NO_LOG_END
 from paxos.core.records import AcceptedRecord, DecidedRecord, Record
 from paxos.storage.base import StorageFull
-from paxos.storage.rollback_detection import KnowsItsPast
+from paxos.storage.rollback_detection import DetectsRollback
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -163,7 +163,7 @@ class Writer:
         self.written_bytes = 0
         self.compactions = 0
         """How many are durable: what they made needless can be removed."""
-        self._traced = storage if isinstance(storage, KnowsItsPast) else None
+        self._traced = storage if isinstance(storage, DetectsRollback) else None
         self.log_end = NO_LOG_END if self._traced is None else self._traced.log_end
         """The last batch that is durable, as far as the storage can name it."""
 

@@ -109,7 +109,7 @@ from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.runtime.status import ShellStatus, status_fields
 from paxos.security.credentials import listening
 from paxos.storage.base import Identity, Storage, StorageError
-from paxos.storage.rollback_detection import KnowsItsPast
+from paxos.storage.rollback_detection import DetectsRollback
 from paxos.transport import Channel, Proven, Transport
 from statemachines.common.quota import HasQuota
 
@@ -316,7 +316,7 @@ class Node(StepOrder):
         return self._replica.peer_logs.of(peer)
 
     def _lacks(self, end: LogEnd) -> bool:
-        return isinstance(self._storage, KnowsItsPast) and self._storage.lacks(end)
+        return isinstance(self._storage, DetectsRollback) and self._storage.lacks(end)
 
     def _is_waiting(self, client: ClientId) -> bool:
         return self._replica.is_waiting(client)

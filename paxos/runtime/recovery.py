@@ -26,7 +26,7 @@ from paxos.storage.base import (
     StorageFull,
     WrongIdentity,
 )
-from paxos.storage.rollback_detection import KnowsItsPast, WentBack
+from paxos.storage.rollback_detection import DetectsRollback, WentBack
 
 if TYPE_CHECKING:
     from paxos.core.ids import NodeId
@@ -77,9 +77,9 @@ def recover(storage: Storage, identity: Identity) -> Recovery:
             ) from error
     recovered = replay(loaded.records, snapshot, loaded.compacted_through, unknown)
     told = recovered.peer_logs.get(Voter(identity.node, identity.incarnation))
-    if told is not None and isinstance(storage, KnowsItsPast) and storage.lacks(told):
+    if told is not None and isinstance(storage, DetectsRollback) and storage.lacks(told):
         raise older_copy(identity.node, told, "it was told when it ran last")
-    if isinstance(storage, KnowsItsPast):
+    if isinstance(storage, DetectsRollback):
         _mark_start(storage, identity.node)
     return Recovery(recovered, findings)
 

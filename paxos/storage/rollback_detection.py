@@ -22,7 +22,7 @@ class WentBack(DataDamaged):
 
 
 @runtime_checkable
-class KnowsItsPast(Protocol):
+class DetectsRollback(Protocol):
     """A storage that can tell an older copy of itself. One that cannot is served as well."""
 
     @property
@@ -78,7 +78,7 @@ class Past:
         return NO_LOG_END if place is None or not batch else LogEnd(batch, place.id)
 
     def lacks(self, end: LogEnd) -> bool:
-        """See ``KnowsItsPast``."""
+        """See ``DetectsRollback``."""
         place = _place_of(self.places, end.batch)
         if place is None or end.place == place.id:
             return False
@@ -91,3 +91,7 @@ def _place_of(places: tuple[Place, ...], batch: int) -> Place | None:
     if places and places[-1].first <= batch:
         return places[-1]  # asked with every write
     return next((place for place in reversed(places) if place.first <= batch), None)
+
+
+KnowsItsPast = DetectsRollback
+"""The name of ``DetectsRollback`` in release 0.3.0."""

@@ -18,7 +18,7 @@ from paxos.core.value import Value
 from paxos.storage import sqlite
 from paxos.storage.base import Identity
 from paxos.storage.memory import MemoryStorage
-from paxos.storage.rollback_detection import KnowsItsPast, Past, Place
+from paxos.storage.rollback_detection import DetectsRollback, Past, Place
 from paxos.storage.segment_format import BLOCK
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import ModelDisk
@@ -210,4 +210,4 @@ def test_place_that_nobody_can_trace_back_says_nothing() -> None:
     assert not past.lacks(LogEnd(9, b"a"))
     assert past.lacks(LogEnd(10, b"a"))
     assert not past.lacks(LogEnd(4, b"x"))
-    assert isinstance(MemoryStorage(IDENTITY), KnowsItsPast)
+    assert isinstance(MemoryStorage(IDENTITY), DetectsRollback)
