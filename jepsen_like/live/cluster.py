@@ -25,7 +25,7 @@ from jepsen_like.live.edges import LiveEdges, open_edges
 from jepsen_like.live.namespaces import open_namespaces
 from jepsen_like.live.network import Direct, Network, Party, node_party, site_party
 from jepsen_like.live.proxy import open_proxy
-from jepsen_like.live.reaper import Warden
+from jepsen_like.live.reaper import Reaper
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.client.client import Client
@@ -370,7 +370,7 @@ async def open_cluster(
     logs = directory / "logs"
     logs.mkdir(parents=True, exist_ok=True)
     async with AsyncExitStack() as stack:
-        warden = stack.enter_context(Warden())
+        warden = stack.enter_context(Reaper())
         rng = rng or random.Random(secrets.randbits(64))
         if network == "namespaces":
             namespaces = stack.enter_context(_guarded_namespaces(tuple(file.urls), warden))
@@ -401,7 +401,7 @@ async def open_cluster(
 
 
 @contextmanager
-def _guarded_namespaces(nodes: Sequence[NodeId], warden: Warden) -> Iterator[Network]:
+def _guarded_namespaces(nodes: Sequence[NodeId], warden: Reaper) -> Iterator[Network]:
     with open_namespaces(nodes) as namespaces:
         warden.at_end(namespaces.removal())
         yield namespaces

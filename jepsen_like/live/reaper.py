@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import Any
 
 
-class Warden:
+class Reaper:
     """The run's end of the pipe. A context manager; leaving it in order says good-bye."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class Warden:
         """Have commands run if this process dies; each must be harmless when it is not needed."""
         self._say({"commands": [list(command) for command in commands]})
 
-    def __enter__(self) -> Warden:
+    def __enter__(self) -> Reaper:
         return self
 
     def __exit__(
