@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from jepsen_like.sim.client_link import ClientLink
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.fault_budget import Atlas
+from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.membership_plans import Maker
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import JOINERS_MAX
@@ -61,21 +61,23 @@ class Administrator:
 
     Args:
         cluster: What is administered.
-        atlas: Says what the cluster can bear.
+        fault_budget: Says what the cluster can bear.
 
     Attributes:
         steps: How many things were asked and answered.
         requested: Every configuration that was ever asked for.
     """
 
-    def __init__(self, cluster: Cluster, atlas_of: Callable[[Administrator], Atlas]) -> None:
+    def __init__(
+        self, cluster: Cluster, fault_budget_of: Callable[[Administrator], FaultBudget]
+    ) -> None:
         self.steps = 0
         self.requested: list[Configuration] = []
         self.name = ""  # it proves none
         self.link: ClientLink | None = None
         self.garbler = None
         self.garbling = stream(cluster.world.seed, "administrator's corruption")
-        self.atlas = atlas_of(self)
+        self.fault_budget = fault_budget_of(self)
         self.marks = cluster.invariants.marks
         self.cluster = cluster
         self._world = cluster.world
@@ -231,7 +233,7 @@ class Administrator:
         if ask is None:
             return None
         configuration = ask(node.configurations.latest)
-        if configuration is None or not self.atlas.bears(configuration):
+        if configuration is None or not self.fault_budget.bears(configuration):
             return None
         self.requested.append(configuration)
         return Reconfigure(self._number, configuration)

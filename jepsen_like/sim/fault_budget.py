@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.node import SimNode
 
 
-class Atlas:
+class FaultBudget:
     """What damage has been spent on.
 
     Args:

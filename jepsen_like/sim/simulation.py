@@ -20,7 +20,7 @@ from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.client import SimClient
 from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.fault_budget import Atlas
+from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.faults.targets import Site
 from jepsen_like.sim.invariants import Violation, require
 from jepsen_like.sim.lock_client import LockClient
@@ -158,9 +158,11 @@ class Simulation:
         self._fence = Fence()
         self._charter = Charter()
         self._clients = [self._make_client(caller, schedule) for caller in callers]
-        self._admin = Administrator(self._cluster, self._make_atlas)
-        atlas = self._admin.atlas
-        self._site = Site(world, self._cluster.network, self._nodes, callers, atlas, self._admin)
+        self._admin = Administrator(self._cluster, self._make_fault_budget)
+        fault_budget = self._admin.fault_budget
+        self._site = Site(
+            world, self._cluster.network, self._nodes, callers, fault_budget, self._admin
+        )
         self._nemesis = Nemesis(self._site, schedule)
         self._healed: list[SimNode] = []
         self.healed_s: float | None = None
@@ -184,11 +186,11 @@ class Simulation:
             recorder=self.recorder,
         )
 
-    def _make_atlas(self, admin: Administrator) -> Atlas:
+    def _make_fault_budget(self, admin: Administrator) -> FaultBudget:
         def at_stake() -> list[Configuration]:
             return [*self._invariants.at_stake(), *admin.at_stake()]
 
-        return Atlas(self._nodes, at_stake, self._plan.beyond)
+        return FaultBudget(self._nodes, at_stake, self._plan.beyond)
 
     @property
     def nodes(self) -> list[SimNode]:
@@ -225,7 +227,7 @@ class Simulation:
         self._begin()
         self._run_faults()
         self._heal()
-        if not self._site.atlas.holds(self._healed):
+        if not self._site.fault_budget.holds(self._healed):
             self._run_hopeless()
         else:
             self._run_healed()
@@ -283,13 +285,13 @@ class Simulation:
 
     def _heal(self) -> None:
         """End the faults among some sound nodes for good, and leave the others what they have."""
-        rng, atlas = stream(self.world.seed, "healed"), self._site.atlas
-        self._healed = sound = atlas.sound
+        rng, fault_budget = stream(self.world.seed, "healed"), self._site.fault_budget
+        self._healed = sound = fault_budget.sound
         if self._plan.permanent:
             share = rng.random()
             for node in rng.sample(sound, len(sound)):
                 rest = [other for other in self._healed if other is not node]
-                if rng.random() < share and atlas.holds(rest):
+                if rng.random() < share and fault_budget.holds(rest):
                     self._healed = rest
         outside = [node for node in self._nodes if node not in self._healed]
         if self.world.tracing:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.fault_budget import Atlas
+from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.frame_corruption import Garbler
 from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.nemesis import KINDS
@@ -59,46 +59,46 @@ def test_kinds_of_spells_are_those_that_plans_draw() -> None:
     assert not set(SPELLS) & set(BACKGROUND)
 
 
-def atlas_of(count: int, beyond: bool = False) -> tuple[Atlas, list[SimNode]]:
+def fault_budget_of(count: int, beyond: bool = False) -> tuple[FaultBudget, list[SimNode]]:
     """Return an atlas of so many nodes, of which a majority is a quorum."""
     majority = count // 2 + 1
     plan = small_plan(0, nodes=count, phase1=majority, phase2=majority, real_log=False)
     cluster = Cluster(World(0, plan, None), Replica, lambda: make_machines(False))
-    return Atlas(cluster.nodes, cluster.invariants.at_stake, beyond), cluster.nodes
+    return FaultBudget(cluster.nodes, cluster.invariants.at_stake, beyond), cluster.nodes
 
 
 def test_atlas_spends_only_what_leaves_a_quorum() -> None:
-    atlas, nodes = atlas_of(5)
-    spent = [atlas.spend(nodes[number - 1]) for number in (2, 2, 4, 5)]
+    fault_budget, nodes = fault_budget_of(5)
+    spent = [fault_budget.spend(nodes[number - 1]) for number in (2, 2, 4, 5)]
     assert spent == [True, False, True, False]
-    assert [node.voter.node for node in atlas.sound] == [1, 3, 5]
+    assert [node.voter.node for node in fault_budget.sound] == [1, 3, 5]
 
 
 def test_atlas_beyond_what_the_rest_bears_spends_everything() -> None:
-    atlas, nodes = atlas_of(3, beyond=True)
-    assert all(atlas.spend(node) for node in nodes)
-    assert atlas.sound == []
+    fault_budget, nodes = fault_budget_of(3, beyond=True)
+    assert all(fault_budget.spend(node) for node in nodes)
+    assert fault_budget.sound == []
 
 
 def test_atlas_counts_a_node_as_sound_again_once_its_damage_is_mended() -> None:
-    atlas, nodes = atlas_of(3)
-    assert atlas.spend(nodes[0])
-    assert not atlas.spend(nodes[1])
+    fault_budget, nodes = fault_budget_of(3)
+    assert fault_budget.spend(nodes[0])
+    assert not fault_budget.spend(nodes[1])
     nodes[0].start()
     nodes[0].facts.doubt[7] = None
-    assert nodes[0] not in atlas.sound
+    assert nodes[0] not in fault_budget.sound
     nodes[0].facts.doubt.clear()
-    assert nodes[0] in atlas.sound
-    assert atlas.spend(nodes[1])
+    assert nodes[0] in fault_budget.sound
+    assert fault_budget.spend(nodes[1])
 
 
 def test_atlas_bears_no_configuration_whose_quorums_need_the_lost() -> None:
-    atlas, nodes = atlas_of(3)
+    fault_budget, nodes = fault_budget_of(3)
     voters = frozenset(node.voter for node in nodes)
     everyone = Configuration(2, Quorums(voters, 3, 1))
-    assert atlas.bears(everyone)
-    assert atlas.spend(nodes[2])
-    assert not atlas.bears(everyone)
+    assert fault_budget.bears(everyone)
+    assert fault_budget.spend(nodes[2])
+    assert not fault_budget.bears(everyone)
 
 
 @pytest.mark.slow

@@ -66,7 +66,7 @@ def bit_rot(strike: Strike) -> Undo | None:
         return _rot_in_a_power_cut(strike)
     node = strike.rng.choice(strike.site.nodes)
     disk = node.disk
-    if not isinstance(disk, LogDisk) or not strike.site.atlas.spend(node):
+    if not isinstance(disk, LogDisk) or not strike.site.fault_budget.spend(node):
         return None
     strike.aim(node)
     if node.up:
@@ -97,7 +97,7 @@ def _rot_in_a_power_cut(strike: Strike) -> Undo | None:
             return
         unheard()
         disk = node.disk
-        if not isinstance(disk, LogDisk) or not site.atlas.spend(node):
+        if not isinstance(disk, LogDisk) or not site.fault_budget.spend(node):
             return
         struck = [other for other in site.nodes if other.up]
         strike.stop(struck, power_cut=True)
@@ -116,7 +116,7 @@ def _rot_in_a_power_cut(strike: Strike) -> Undo | None:
 def wiped_disk(strike: Strike) -> Undo | None:
     """Make the data directory of a node that may be lost anew, under the same id."""
     node = strike.rng.choice(strike.site.nodes)
-    if not strike.site.atlas.spend(node):
+    if not strike.site.fault_budget.spend(node):
         return None
     strike.aim(node)
     if node.up:
@@ -145,7 +145,7 @@ def older_copy(strike: Strike) -> Undo | None:
             return
         peers = [peer for peer in site.nodes if peer.up and peer is not node]
         told = max((peer.replica.peer_logs.of(voter) for peer in peers), default=NO_LOG_END)
-        if told.batch <= held or not site.atlas.spend(node):
+        if told.batch <= held or not site.fault_budget.spend(node):
             return
         strike.stop([node], power_cut=False)
         copy.tell(told)

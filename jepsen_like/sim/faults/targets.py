@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.client_driver import Caller
-from jepsen_like.sim.fault_budget import Atlas
+from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.network import Network
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.rng import stream
@@ -30,7 +30,7 @@ class Site:
         network: What they cut.
         nodes: What they stop, in order of id.
         callers: Whom they cut off; may be empty.
-        atlas: What they may break for ever.
+        fault_budget: What they may break for ever.
         administrator: Who is told what to do; None if nobody is there.
 
     Attributes:
@@ -43,7 +43,7 @@ class Site:
         network: Network,
         nodes: Sequence[SimNode],
         callers: Sequence[Caller],
-        atlas: Atlas,
+        fault_budget: FaultBudget,
         administrator: Administrator | None = None,
     ) -> None:
         self.world = world
@@ -51,7 +51,7 @@ class Site:
         self.network = network
         self.nodes = nodes
         self.callers = callers
-        self.atlas = atlas
+        self.fault_budget = fault_budget
         self.administrator = administrator
         self.active = True
 
