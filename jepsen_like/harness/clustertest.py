@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from jepsen_like.harness import cross_process as other_processes
 from jepsen_like.harness import failure_text, properties
 from jepsen_like.harness.determinism import Apart
-from jepsen_like.harness.history_check import SecondOpinion
+from jepsen_like.harness.history_check import HistoryCheck
 from jepsen_like.harness.instrumented_machine import Factory
 from jepsen_like.harness.invariant import Holds, Invariant
 from jepsen_like.harness.options import Options
@@ -232,7 +232,7 @@ class ClusterTest:
         return address
 
     def _stages(self, address: other_processes.Address | None) -> list[Stage]:
-        judged = SecondOpinion(self._machine, self._invariant)
+        judged = HistoryCheck(self._machine, self._invariant)
         on_cluster = partial(run_scenario, factory=self._machine, invariant=self._invariant)
         alone = partial(run_alone, factory=self._machine, address=address)
         apart = Apart(self._machine)

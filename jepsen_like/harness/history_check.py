@@ -47,7 +47,7 @@ def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
     return True
 
 
-class SecondOpinion:
+class HistoryCheck:
     """Runs scenarios, and judges their histories as a stage of its own.
 
     The checker goes back and forth by snapshots: it is asked only when they are known to be whole.
