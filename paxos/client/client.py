@@ -380,7 +380,7 @@ class Client(OffersRecipes, Administers):
         """
         self.begin_queries(machine, queries, callback, freshness(level, max_age), timeout)
 
-    async def barrier(self, *, timeout: float | None = None) -> Slot:
+    async def read_barrier(self, *, timeout: float | None = None) -> Slot:
         """Return a slot that everything acknowledged before this call, to anybody, is at or below.
 
         Args:

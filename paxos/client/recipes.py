@@ -1,13 +1,16 @@
 """The recipes that a client offers to trio and asyncio programs, by name."""
 
+# ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
+
 from __future__ import annotations
 
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol, overload
 
 from statemachines.recipes import SECONDS
 
 if TYPE_CHECKING:
+    from paxos.core.ids import Slot
     from paxos.fleet.fleet import Fleet
     from paxos.fleet.rollouts import Rollouts
     from paxos.fleet.schemas import Schemas
@@ -21,6 +24,12 @@ if TYPE_CHECKING:
     from statemachines.recipes.queue import Queue
     from statemachines.recipes.registry import Registry
     from statemachines.recipes.semaphore import Semaphore
+
+    class BarrierClient(RecipeClient, Protocol):
+        """A client that supports both forms of ``barrier``."""
+
+        async def read_barrier(self, *, timeout: float | None = None) -> Slot:
+            """See ``Client.read_barrier``."""
 
 
 class OffersRecipes:
@@ -120,6 +129,44 @@ class OffersRecipes:
 
         return Semaphore(self, name, places, seconds=seconds, wait=wait)
 
+    @overload
+    async def barrier(
+        self: BarrierClient,
+        name: str,
+        count: int,
+        *,
+        seconds: float = SECONDS,
+        wait: float | None = None,
+    ) -> None: ...
+
+    @overload
+    async def barrier(self: BarrierClient, *, timeout: float | None = None) -> Slot: ...
+
+    async def barrier(  # noqa: D417 - ``timeout`` is only for backward compatibility
+        self: BarrierClient,
+        name: str | None = None,
+        count: int | None = None,
+        *,
+        seconds: float = SECONDS,
+        wait: float | None = None,
+        timeout: float | None = None,
+    ) -> Slot | None:
+        """Wait at the distributed barrier ``name`` until ``count`` callers have arrived.
+
+        The barrier is reusable: the next ``count`` callers form a new group.
+
+        Args:
+            name: The barrier's name.
+            count: The group size, from 1 to 128. All callers must pass the same value.
+            seconds: The lease duration. A caller that dies while waiting is counted for this long.
+            wait: The maximum time to wait, in seconds. None waits indefinitely.
+
+        Raises:
+            TimeoutError: The group was still incomplete after ``wait`` seconds.
+            LeaseLost: The caller's lease expired before the group was complete.
+        """
+        return await call_barrier(self, name, count, seconds, wait, timeout)
+
     async def meet(
         self: RecipeClient,
         name: str,
@@ -128,13 +175,9 @@ class OffersRecipes:
         seconds: float = SECONDS,
         wait: float | None = None,
     ) -> None:
-        """Wait until ``size`` callers have come: a barrier. The next ones wait for each other.
+        """Call ``barrier(name, size)`` under its former name.
 
-        Args:
-            name: What they wait for.
-            size: How many; the same for all of them.
-            seconds: How long one is counted that died meanwhile.
-            wait: How long to wait for the others at most, in seconds; then it is a TimeoutError.
+        :meta private:
         """
         from statemachines.recipes.barrier import meet
 
@@ -157,3 +200,28 @@ class OffersRecipes:
         from statemachines.recipes.registry import Registry
 
         return Registry(self, name)
+
+
+async def call_barrier(
+    client: BarrierClient,
+    name: str | None,
+    count: int | None,
+    seconds: float,
+    wait: float | None,
+    timeout: float | None,
+) -> Slot | None:
+    """Run the barrier recipe or, without a name, ``read_barrier``, which used to be ``barrier``.
+
+    Raises:
+        TypeError: The arguments mix the two forms.
+    """
+    if name is None and count is None and seconds == SECONDS and wait is None:
+        return await client.read_barrier(timeout=timeout)
+    if name is None or count is None:
+        raise TypeError("barrier() needs a name and a count, as in barrier('start', 3)")
+    if timeout is not None:
+        raise TypeError(f"barrier(name, count) has no timeout argument: use wait={timeout!r}")
+    from statemachines.recipes.barrier import meet
+
+    await meet(client, name, count, seconds=seconds, wait=wait)
+    return None

@@ -290,7 +290,7 @@ class UpstreamForwarder:
         if trio.current_time() - self._heard_at < HEARD_S:
             return
         try:
-            await cluster.barrier(timeout=REACH_S)
+            await cluster.read_barrier(timeout=REACH_S)
         except RequestRefused:
             self._is_cut_off = True
             raise RequestRefused(NO_ANSWER) from None

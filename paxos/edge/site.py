@@ -68,7 +68,7 @@ _COPY = "statemachines.config_copy:ConfigCopy"
 
 
 @asynccontextmanager
-async def open_edge(
+async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     upstream: service.Target,
     data: str | os.PathLike[str],
     *,
@@ -78,7 +78,8 @@ async def open_edge(
     pass_on: str = "",
     rate: int = RATE,
     rules: Mapping[str, Rule | str] = MappingProxyType({}),
-    tell: Callable[[UploadResult], object] = lambda judged: None,
+    on_result: Callable[[UploadResult], object] | None = None,
+    tell: Callable[[UploadResult], object] | None = None,
     transport_for: service.TransportFor = transports.transport_for,
 ) -> AsyncIterator[Node]:
     """Run an edge inside the context: a copy of a part of a cluster's configuration.
@@ -102,8 +103,8 @@ async def open_edge(
         rules: Who wins where a write of the site comes too late, by prefix: ``"refuse"`` (the
             cluster, as without a rule), ``"last-writer"``, ``"site-wins"``, or a function that gets
             a ``Conflict`` and returns what to do. The longest prefix counts.
-        tell: Called with what became of each write of the site. It must not block; what it raises
-            ends the edge. After a crash it may be told of the last write again.
+        on_result: Called with the ``UploadResult`` of each write. It must not block. If it raises,
+            the edge stops. After a crash, it may be called again for the last write.
         transport_for: Finds the transport for a URL of ``upstream``.
 
     Raises:
@@ -111,6 +112,10 @@ async def open_edge(
         StorageError: The data is in use, or damaged, or cannot be written.
         TransportError: ``listen`` cannot be listened on.
     """
+    if on_result is None:
+        on_result = (lambda _: None) if tell is None else tell  # ``tell`` is the former name
+    elif tell is not None:
+        raise TypeError("open_edge() got both on_result and its former name, tell: remove tell")
     scope = names(scope)
     _check_prefixes(scope, rules)
     routes = find_routes(upstream, via, transport_for)
@@ -130,7 +135,7 @@ async def open_edge(
         log=log_setup.logger(node="edge"),
         rng=SystemRandom(),
         rules=Rules(rules),
-        tell=tell,
+        tell=on_result,
     )
     opening = partial(_open, Path(data), scope, ages, follow, listen, pass_on, routes)
     if trio.lowlevel.in_trio_task():
@@ -237,7 +242,7 @@ async def _following(
             trio.open_nursery() as nursery,
         ):
             node.client = local
-            await local.barrier()  # the log is applied: what ages are told of is there
+            await local.read_barrier()  # the log is applied: what ages are told of is there
             follower = follow(local=local)
             nursery.start_soon(follower.run)
             nursery.start_soon(

@@ -47,7 +47,6 @@ class Entry:
     Attributes:
         key: The key.
         value: What was put: a document as of JSON, a str or bytes. None if the key is absent.
-        changed: The revision of its last change; 0 if it is absent.
         revision: The store's revision that this was read at.
         age: Of a read with ``max_age``: it reflects everything that was acknowledged so many
             seconds before the answer came, or later.
@@ -58,6 +57,11 @@ class Entry:
     changed: int
     revision: int
     age: float | None = None
+
+    @property
+    def mod_revision(self) -> int:
+        """The revision of the key's last modification, or 0 if the key does not exist."""
+        return self.changed
 
     def __bool__(self) -> bool:
         """Return whether the key exists, whatever its value is."""

@@ -21,10 +21,11 @@ def test_values_put_and_read_come_back_with_the_revision_of_their_change(run: An
             assert (await client.config.put("site-7/it", value)).revision == number
             entry = await client.config.get("site-7/it")
             assert (entry.value, type(entry.value)) == (value, type(value))
-            assert entry.changed == entry.revision == number
+            assert entry.mod_revision == entry.changed == entry.revision == number
         assert (await client.config.delete("site-7/it")).deleted
         gone = await client.config.get("site-7/it")
         assert (gone.value, gone.changed, gone.revision) == (None, 0, len(VALUES) + 1)
+        assert gone.mod_revision == 0
 
     run(scenario)
 

@@ -95,7 +95,11 @@ def test_requests_end_in_each_way_as_in_every_other(run: Any) -> None:
         assert (answer.data, answer.slot) == (b"3", outcomes[2].slot)
         with pytest.raises(paxos.RequestRefused):
             await client.watch_once("counter", b"", timeout=0.01)
+        assert await client.read_barrier() >= answer.slot
         assert await client.barrier() >= answer.slot
+        for read_barrier in (client.read_barrier, client.barrier):
+            with pytest.raises(paxos.RequestRefused):
+                await read_barrier(timeout=-1)
         assert [each["reachable"] for each in (await client.status()).values()] == [True]
 
     run(scenario)

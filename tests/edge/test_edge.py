@@ -197,6 +197,29 @@ async def test_edge_runs_inside_an_asyncio_program(tmp_path: Path) -> None:
         assert await trio.to_thread.run_sync(asyncio.run, read_and_write()) == 25
 
 
+@pytest.mark.parametrize("keyword", ["on_result", "tell"])
+@trio_test
+async def test_upload_results_reach_the_callback(keyword: str, tmp_path: Path) -> None:
+    main = Cluster(tmp_path / "cluster")
+    send, results = trio.open_memory_channel[UploadResult](1)
+    callback: dict[str, Any] = {keyword: send.send_nowait}
+    async with (
+        main.up(),
+        open_edge([main.url], tmp_path / "edge", scope=SCOPE, listen=ANY_PORT, **callback) as edge,
+    ):
+        await edge.client.config.put("site-7/fps", 25)
+        with trio.fail_after(20):
+            assert isinstance(await results.receive(), UploadResult)
+
+
+@trio_test
+async def test_on_result_and_tell_together_are_refused(tmp_path: Path) -> None:
+    with pytest.raises(TypeError, match="both on_result"):
+        async with open_edge([ANY_PORT], tmp_path / "e", scope=SCOPE, on_result=print, tell=print):
+            pass
+    assert not (tmp_path / "e").exists()
+
+
 @trio_test
 async def test_directory_of_a_replica_is_not_taken_for_an_edge(tmp_path: Path) -> None:
     main = Cluster(tmp_path / "cluster")

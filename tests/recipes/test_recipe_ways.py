@@ -146,6 +146,28 @@ def test_meeting_of_one_is_over_at_once_and_of_two_waits(run: Any) -> None:
     run(scenario)
 
 
+def test_barrier_with_a_name_waits_for_count_callers(run: Any) -> None:
+    async def scenario(client: Any) -> None:
+        assert await client.barrier("start", 1, seconds=5) is None
+        with pytest.raises(TimeoutError, match="start"):
+            await client.barrier(name="start", count=2, wait=0.05)
+        with pytest.raises(RequestInvalid):
+            await client.barrier("start", 129)
+
+    run(scenario)
+
+
+def test_barrier_refuses_a_mix_of_its_two_forms(run: Any) -> None:
+    async def scenario(client: Any) -> None:
+        for arguments in ({"name": "start"}, {"count": 2}, {"wait": 1}, {"seconds": 1}):
+            with pytest.raises(TypeError, match="a name and a count"):
+                await client.barrier(**arguments)
+        with pytest.raises(TypeError, match="wait=1"):
+            await client.barrier("start", 1, timeout=1)
+
+    run(scenario)
+
+
 def test_queue_gives_each_value_once_in_order(run: Any) -> None:
     async def scenario(client: Any) -> None:
         queue = client.queue("uploads")

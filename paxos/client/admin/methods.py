@@ -59,7 +59,7 @@ class Administers(ABC):
         """Where replicas are."""
 
     @abstractmethod
-    async def barrier(self, *, timeout: float | None = None) -> Slot:
+    async def read_barrier(self, *, timeout: float | None = None) -> Slot:
         """Return a slot that everything acknowledged so far is at or below."""
 
     async def status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:
@@ -214,7 +214,7 @@ class Administers(ABC):
         source = url or self.endpoints[0]
         told = await ask_members(self._asking(None), self.urls)
         wanted = await backup.acknowledged_through(
-            decided_through(told.values()), self.barrier, is_node_named=url is not None
+            decided_through(told.values()), self.read_barrier, is_node_named=url is not None
         )
         take = partial(self.take_snapshot, source, timeout=timeout)
         name = await backup.snapshot_reflecting(wanted, take, source, timeout)

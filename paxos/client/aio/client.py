@@ -128,7 +128,7 @@ class AsyncioClient(CallsBack, OffersRecipes):
 
     read_many = _there(Client.read_many)
     watch_once = _there(Client.watch_once)
-    barrier = _there(Client.barrier)
+    read_barrier = _there(Client.read_barrier)
     status = _there(Client.status)
     members_status = _there(Client.members_status)
     explain = _there(Client.explain)

@@ -7,7 +7,7 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import partial, update_wrapper
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
 from paxos.client.argument_checks import check_one
 from paxos.client.bridge.callbacks import CallsBack, call_back
@@ -26,13 +26,14 @@ from paxos.client.client import Answer, Callback, LevelName
 from paxos.client.client import Client as TrioClient
 from paxos.client.freshness import freshness
 from paxos.client.leases import Leases
-from paxos.client.recipes import OffersRecipes
+from paxos.client.recipes import OffersRecipes, call_barrier
 from paxos.client.sync import recipes
 from paxos.client.sync.wrappers import Each, Port, SyncWrapper, finished, offered, synchronous
 from paxos.core.client_events import Done, Outcome
 from paxos.core.ids import Slot
 from paxos.errors import RequestRefused
 from statemachines.edge_config.json_client import Change, ConfigStore
+from statemachines.recipes import SECONDS
 
 if TYPE_CHECKING:
     from paxos.client.sync.fleet import Fleet, Rollouts, Schemas
@@ -152,6 +153,39 @@ class Client(CallsBack):
     queue = offered(OffersRecipes.queue, recipes.Queue)
     registry = offered(OffersRecipes.registry, recipes.Registry)
 
+    @overload
+    def barrier(
+        self, name: str, count: int, *, seconds: float = SECONDS, wait: float | None = None
+    ) -> None: ...
+
+    @overload
+    def barrier(self, *, timeout: float | None = None) -> Slot: ...
+
+    def barrier(  # noqa: D417 - ``timeout`` is only for backward compatibility
+        self,
+        name: str | None = None,
+        count: int | None = None,
+        *,
+        seconds: float = SECONDS,
+        wait: float | None = None,
+        timeout: float | None = None,
+    ) -> Slot | None:
+        """Wait at the distributed barrier ``name`` until ``count`` callers have arrived.
+
+        The barrier is reusable: the next ``count`` callers form a new group.
+
+        Args:
+            name: The barrier's name.
+            count: The group size, from 1 to 128. All callers must pass the same value.
+            seconds: The lease duration. A caller that dies while waiting is counted for this long.
+            wait: The maximum time to wait, in seconds. None waits indefinitely.
+
+        Raises:
+            TimeoutError: The group was still incomplete after ``wait`` seconds.
+            LeaseLost: The caller's lease expired before the group was complete.
+        """
+        return finished(call_barrier(Port(self), name, count, seconds, wait, timeout))
+
     # Those that programs call most: these cost no task in the client's thread.
 
     def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
@@ -189,7 +223,7 @@ class Client(CallsBack):
 
     read_many = _there(TrioClient.read_many)
     watch_once = _there(TrioClient.watch_once)
-    barrier = _there(TrioClient.barrier)
+    read_barrier = _there(TrioClient.read_barrier)
     status = _there(TrioClient.status)
     members_status = _there(TrioClient.members_status)
     explain = _there(TrioClient.explain)

@@ -64,6 +64,10 @@ class Port:
         """Do what ``Client.watch_once`` does."""
         return self._client.watch_once(machine, query, timeout=timeout)
 
+    async def read_barrier(self, *, timeout: float | None = None) -> Slot:
+        """Call ``Client.read_barrier``."""
+        return self._client.read_barrier(timeout=timeout)
+
     @property
     def leases(self) -> Leases:
         """What renews the leases of this process's client, in its thread."""
