@@ -11,7 +11,7 @@ NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for each in $(CANDIDATES); do \
 	$$each -c '$(NEW_ENOUGH)' >/dev/null 2>&1 && { echo $$each; break; }; done)
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
-CODE := paxos transports statemachines jepsen_like tests hatch_build.py $(wildcard benchmarks examples)
+CODE := paxos transports statemachines jepsen_like tests hatch_build.py docs/conf.py $(wildcard benchmarks examples)
 # The type checker reads what is shipped; tests need no annotations.
 TYPED := paxos transports statemachines jepsen_like
 # Tests start hundreds of processes: each loads in half the time what was compiled before.
@@ -101,6 +101,11 @@ fuzz: $(VENV)/.dev  ## Look for bytes that a parser cannot bear: make fuzz SECON
 bench: $(VENV)/.bench  ## Fill docs/performance.md: three servers each of ours, etcd, ZooKeeper and NATS; a quarter of an hour, on a quiet machine.
 	$(BENCHED)/bin/python -m benchmarks.peers --page
 
+.PHONY: docs
+docs: $(VENV)/.docs  ## Build the manual and the API reference into build/docs; fails on a broken link.
+	$(PY) -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs . build/docs
+	@echo 'Open build/docs/docs/index.html'
+
 .PHONY: wheel
 wheel: $(VENV)/.dev  ## Build the wheel into dist/.
 	$(PIP) wheel --no-deps --wheel-dir dist .
@@ -137,6 +142,10 @@ $(VENV)/.oldest: $(VENV)/.made pyproject.toml .ci/oldest.py
 $(VENV)/.bench: $(VENV)/.made pyproject.toml
 	$(BENCH_PYTHON) -m venv --clear $(BENCHED)
 	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test]'
+	@touch $@
+
+$(VENV)/.docs: $(VENV)/.dev
+	$(PIP) install --editable '.[docs]'
 	@touch $@
 
 $(VENV)/.dev: $(VENV)/.runtime

@@ -16,7 +16,7 @@ class Deposit(typed.Command[Bank, int]):  # changes a Bank, returns an int
 
     def apply(self, bank: Bank, at: paxos.Stamp) -> int:
         if self.amount < 1:
-            raise paxos.CommandFailed("deposit something")
+            raise paxos.CommandFailed("the amount must be positive")
         bank.money[self.account] = bank.money.get(self.account, 0) + self.amount
         return bank.money[self.account]
 
@@ -36,5 +36,5 @@ def machine() -> typed.Machine[Bank]:
 if __name__ == "__main__":
     with paxos.blocking.open_local({"bank": machine}, replicas=3) as client:
         bank = typed.BlockingClient(client, "bank")
-        print(bank.submit(Deposit("ann", 42)))  # 42: a quorum has it now
+        print(bank.submit(Deposit("ann", 42)))  # 42, replicated to a quorum
         print(bank.read(Balance("bob")))  # None

@@ -5,7 +5,7 @@ import trio
 import paxos
 
 
-class Counter:  # a state machine of your own: four methods, nothing to inherit
+class Counter:  # a hand-written state machine: four methods, no base class
     total = 0
 
     def apply(self, command: bytes, at: paxos.Stamp) -> bytes:
@@ -24,7 +24,7 @@ class Counter:  # a state machine of your own: four methods, nothing to inherit
 
 async def main() -> None:
     async with paxos.open_local({"counter": Counter}, replicas=3) as client:
-        print((await client.submit("counter", b"42")).data)  # a quorum has it now
+        print((await client.submit("counter", b"42")).data)  # 42, replicated to a quorum
 
 
 trio.run(main)

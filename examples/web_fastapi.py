@@ -22,14 +22,14 @@ app = FastAPI(lifespan=lifespan)
 @app.get("/settings/{key:path}")
 async def read(key: str) -> dict[str, Any]:
     entry = await app.state.config.get(key)
-    if not entry.changed:
-        raise HTTPException(404, f"there is no {key}")
-    return {"value": entry.value, "changed": entry.changed}
+    if not entry.mod_revision:
+        raise HTTPException(404, f"{key} does not exist")
+    return {"value": entry.value, "changed": entry.mod_revision}
 
 
 @app.put("/settings/{key:path}")
 async def write(key: str, changed: int, value: Annotated[Any, Body()]) -> dict[str, Any]:
     done = await app.state.config.compare_and_set(key, changed, value)
     if not done.succeeded:
-        raise HTTPException(409, f"somebody else has changed {key}")
+        raise HTTPException(409, f"{key} was changed by another client")
     return {"changed": done.revision}

@@ -9,22 +9,22 @@ import paxos
 
 
 def create_app() -> Flask:
-    # One client for all threads. Workers that are forked later connect by themselves.
+    # All threads share one client. Forked workers reconnect automatically.
     config = paxos.blocking.open_client(os.environ["PAXOS_CONFIG"]).config
     app = Flask(__name__)
 
     @app.get("/settings/<path:key>")
     def read(key: str) -> dict[str, Any]:
         entry = config.get(key)
-        if not entry.changed:
-            abort(404, f"there is no {key}")
-        return {"value": entry.value, "changed": entry.changed}
+        if not entry.mod_revision:
+            abort(404, f"{key} does not exist")
+        return {"value": entry.value, "changed": entry.mod_revision}
 
     @app.put("/settings/<path:key>")
     def write(key: str) -> dict[str, Any]:
         done = config.compare_and_set(key, int(request.args["changed"]), request.json)
         if not done.succeeded:
-            abort(409, f"somebody else has changed {key}")
+            abort(409, f"{key} was changed by another client")
         return {"changed": done.revision}
 
     return app

@@ -1,4 +1,4 @@
-"""A FastAPI application with a replica inside: three of these are a cluster, and need nothing else.
+"""A FastAPI application with a replica inside: three instances form a cluster.
 
 PAXOS_CONFIG=cluster.toml PAXOS_NODE=1 uvicorn web_replica:app --port 8001
 """

@@ -25,7 +25,7 @@ def main() -> None:
     parser.add_argument("--page", action="store_true", help=f"write {page.PAGE_NAME}")
     options = parser.parse_args()
     if sys.platform != "linux":
-        parser.error("who uses the processors is known on Linux only")
+        parser.error("this benchmark measures CPU use per process, which needs Linux")
     unknown = set(options.systems) - SYSTEMS.keys()
     if unknown:
         parser.error(f"unknown: {', '.join(unknown)}")
@@ -33,6 +33,7 @@ def main() -> None:
         options.systems or [*SYSTEMS], options.rounds, options.seconds, options.directory
     )
     print(page.section(record))
+    print(f"\nTargets: {page.missed(record['samples'])}")
     if options.page:
         page.write(record)
     if record["failures"]:

@@ -10,7 +10,7 @@ from statistics import median
 from typing import NamedTuple, TypedDict
 
 LEVELS = (1, 16, 64, 256, 1024)
-"""Operations outstanding."""
+"""Operations in flight."""
 
 LOADS = (("read", 1024), ("read", 64), *(("write", level) for level in reversed(LEVELS)))
 """In the order of a turn: a server that compiles as it goes has done much before one at a time."""
@@ -20,18 +20,18 @@ PEERS = ("etcd", "ZooKeeper", "NATS")
 FLOOR = "floor"
 
 
-def rate(operation: str, outstanding: int) -> str:
+def rate(operation: str, in flight: int) -> str:
     """Return the row with the operations per second of a load."""
     what = {"write": "durable writes/s", "read": "linearizable reads/s"}[operation]
-    return f"{what}, {outstanding:,} outstanding"
+    return f"{what}, {in flight:,} in flight"
 
 
 RATES = tuple(rate(*load) for load in reversed(LOADS))
 """Rows of which more is better; of all others, less."""
 
 ALONE = "one write at a time, p50 ms"
-CROWDED = "64 writes outstanding, p99 ms"
-CPU = "CPU of all servers per write, 256 outstanding, µs"
+CROWDED = "64 writes in flight, p99 ms"
+CPU = "CPU of all servers per write, 256 in flight, µs"
 PAUSE = "pause of writes after SIGKILL of the leader, s"
 MEMORY = "memory of the largest replica after 100,000 writes, MiB"
 RESTART = "restart of a replica with 100,000 entries, s"

@@ -59,9 +59,10 @@ def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Pat
     assert "of last year" not in text
     assert f"| {WRITES} | 10,000 | 5,000 | not measured | not measured |" in text
     assert "**NATS: not installed: nats-server.**" in text
-    assert f"0 of {len(TARGETS)} were met, 0 missed, {len(TARGETS)} not measured." in text
+    summary = page.missed(record["samples"])
+    assert summary == f"0 of {len(TARGETS)} were met, 0 missed, {len(TARGETS)} not measured."
     readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
-    assert "- 10,000 durable writes per second with 64 outstanding (etcd 5,000, " in readme
+    assert "- 10,000 durable writes per second with 64 in flight (etcd 5,000, " in readme
     assert "<svg" in (tmp_path / page.PLOT_NAME).read_text(encoding="utf-8")
     assert page.read_record(tmp_path) == record
 
