@@ -20,10 +20,10 @@ PEERS = ("etcd", "ZooKeeper", "NATS")
 FLOOR = "floor"
 
 
-def rate(operation: str, in flight: int) -> str:
+def rate(operation: str, in_flight: int) -> str:
     """Return the row with the operations per second of a load."""
     what = {"write": "durable writes/s", "read": "linearizable reads/s"}[operation]
-    return f"{what}, {in flight:,} in flight"
+    return f"{what}, {in_flight:,} in flight"
 
 
 RATES = tuple(rate(*load) for load in reversed(LOADS))
