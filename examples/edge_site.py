@@ -1,6 +1,6 @@
-"""A site loses its link: it reads on, is rebooted, writes, comes back, and hears what came of it.
+"""An edge site during an outage: it reads, reboots, writes, reconnects and uploads its writes.
 
-A cluster of three and the site run in this process, with encrypted WebSocket between them.
+A cluster of three replicas and the edge run in this process, connected by WebSocket with TLS.
 """
 
 import tempfile
@@ -17,25 +17,25 @@ from paxos.testing.processes import free_base_port
 
 
 class Link:
-    """The site's way to the cluster: a transport that can be cut."""
+    """The site's link to the cluster: a transport that can be disconnected."""
 
     schemes = ("wss",)
 
     def __init__(self, transport_for):
         self.transport_for, self.is_cut, self.channels = transport_for, False, []
 
-    async def connect(self, url, doorbell, nursery):
+    async def connect(self, url, poller, nursery):
         if self.is_cut:
             raise paxos.TransportError("the link is cut")
-        channel = await self.transport_for(url).connect(url, doorbell, nursery)
-        self.channels.append((channel, doorbell))
+        channel = await self.transport_for(url).connect(url, poller, nursery)
+        self.channels.append((channel, poller))
         return channel
 
     def cut(self):
         self.is_cut = True
-        for channel, doorbell in self.channels:
+        for channel, poller in self.channels:
             channel.close()
-            doorbell.ring(channel)
+            poller.ring(channel)
 
 
 async def main(directory: Path) -> None:
@@ -48,7 +48,7 @@ async def main(directory: Path) -> None:
         secure=True,
     )
     link = Link(transports_of(file))
-    judged, came_back = trio.open_memory_channel(10)
+    send_result, results = trio.open_memory_channel(10)
 
     def site():
         return open_edge(
@@ -56,7 +56,7 @@ async def main(directory: Path) -> None:
             directory / "site-7",
             scope=["site-7/"],
             listen="tcp://127.0.0.1:0",
-            tell=judged.send_nowait,
+            on_result=send_result.send_nowait,
             transport_for=lambda url: link,
         )
 
@@ -69,7 +69,7 @@ async def main(directory: Path) -> None:
 
         async with site() as edge:
             link.cut()
-            await config.put("site-7/codec", "av1")  # the site does not hear of it
+            await config.put("site-7/codec", "av1")  # the site misses this change
             for _ in range(3):
                 codec = await edge.client.config.get("site-7/codec", max_age=3600)
                 print(f"without a link: codec {codec.value}, at most {codec.age:.1f} s old")
@@ -82,8 +82,8 @@ async def main(directory: Path) -> None:
             await settings.put("site-7/codec", "h265")
             link.is_cut = False
             for _ in range(2):
-                write = await came_back.receive()
-                print("applied:" if write.applied else "too late:", write.wanted)
+                write = await results.receive()
+                print("applied:" if write.applied else "conflict:", write.wanted)
         for entry in await config.list("site-7/"):
             if "/.edge/" not in entry.key:
                 print("the cluster has", entry.key, entry.value)

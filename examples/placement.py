@@ -1,4 +1,4 @@
-"""The worked examples of docs/tasks.md: what each policy chooses, and that nothing is better."""
+"""Worked examples of task placement (docs/tasks.md), with a brute-force check of optimality."""
 
 from collections.abc import Sequence
 from itertools import product
@@ -61,7 +61,7 @@ def assignment() -> None:
     best = min(totals.values())
     first = min(choice for choice, total in totals.items() if total == best)
     assert (found.total, found.choice) == (best, first)
-    print(f"  the first of the best of all {len(every)}, {len(totals)} of which fit")
+    print(f"  optimal among all {len(every)} assignments, {len(totals)} of which are feasible")
 
 
 def one_task() -> None:
@@ -74,17 +74,17 @@ def one_task() -> None:
         "edge-b": Node("edge-b", "edge", price=UNIT // 8, curve=sparing, closed="draining"),
     }
     for policy, deadline in every_policy():
-        # Its input, 4 MB, is on edge-a.
+        # The task's 4 MB of input is on edge-a.
         job = Job(data="edge-a", transfer=4_000_000, policy=policy, deadline=deadline)
-        told = explain(job, nodes, now=0)
-        costs = ", ".join(f"{each.id} {decimal(each.cost)}" for each in told.candidates)
+        explanation = explain(job, nodes, now=0)
+        costs = ", ".join(f"{each.id} {decimal(each.cost)}" for each in explanation.candidates)
         name = policy + (" in 5 s:" if deadline else ":")
-        print(f"  {name:23} {told.chosen}, of {costs}")
+        print(f"  {name:23} {explanation.chosen}, of {costs}")
     for each in explain(Job(data="edge-a", transfer=4_000_000), nodes, now=0).candidates:
         wait, delay, compute, price, energy = (decimal(term) for term in each.terms)
         took = f"wait {wait}, delay {delay}, compute {compute}"
         print(f"  {each.id + ':':7} {took}, price {price}, energy {energy}")
-    print(f"  edge-b: {dict(told.refused)['edge-b']}")
+    print(f"  edge-b: {dict(explanation.refused)['edge-b']}")
 
 
 def every_policy() -> list[tuple[Policy, int]]:

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Paxos as a service: three replica processes, used from the command line, that lose their leader.
+# Paxos as a service: start three replicas, use them from the command line, and kill the leader.
 #
 #   examples/service.sh [tcp|ws] [BASE_PORT]
 #
-# Needs `paxos` on the PATH. Everything is made in a temporary directory and removed at the end.
+# Requires `paxos` on the PATH. All files go in a temporary directory, which is removed on exit.
 set -euo pipefail
 
 transport=${1:-tcp}
@@ -12,7 +12,7 @@ directory=$(mktemp -d)
 declare -A replica
 trap 'kill "${replica[@]}" 2>/dev/null || true; wait; rm -rf "$directory"' EXIT
 
-serve() { # start replica $1 and wait until it says that it answers clients
+serve() { # start replica $1 and wait for its ready line
     mkfifo "$directory/ready-$1"
     paxos serve --node "$1" >"$directory/ready-$1" 2>>"$directory/replica-$1.log" &
     replica[$1]=$!
@@ -29,17 +29,17 @@ paxos config put site-7/cam-3/fps 25
 paxos config get site-7/cam-3/fps
 paxos status
 
-# The "role" and "node" of each replica stand in one JSON object: find who leads, and kill it.
+# Find the leader in the JSON status, and kill it.
 leader=$(paxos status --json | python3 -c '
 import json, sys
 print(next(n["node"] for n in json.load(sys.stdin)["nodes"] if n["role"] == "leader"))')
 kill -9 "${replica[$leader]}"
-wait "${replica[$leader]}" 2>/dev/null || true # or bash tells of the death in its own words
+wait "${replica[$leader]}" 2>/dev/null || true # suppress bash's "Killed" message
 echo "killed replica $leader"
 
-# The others elect a leader; the client finds it. Only one of these two can win.
+# The client fails over to the new leader. Only one of these compare-and-swap writes can succeed.
 paxos config put site-7/cam-3/fps 30 --if-value 25
-paxos config put site-7/cam-3/fps 60 --if-value 25 || echo "refused: somebody was faster"
+paxos config put site-7/cam-3/fps 60 --if-value 25 || echo "rejected: the value has already changed"
 
 serve "$leader"
 paxos config get site-7/cam-3/fps

@@ -1,4 +1,4 @@
-"""One decision: three proposers with a wish each, and three acceptors, one of which is down."""
+"""Single-decree Paxos: three proposers with different values, and three acceptors (one down)."""
 
 from collections.abc import Iterator
 
@@ -18,11 +18,11 @@ VOTERS = [Voter(node, incarnation=1) for node in (1, 2, 3)]
 MAJORITY = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha=1)
 NOW = Instant(monotonic=1.0, wall=1)
 acceptors = {voter: Acceptor(Recovered(), promise_bytes_max=1000) for voter in VOTERS[:2]}
-names: dict[str, str] = {}  # what to print for a value: the wish that it holds
+names: dict[str, str] = {}  # display name of each proposed value
 
 
 def ask(question: Prepare | Accept) -> Iterator[tuple[Voter, PeerMessage]]:
-    """Put a question to each acceptor that is up: its answer leaves once its record is on disk."""
+    """Send a request to each live acceptor, and yield the responses that follow its disk write."""
     show(" ", question)
     for voter, acceptor in acceptors.items():
         if isinstance(question, Prepare):
@@ -44,7 +44,7 @@ def show(who: str, what: object) -> None:
 for node, wish in (2, "red"), (1, "green"), (3, "blue"):
     print(f"proposer {node} wishes for {wish}")
     proposer = Proposer(VOTERS[node - 1], MAJORITY, BALLOT_ZERO, DEFAULT_LIMITS, DEFAULT_TIMING)
-    highest = BALLOT_ZERO  # that it has heard of
+    highest = BALLOT_ZERO  # highest ballot that this proposer has seen
     while not proposer.start_leading(decided_through=0):  # phase 1
         (issued,) = proposer.campaign(highest, 0, {}, NOW)
         for voter, answer in ask(issued.then[0].message):
@@ -52,7 +52,7 @@ for node, wish in (2, "red"), (1, "green"), (3, "blue"):
                 highest = answer.promised
             else:
                 proposer.handle_promise(voter, answer, 0, NOW)
-    proposer.submit(1, wish.encode())  # phase 2: its own wish, unless a promise reported another
+    proposer.submit(1, wish.encode())  # phase 2: its value, unless a promise reported another
     (accept,) = proposer.propose(0, 0, NOW)
     names[str(accept.value)] = accept.value.commands.decode()
     learner = Learner(MAJORITY)

@@ -1,4 +1,4 @@
-"""Tasks that a Dask cluster runs: when one machine is too small, plug in any standard executor."""
+"""Tasks on a Dask cluster: a worker scales beyond one machine through any standard executor."""
 
 import trio
 from distributed import Client, LocalCluster
@@ -12,7 +12,7 @@ from statemachines.worker.pipelines import execute
 from statemachines.worker.worker import TaskWorker
 
 
-def count_primes(job: Job) -> bytes:  # runs in a process of the Dask cluster
+def count_primes(job: Job) -> bytes:  # runs in a Dask worker process
     limit = int(job.payload)
     sieve = bytearray(b"\1") * limit
     sieve[:2] = b"\0\0"
@@ -36,7 +36,7 @@ async def main(dask: Client) -> None:
                 worker.stop()
 
 
-if __name__ == "__main__":  # Dask starts processes, which import this file
+if __name__ == "__main__":  # Dask's worker processes import this file
     with (
         LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster,
         Client(cluster) as dask,

@@ -1,12 +1,12 @@
-"""Two cloud and two edge workers, one of which dies, as does the leader: every task has one result.
+"""Task failover: a worker and the leader are killed, and every task still has exactly one result.
 
-    python examples/task_fleet.py
+Usage: ``python examples/task_fleet.py``
 
-Everything is a process of its own: three replicas of the log, four workers, and whoever watches.
-Two thirds of the tasks stand for frames at two cameras; each is shrunk by an edge worker. The
-others are reports, made in the cloud of two frames each. In the middle one frame takes long, and
-whoever works on it is killed with SIGKILL, and so is the leader. At the end a checker goes through
-the whole history of changes.
+Three replicas, two cloud workers, two edge workers and a watcher run as separate processes. Two
+thirds of the tasks represent frames from two cameras, which the edge workers shrink. The rest are
+reports, each computed in the cloud from two frames. Halfway through, one frame is slow; its worker
+and the leader are then killed with SIGKILL. Finally, a checker validates the whole history of
+changes.
 """
 
 import json
@@ -22,10 +22,10 @@ from typing import Any
 
 PAXOS = [sys.executable, "-m", "paxos.cli"]
 WORKERS = {"cloud-1": "cloud", "cloud-2": "cloud", "edge-1": "edge", "edge-2": "edge"}
-LEASE = "2s"  # how long after its death a worker's tasks go to others
+LEASE = "2s"  # time until a dead worker's tasks are reassigned
 REPORTS = 20
 SLOW = "frame-10-left"
-# The slow one takes long the first time only: it is still at work when its worker is killed.
+# The slow task sleeps only in its first attempt, so it is still running when its worker is killed.
 PROGRAM = """sh -c '
     if [ $PAXOS_TASK_KIND-$PAXOS_TASK_ATTEMPT = slow-1 ]; then sleep 10; fi
     sleep 0.1; tr a-z A-Z; cat $PAXOS_TASK_INPUTS/* 2>/dev/null; true'"""
@@ -34,7 +34,7 @@ Change = dict[str, Any]
 
 
 def tasks() -> list[dict[str, Any]]:
-    """Two frames for the edge, and a report for the cloud that needs both; over and over."""
+    """Return the tasks: for each cloud report, two edge frames and the report that needs them."""
     made: list[dict[str, Any]] = []
     for number in range(REPORTS):
         frames = [f"frame-{number}-{camera}" for camera in ("left", "right")]
@@ -53,13 +53,13 @@ def tasks() -> list[dict[str, Any]]:
 
 
 def expected(task: dict[str, Any]) -> str:
-    """The result that the program has to come to."""
+    """Return the result that the program must produce for a task."""
     inputs = "".join(f"{frame};".upper() for frame in task.get("after", []))
     return str(task["payload"]).upper() + inputs
 
 
 class Fleet:
-    """The processes of this example; whatever still runs at the end is killed."""
+    """The processes of this example. Any that are still running on exit are killed."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         self.directory = directory
@@ -67,7 +67,7 @@ class Fleet:
         stack.callback(self.end)
         self.config = str(directory / "cluster" / "cluster.toml")
         os.environ["PAXOS_CONFIG"] = self.config
-        os.environ["TMPDIR"] = str(directory)  # a worker that is killed cannot tidy up
+        os.environ["TMPDIR"] = str(directory)  # a killed worker cannot delete its temporary files
 
     def paxos(self, *arguments: str, text: str = "") -> str:
         command = [*PAXOS, *arguments]
@@ -83,15 +83,15 @@ class Fleet:
 
     def start_replica(self, node: int) -> None:
         options = ["--config", self.config, "--node", str(node)]
-        self.tell_ready(self.start(f"replica-{node}", "serve", *options))
+        self.wait_ready(self.start(f"replica-{node}", "serve", *options))
 
     def start_worker(self, node: str) -> None:
         outbox = str(self.directory / f"outbox-{node}")
         options = ["--kind", WORKERS[node], "--capacity", "2", "--lease", LEASE]
         options += ["--outbox", outbox, "--exec", PROGRAM]
-        self.tell_ready(self.start(node, "worker", "--node", node, *options))
+        self.wait_ready(self.start(node, "worker", "--node", node, *options))
 
-    def tell_ready(self, process: subprocess.Popen[bytes]) -> None:
+    def wait_ready(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdout is not None
         print(" ", process.stdout.readline().decode().strip())
 
@@ -104,12 +104,12 @@ class Fleet:
         for process in self.running.values():
             process.kill()
         for process in self.running.values():
-            with process:  # waits for it, and closes the pipe
+            with process:  # waits for the process and closes its pipe
                 pass
 
 
 def free_base_port() -> int:
-    """The first of three neighbouring ports on which nothing listens now."""
+    """Return the first of three consecutive free ports."""
     for base in range(20_000 + os.getpid() % 9_000, 29_997):
         try:
             for port in range(base, base + 3):
@@ -122,7 +122,7 @@ def free_base_port() -> int:
 
 
 def changes(fleet: Fleet) -> Iterator[Change]:
-    """Every change from the first on: `paxos task watch` goes on over the loss of a replica."""
+    """Yield every change from revision 1. ``paxos task watch`` fails over if a replica dies."""
     watch = fleet.start("watch", "task", "watch", "--from-revision", "1", "--json")
     assert watch.stdout is not None
     for line in watch.stdout:
@@ -131,7 +131,7 @@ def changes(fleet: Fleet) -> Iterator[Change]:
 
 
 def run(fleet: Fleet, document: str) -> list[Change]:
-    """Submit all tasks, kill two processes in the middle, and return the history to the end."""
+    """Submit all tasks, kill a worker and the leader halfway, and return the complete history."""
     print(fleet.paxos("task", "submit", "--batch", "-", text=document).strip())
     total, done, killed = len(tasks()), 0, ""
     history = []
@@ -141,7 +141,7 @@ def run(fleet: Fleet, document: str) -> list[Change]:
             continue
         done += change["state"] == "done"
         if change["id"] == SLOW and change["state"] == "claimed" and not killed:
-            killed = change["node"]  # it has just begun this task
+            killed = change["node"]  # this worker has just claimed the slow task
             print(f"in the middle, with {done} of {total} tasks done:")
             fleet.kill(killed)
             status = json.loads(fleet.paxos("status", "--json"))
@@ -149,16 +149,16 @@ def run(fleet: Fleet, document: str) -> list[Change]:
             fleet.kill(f"replica-{leader}")
         if done == total:
             break
-    print(f"all {total} tasks are done; what {killed} had was done by others")
+    print(f"all {total} tasks are done; other workers took over the tasks of {killed}")
     return history
 
 
 def check(history: list[Change]) -> list[str]:
-    """Return what is wrong with a history: nothing, if every task was done exactly once."""
+    """Return the violations in a history; empty if every task was completed exactly once."""
     wrong = []
     revisions = [change["revision"] for change in history]
     if revisions != sorted(set(revisions)):
-        wrong.append("a change was told twice, or out of order")
+        wrong.append("a change was reported twice, or out of order")
     for name in [task["id"] for task in tasks()]:
         mine = [change for change in history if change.get("id") == name]
         tokens = [change["token"] for change in mine if change["state"] == "claimed"]
@@ -186,7 +186,7 @@ def main() -> None:
         document = json.dumps(tasks())
         history = run(fleet, document)
 
-        # To submit the same tasks again changes nothing; waiting for them gives their results.
+        # Submission is idempotent, so submitting again with --wait only fetches the results.
         again = fleet.paxos("task", "submit", "--batch", "-", "--wait", "--json", text=document)
         results = {task["id"]: task["result"] for task in map(json.loads, again.splitlines()[1:])}
         wrong = check(history)

@@ -10,7 +10,7 @@ from statemachines.worker.handlers import Handler, Work
 from statemachines.worker.pipelines import DataReference, Step, edge_to_cloud, execute_pipeline
 from statemachines.worker.worker import TaskWorker
 
-stores = {"edge-1": {"frame": bytes(range(256)) * 100}, "cloud-1": {}}  # each node's own disk
+stores = {"edge-1": {"frame": bytes(range(256)) * 100}, "cloud-1": {}}  # each node's local disk
 
 
 def handlers(node: str) -> dict[str, Handler]:
@@ -20,8 +20,8 @@ def handlers(node: str) -> dict[str, Handler]:
 
     async def fetch(work: Work) -> bytes:
         (left,) = map(DataReference.decode, work.job.inputs.values())
-        data = stores[left.node][left.name]  # over HTTP, S3, rsync: your choice
-        left.check(data)  # complete and unchanged
+        data = stores[left.node][left.name]  # in practice: HTTP, S3 or rsync
+        left.check(data)  # verifies length and digest
         stores[node]["fetched"] = data
         return DataReference.of(node, "fetched", data).encode()
 

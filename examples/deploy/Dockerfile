@@ -1,4 +1,4 @@
-# One replica, and the command line. Build it in the root of the source:
+# Image with one replica and the paxos command. Build it from the repository root:
 #
 #   docker build -t multipaxos -f examples/deploy/Dockerfile .
 FROM python:3.13-slim AS build

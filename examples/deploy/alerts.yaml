@@ -1,4 +1,4 @@
-# Alert rules for Prometheus, whose job for the replicas is called "paxos". One job, one cluster.
+# Prometheus alert rules. They expect one scrape job per cluster, here named "paxos".
 groups:
   - name: paxos
     rules:
@@ -7,83 +7,83 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer. Start it, or replace it if its data is lost."
+          summary: "{{ $labels.instance }} is unreachable. Start it, or replace it if its data is lost."
       - alert: PaxosNoLeader
         expr: max by (job) (paxos_has_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "No replica knows of a leader, so writes wait. Start enough replicas for a quorum."
+          summary: "The cluster has no leader, so writes are blocked. Start enough replicas to form a quorum."
       - alert: PaxosElectionsOften
         expr: changes(paxos_promised_round[15m]) > 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} saw many elections. Look at sync times, CPU and network."
+          summary: "{{ $labels.instance }} is seeing frequent elections. Check fsync latency, CPU and network."
       - alert: PaxosVoterMissing
         expr: paxos_voters_connected < paxos_voters
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} lacks a voter. Start it, or replace it before the next one fails."
+          summary: "{{ $labels.instance }} is not connected to all voters. Start or replace the missing voter before another one fails."
       - alert: PaxosReplicaBehind
         expr: max by (job) (paxos_decided_slot) - on (job) group_right () paxos_applied_slot > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value }} slots behind, and does not catch up."
+          summary: "{{ $labels.instance }} has a replication lag of {{ $value }} slots. Check its CPU, disk and network."
       - alert: PaxosSyncsSlow
         expr: rate(paxos_sync_seconds_total[5m]) / rate(paxos_syncs_total[5m]) > 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A durable write takes {{ $labels.instance }} {{ $value }} s on average. Its disk is too slow."
+          summary: "Average fsync latency on {{ $labels.instance }} is {{ $value }} s. Its disk is too slow."
       - alert: PaxosDiskFull
         expr: paxos_disk_full == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has no room for votes. Make room, and it continues by itself."
+          summary: "The disk of {{ $labels.instance }} is full, so the replica cannot vote. Free some space; it resumes automatically."
       - alert: PaxosDiskFillsUp
         expr: predict_linear(paxos_disk_free_bytes[6h], 86400) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day."
+          summary: "The disk of {{ $labels.instance }} is predicted to be full within a day."
       - alert: PaxosQuotaNearlyFull
         expr: max by (job, machine) (paxos_state_bytes / paxos_state_quota_bytes) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.machine }} uses over 80 % of its quota. Delete data, or raise it with `paxos quota`."
+          summary: "{{ $labels.machine }} uses over 80% of its quota. Delete data, or raise the quota with `paxos quota`."
       - alert: PaxosQuotaExceeded
         expr: max by (job, machine) (paxos_state_bytes / paxos_state_quota_bytes) >= 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.machine }} refuses new data. Delete data, or raise its quota with `paxos quota`."
+          summary: "{{ $labels.machine }} has reached its quota and rejects new data. Delete data, or raise the quota with `paxos quota`."
       - alert: PaxosStatesDiffer
         expr: paxos_differing_nodes > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} and others gave other results to the same commands."
+          summary: "{{ $labels.instance }} has diverged from its peers: the same commands produced different results."
       - alert: PaxosDataDamaged
         expr: paxos_damaged_places > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has damaged data, and its peers have not mended it yet."
+          summary: "{{ $labels.instance }} has corrupt data that has not yet been repaired from its peers."
       - alert: PaxosSnapshotsFail
         expr: paxos_snapshot_failed == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} takes no snapshots, so its log grows. `paxos status` says why."
+          summary: "Snapshots are failing on {{ $labels.instance }}, so its log keeps growing. Run `paxos status` to see the cause."
       - alert: PaxosCertificateEnds
         expr: paxos_certificate_end_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends within 30 days. Run `paxos cert renew`."
+          summary: "The certificate of {{ $labels.instance }} expires within 30 days. Run `paxos cert renew`."
       - alert: PaxosOverload
         expr: paxos_pending_bytes > 32 * 1024 * 1024
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} queues {{ $value }} bytes, half of what makes it refuse commands."
+          summary: "{{ $labels.instance }} has {{ $value }} bytes of commands queued, over half of the default limit at which it rejects commands."

@@ -1,4 +1,4 @@
-# Three replicas on one machine, in containers. In this directory:
+# Three replicas in containers on one machine. Run these commands in this directory:
 #
 #   docker compose up --build --detach
 #   docker compose run --rm client config put site-7/cam-3/fps 25
@@ -22,7 +22,7 @@ x-replica: &replica
     start_period: 60s
 
 services:
-  # Founds the cluster, the first time.
+  # Bootstraps the cluster on the first run.
   found:
     image: multipaxos
     build:
@@ -57,7 +57,7 @@ services:
     command: [start.sh, /founding/cluster/machine-3.tgz]
     volumes: ["founding:/founding", "data-3:/data"]
 
-  # For `docker compose run`; `up` does not start it.
+  # The paxos command, for `docker compose run`. `docker compose up` does not start this service.
   client:
     image: multipaxos
     profiles: [client]

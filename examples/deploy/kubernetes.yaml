@@ -1,4 +1,4 @@
-# Three replicas in Kubernetes. Found the cluster first, and give each pod its archive:
+# Three replicas in Kubernetes. Bootstrap the cluster first, and give each pod its archive:
 #
 #   paxos init ./founding --host paxos-0.paxos --host paxos-1.paxos --host paxos-2.paxos \
 #     --http 0.0.0.0:9101
@@ -9,8 +9,8 @@
 #   kubectl rollout status statefulset/paxos
 #   kubectl delete secret paxos-founding
 #
-# The last line matters: a pod whose volume was lost must not begin again from its archive.
-# For mutual TLS add --secure to `paxos init`; the --url below then listens with TLS.
+# Do not skip the last command: a pod that loses its volume must not restart from its archive.
+# For mutual TLS, add --secure to `paxos init`; the --url below then listens with TLS.
 apiVersion: v1
 kind: Service
 metadata:
@@ -40,7 +40,7 @@ metadata:
 spec:
   serviceName: paxos
   replicas: 3
-  podManagementPolicy: Parallel # none is ready before a majority runs
+  podManagementPolicy: Parallel # no pod becomes ready until a majority is running
   selector:
     matchLabels: {app: paxos}
   template:
@@ -72,7 +72,7 @@ spec:
           ports:
             - {name: paxos, containerPort: 7001}
             - {name: http, containerPort: 9101}
-          # Its pages are there once it has read its log: up to 30 minutes here.
+          # The HTTP endpoints start after the replica has read its log. Allow up to 30 minutes.
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 5

@@ -1,4 +1,4 @@
-# What Prometheus needs for one cluster: its replicas as one job, and the rules beside this file.
+# Prometheus configuration for one cluster: one job for all its replicas, plus the alert rules.
 scrape_configs:
   - job_name: paxos
     static_configs:

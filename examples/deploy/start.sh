@@ -1,11 +1,11 @@
 #!/bin/sh
-# Start the replica whose data is in $PAXOS_DATA (/data if it is not set).
+# Start the replica whose data is in $PAXOS_DATA (default: /data).
 #
-#   start.sh ARCHIVE [OPTION...]    options are those of `paxos serve`
+#   start.sh ARCHIVE [OPTION...]    options are passed to `paxos serve`
 #
-# The first time, its data comes from the archive that its machine got. Never put an archive back
-# once its replica has run: a replica that lost its data has forgotten its votes, and needs a new
-# one in its place (paxos member replace).
+# On the first start, the data is unpacked from ARCHIVE. Never reuse an archive after its replica has
+# run. A replica that lost its data has also lost its votes, and must be replaced with a new node
+# (paxos member replace).
 set -eu
 
 data=${PAXOS_DATA:-/data}
@@ -16,14 +16,14 @@ if [ ! -e "$data/cluster.toml" ]; then
         echo "$data holds no replica, and there is no $archive" >&2
         exit 2
     fi
-    # The file last: with it, the directory is whole. And a power failure after the first vote must
-    # not empty it.
+    # Unpack cluster.toml last, because it marks the directory as complete. Sync, so that a power
+    # failure after the first vote cannot lose the unpacked files.
     tar xzf "$archive" -C "$data" --exclude cluster.toml
     sync
     tar xzf "$archive" -C "$data" cluster.toml
     sync
-    # Else a replica whose volume is lost would begin from it again, without its votes.
-    rm -f "$archive" 2>/dev/null || echo "$archive cannot be deleted from here: take it away" >&2
+    # Delete the archive, or a replica that loses its volume would restart from it without its votes.
+    rm -f "$archive" 2>/dev/null || echo "cannot delete $archive: remove it manually" >&2
     sync
 fi
 directory=$(echo "$data"/node-*)

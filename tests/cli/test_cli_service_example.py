@@ -49,7 +49,7 @@ def test_service_example_over_each_transport_runs_and_cleans_up(
     assert sum(f"{transport}://127.0.0.1" in line and "leader" in line for line in told) == 1
     assert told.count("25") == 1
     assert told.count("30") == 1
-    assert "refused: somebody was faster" in told
+    assert "rejected: the value has already changed" in told
     assert [line.split()[-1] for line in told[-2:]] == ["25", "30"]
     assert list((tmp_path / "temporary").iterdir()) == []
     assert list((tmp_path / "empty").iterdir()) == []

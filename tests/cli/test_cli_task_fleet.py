@@ -86,8 +86,8 @@ def test_checker_of_the_fleet_takes_a_history_in_which_a_worker_was_lost(
         (lambda told: told[4].update(token=told[1]["token"]), "was completed by token"),
         (lambda told: told[3].update(token=told[1]["token"]), "was completed by token"),
         (lambda told: told.insert(5, told[2] | {"revision": 4.5}), "was ready after it was done"),
-        (lambda told: told.insert(5, told[4]), "told twice, or out of order"),
-        (lambda told: told.reverse(), "told twice, or out of order"),
+        (lambda told: told.insert(5, told[4]), "reported twice, or out of order"),
+        (lambda told: told.reverse(), "reported twice, or out of order"),
     ],
 )
 def test_checker_of_the_fleet_finds_each_broken_promise(
