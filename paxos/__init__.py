@@ -1,11 +1,13 @@
-"""Multi-Paxos: bring a state machine, get a replicated one.
+"""Replicated state machines with Multi-Paxos.
+
+Example::
 
     async with paxos.open_node("cluster.toml", 1, machines={"counter": Counter()}):
         async with paxos.open_client("cluster.toml") as client:
             done = await client.submit("counter", b"+1")
 
-Everything listed in ``__all__`` is public. Names are loaded when they are first used, so that
-``paxos.core`` can be imported without trio, msgpack or a socket.
+The names in ``__all__`` are public. They are imported on first use, so that importing
+``paxos.core`` does not load trio, msgpack or any networking code.
 """
 
 from __future__ import annotations
@@ -90,7 +92,7 @@ _HOME = {
     "open_node": "paxos.embedding",
     "serve": "paxos.service",
 }
-"""Where each public name is defined."""
+"""The module from which each public name is imported."""
 
 _MODULES = {"blocking": "paxos.blocking", "typed": "statemachines.typed"}
 """Public names that are modules."""

@@ -1,10 +1,12 @@
-"""The client for programs without an event loop: scripts, threads, a REPL, workers that fork.
+"""The blocking API, for scripts, threads, the REPL and forking servers.
+
+Example::
 
     with paxos.blocking.open_client("cluster.toml") as client:
         client.config.put("site-7/fps", 25)
 
-Owns how a thread waits for the client, which runs in a thread of its own. It guards that nobody
-waits for ever: a forked process connects anew, and a program that forgot to close its client ends.
+The client runs in a background thread. A forked child reconnects automatically, and an unclosed
+client does not keep the program from exiting.
 """
 
 from __future__ import annotations
@@ -34,20 +36,20 @@ def open_client(
     watch_silence: float | None = None,
     near: str | NodeId | None = None,
 ) -> Client:
-    """Open a client of a cluster: as the value of ``with``, or until ``close``.
+    """Open a blocking client. Use the result in ``with``, or call its ``close``.
 
-    Any number of threads may use it. In a process that is forked from this one it connects anew.
+    The client is thread-safe. In a forked child, it reconnects automatically.
 
     Args:
-        target: A cluster file or its path, or the URLs of replicas (the first is tried first).
-        cluster: The cluster's id, where ``target`` does not say it; empty for any.
-        timeout: How long a request may take, in seconds, unless it says otherwise.
+        target: A cluster file, its path, or replica URLs. The first URL is tried first.
+        cluster: The expected cluster ID, if ``target`` has none. Empty accepts any cluster.
+        timeout: The default request timeout, in seconds.
         watch_silence: See ``paxos.open_client``.
         near: See ``paxos.open_client``.
 
     Raises:
-        ConfigurationInvalid: The cluster file cannot be used.
-        TransportError: A URL makes no sense.
+        ConfigurationInvalid: The cluster file is invalid.
+        TransportError: A URL is invalid.
     """
     opening = partial(
         service.open_client,
@@ -66,18 +68,18 @@ def open_local(
     *,
     timeout: float = service.TIMEOUT_S,
 ) -> Client:
-    """Run a whole cluster in this process and its memory, and return a client of it.
+    """Run an in-memory cluster in this process, and return a blocking client for it.
 
-    For tests, and to try a state machine out. A process that is forked from this one has no part in
-    it: there, every call is a RuntimeError.
+    This is meant for tests and experiments. The cluster is not available in a forked child, where
+    every call raises ``RuntimeError``.
 
     Args:
-        machines: What makes each node's own state machine, by name: a class, for instance.
-        replicas: How many nodes.
-        timeout: How long a request may take, in seconds, unless it says otherwise.
+        machines: State machine factories, such as classes, by name. Each is called once per node.
+        replicas: The number of nodes.
+        timeout: The default request timeout, in seconds.
 
     Raises:
-        MachineInvalid: As ``paxos.open_local``.
+        MachineInvalid: As for ``paxos.open_local``.
     """
     return Client(partial(service.open_local, machines, replicas, timeout=timeout), reopens=False)
 
@@ -89,7 +91,11 @@ def open_node(
     machines: Mapping[str, StateMachine] | None = None,
     url: str | None = None,
 ) -> BlockingNode:
-    """Run a node in a thread of its own; see ``paxos.embedding.open_blocking``."""
-    from paxos import embedding  # only programs with a node need it
+    """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
+
+    The arguments and errors are those of ``paxos.open_node``. If the node fails, every later call
+    on it raises the error, and so does leaving the ``with`` block.
+    """
+    from paxos import embedding  # lazy: programs with only a client do not need it
 
     return embedding.open_blocking(cluster, node, machines=machines, url=url)

@@ -1,4 +1,4 @@
-"""Readings of this machine's clocks that trio does not give."""
+"""System clocks that account for suspend, which trio's clock does not."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _COUNTING_SLEEP = (
     ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC"),  # Linux
     ("CLOCK_MONOTONIC_RAW", "CLOCK_UPTIME_RAW"),  # macOS
 )
-"""Clocks that run while the machine sleeps, each with its like that stands still."""
+"""Pairs of clocks: the first includes time in suspend, and the second does not."""
 
 
 def _sleep_clocks() -> tuple[int, int] | None:
@@ -23,10 +23,11 @@ _CLOCKS = _sleep_clocks()
 
 
 def read_slept_us() -> int:
-    """Return how long this machine has slept, in microseconds, from some fixed number on.
+    """Return the time that this machine has spent suspended, in microseconds, plus a constant.
 
-    Trio's clock stands still meanwhile, so that no deadline passes unheard; what is measured for
-    others goes on. Where there is no telling them apart, trio's clock runs on, and this is 0.
+    Trio's clock stops during suspend, so timeouts do not expire then, but staleness must keep
+    growing. On platforms without both clocks, trio's clock is assumed to keep running, and this
+    returns 0.
     """
     if _CLOCKS is None:
         return 0
@@ -35,8 +36,8 @@ def read_slept_us() -> int:
 
 
 def read_elapsed_s() -> float:
-    """Return seconds since some fixed moment, those that this machine slept included.
+    """Return a monotonic time in seconds that includes system suspend.
 
-    The same in every thread, and in no event loop's time.
+    The value is consistent across threads, and independent of any event loop's clock.
     """
     return time.monotonic() if _CLOCKS is None else time.clock_gettime(_CLOCKS[0])

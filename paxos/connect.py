@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 
 
 TIMEOUT_S = 10.0
-"""How long a request may take: several elections, so that a dying leader is outlived."""
+"""The default request timeout. It spans several elections, so that requests survive a failover."""
 
 
 TransportFor = Callable[[str], Transport]
 
 Target = ClusterFile | str | os.PathLike[str] | Sequence[str]
-"""A cluster file or its path, or the URLs of replicas."""
+"""A cluster file, its path, or replica URLs."""
 
 
 # --- clients ------------------------------------------------------------------------------------
@@ -53,34 +53,35 @@ async def open_client(
     target: Target,
     *,
     cluster: str = "",
-    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - of each request, not of this call
+    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - applies to each request, not to this call
     watch_silence: float | None = None,
     near: str | NodeId | None = None,
     transport_for: TransportFor = transports.transport_for,
     rng: Random | None = None,
 ) -> AsyncIterator[trio_client.Client]:
-    """Run a client of a cluster inside the context.
+    """Open a client of a cluster for the duration of the context.
 
-    It connects when there is something to ask, finds the leader, and retries safely. Any number
-    of tasks may use it; those that submit at once share a frame.
+    The client connects on the first request, finds the leader, and fails over and retries without
+    applying a command twice. Any number of tasks can share it, and concurrent requests are batched.
 
-    In an asyncio program the same: the client then runs in a thread of its own.
+    This works in trio and asyncio. In asyncio, the client runs in a background thread.
 
     Args:
-        target: A cluster file or its path, or the URLs of replicas (the first is tried first).
-        cluster: The cluster's id, where ``target`` does not say it; empty for any.
-        timeout: How long a request may take, in seconds, unless it says otherwise.
-        watch_silence: A watch whose replica gives no sign of life for so many seconds moves to
-            another; 5 if None. More than what a slow disk may hold a replica up.
-        near: The replica whose own state answers reads and watches while it can be reached, by its
-            URL or, with a cluster file, by its id: that of the caller's own site. Without it the
-            leader answers linearizable reads.
-        transport_for: Finds the transport for a URL.
-        rng: The only source of chance; drawn from the operating system if None.
+        target: A cluster file, its path, or replica URLs. The first URL is tried first.
+        cluster: The expected cluster ID, if ``target`` has none. Empty accepts any cluster.
+        timeout: The default request timeout, in seconds.
+        watch_silence: The idle timeout of watches, in seconds; 5 if None. A watch moves to another
+            replica if its replica is unresponsive for this long. Set it above the longest stall
+            that a slow disk can cause.
+        near: Enables follower reads. This replica, typically at the caller's site, serves reads and
+            watches while it is reachable. Pass its URL or, with a cluster file, its node ID. By
+            default, the leader serves linearizable reads.
+        transport_for: Returns the transport for a URL.
+        rng: The only source of randomness. None uses a generator seeded by the operating system.
 
     Raises:
-        ConfigurationInvalid: The cluster file cannot be used.
-        TransportError: A URL makes no sense.
+        ConfigurationInvalid: The cluster file is invalid.
+        TransportError: A URL is invalid.
     """
     check_seconds(timeout, "timeout")
     if not in_trio():
@@ -121,15 +122,15 @@ async def open_client(
 def transports_for(
     target: ClusterFile | Sequence[str], given: TransportFor, node: NodeId | None = None
 ) -> TransportFor:
-    """Return what finds transports as a cluster file says: with its certificate and its proxy.
+    """Return a transport factory that uses the cluster file's TLS certificate and proxy.
 
     If the file requires TLS, or all URLs use it, the transports never fall back to plaintext.
 
     Args:
-        target: The file, or URLs.
-        given: What the caller said. Unless that is the default, it stands; and so does a
-            certificate that ``transports.show`` was told.
-        node: Which node shows its certificate; None for a client.
+        target: The cluster file, or URLs.
+        given: The caller's factory. A custom factory takes precedence over the file's settings, and
+            so does a certificate that was set with ``transports.show``.
+        node: The node whose certificate is presented. None selects the client certificate.
     """
     is_default = given is transports.transport_for
     if not isinstance(target, ClusterFile):
@@ -154,7 +155,7 @@ def _transports_of_file(target: ClusterFile, node: NodeId | None) -> TransportFo
 
 
 def _url_of(near: str | NodeId | None, target: Target) -> str | None:
-    """Return where a replica listens."""
+    """Resolve ``near``, which is a URL or a node ID, to a URL."""
     if near is None or isinstance(near, str):
         return near
     if not isinstance(target, ClusterFile):
@@ -183,11 +184,11 @@ def in_asyncio(
 
 
 def for_threads(target: Target) -> Target:
-    """Return ``target`` for a client in a thread of its own, its file read now.
+    """Load and validate ``target`` for a client that will run in a background thread.
 
     Raises:
-        ConfigurationInvalid: The cluster file cannot be used.
-        TransportError: The cluster is in the memory of one trio run, which others cannot reach.
+        ConfigurationInvalid: The cluster file is invalid.
+        TransportError: The cluster uses ``memory://`` URLs, which work within one trio run only.
     """
     target = read_target(target)
     for url in _resolve(target)[0]:
@@ -203,28 +204,28 @@ async def node_status(
     url: str,
     *,
     cluster: str = "",
-    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - ends in an error that says what was tried
+    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - a timeout raises a descriptive error
     transport_for: TransportFor = transports.transport_for,
 ) -> dict[str, Any]:
-    """Ask the node at ``url`` about itself.
+    """Fetch the status of the node at ``url``.
 
     Args:
-        url: Where it listens.
-        cluster: The cluster's id it must belong to; empty for any.
-        timeout: How long it may take, in seconds.
-        transport_for: Finds the transport for a URL.
+        url: The node's URL.
+        cluster: The expected cluster ID. Empty accepts any cluster.
+        timeout: The timeout in seconds.
+        transport_for: Returns the transport for a URL.
 
     Returns:
-        The fields that ``paxos status`` shows of a node, and more.
+        The node's status document, which includes the fields that ``paxos status`` shows.
 
     Raises:
-        NoReplicaReachable: There was no answer; ``reason`` says why.
+        NoReplicaReachable: The node did not respond. See the exception's ``reason``.
     """
     return await survey.node_status(url, transport_for, cluster=cluster, timeout_s=timeout)
 
 
 def read_target(target: Target) -> ClusterFile | Sequence[str]:
-    """Return the cluster file, read, or the URLs: what a caller may give as text or path."""
+    """Load ``target`` if it is a path, or split it if it is a comma-separated list of URLs."""
     if isinstance(target, str) and "://" in target:
         return [url.strip() for url in target.split(",")]
     if isinstance(target, str | os.PathLike):
@@ -235,7 +236,7 @@ def read_target(target: Target) -> ClusterFile | Sequence[str]:
 def _resolve(
     target: ClusterFile | Sequence[str],
 ) -> tuple[tuple[str, ...], str, ClientOptions]:
-    """Return the URLs, the cluster's id (empty if it is not known), and the client's bounds."""
+    """Return the URLs, the cluster ID (empty if unknown) and the client options."""
     if not isinstance(target, ClusterFile):
         return tuple(target), "", trio_client.DEFAULT_OPTIONS
     limits = target.limits
@@ -244,13 +245,13 @@ def _resolve(
         bounds,
         command_bytes_max=limits.command_bytes_max,
         submission_bytes_max=min(bounds.submission_bytes_max, limits.submission_bytes_max // 2),
-        # Below the replicas' bound, so that they never have to refuse.
+        # Stay below the replicas' limit, so that they never have to refuse a request.
         window_max=min(bounds.window_max, max(1, limits.session_requests_max * 4 // 5)),
     )
     return tuple(target.urls.values()), target.cluster, options
 
 
-# --- one request of an administrator ------------------------------------------------------------
+# --- single administrative requests -------------------------------------------------------------
 
 
 async def reconfigure(
@@ -258,10 +259,10 @@ async def reconfigure(
     configuration: Configuration,
     *,
     cluster: str = "",
-    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - ends in an outcome
+    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - a timeout raises a descriptive error
     transport_for: TransportFor = transports.transport_for,
 ) -> admin.AdminDone:
-    """Do what ``Client.reconfigure`` does, with a client as ``open_client`` makes it."""
+    """Open a temporary client and call ``Client.reconfigure``."""
     async with open_client(target, cluster=cluster, transport_for=transport_for) as client:
         return await client.reconfigure(configuration, timeout=timeout)
 
@@ -271,10 +272,10 @@ async def transfer_leader(
     to: NodeId = 0,
     *,
     cluster: str = "",
-    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - ends in an outcome
+    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - a timeout raises a descriptive error
     transport_for: TransportFor = transports.transport_for,
 ) -> admin.AdminDone:
-    """Do what ``Client.transfer_leader`` does, with a client as ``open_client`` makes it."""
+    """Open a temporary client and call ``Client.transfer_leader``."""
     async with open_client(target, cluster=cluster, transport_for=transport_for) as client:
         return await client.transfer_leader(to, timeout=timeout)
 
@@ -283,10 +284,10 @@ async def take_snapshot(
     url: str,
     *,
     cluster: str = "",
-    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - ends in an outcome
+    timeout: float = ADMIN_TIMEOUT_S,  # noqa: ASYNC109 - a timeout raises a descriptive error
     transport_for: TransportFor = transports.transport_for,
 ) -> SnapshotName:
-    """Have the node at ``url`` take a snapshot; see ``Client.take_snapshot``."""
+    """Make the node at ``url`` take a snapshot; see ``Client.take_snapshot``."""
     return await admin.take_snapshot(url, transport_for, cluster=cluster, timeout=timeout)
 
 
@@ -296,7 +297,7 @@ async def fetch_snapshot(
     write: Callable[[bytes], object],
     *,
     cluster: str = "",
-    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - of silence, not of the whole
+    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - an idle timeout, not a total
     transport_for: TransportFor = transports.transport_for,
 ) -> None:
     """Download a snapshot from the node at ``url``, and pass each chunk to ``write``."""

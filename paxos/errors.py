@@ -1,7 +1,7 @@
-"""How a request can end badly, each in a class of its own: failed, refused, or unknown.
+"""Request errors, in three categories that callers must handle differently.
 
-Whoever handles one must be able to tell them apart: what failed was applied, what was refused was
-not and never will be, and of what is unknown nobody can say.
+A *failed* command was applied, and the state machine rejected it. A *refused* command was not
+applied and never will be. A command with an *unknown* outcome may or may not be applied.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ RESULT_TOO_LARGE = "result too large to send: "
 
 
 class RequestFailed(CommandFailed):
-    """The command was applied, at ``slot``, and the state machine refused it; a final answer.
+    """The state machine processed the request and rejected it. This result is final.
 
     Attributes:
-        reason: What the state machine said.
-        slot: Where it happened; for a read, what the read reflects.
+        reason: The state machine's error message.
+        slot: The slot in which the command was applied, or that the read reflects.
     """
 
     def __init__(self, reason: str, slot: Slot) -> None:
@@ -29,9 +29,9 @@ class RequestFailed(CommandFailed):
 
 
 class RequestForbidden(RequestFailed):
-    """The cluster has rights, and they do not allow this: nothing was changed, or shown.
+    """The cluster's ACL denies the request. Nothing was changed or disclosed.
 
-    ``reason`` says who lacks which right, and the command that would grant it.
+    ``reason`` names the identity, the missing permission, and the command that grants it.
     """
 
 
@@ -43,7 +43,7 @@ class ResultTooLarge(RequestFailed):
 
 
 class RequestRefused(PaxosError):
-    """The request had no effect and will have none; ``reason`` says why. It may be made again."""
+    """The request had no effect and never will, so it is safe to retry. See ``reason``."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -51,17 +51,19 @@ class RequestRefused(PaxosError):
 
 
 class NoReplicaReachable(RequestRefused):
-    """Refused because no replica could be reached until the deadline."""
+    """The request was refused because no replica was reachable before the timeout."""
 
 
 class OutcomeUnknown(PaxosError):
-    """The command may have been applied, or may be later, or never: **this is not a failure**.
+    """The command may have been applied, or may be applied later: **this is not a failure**.
 
-    Do not simply repeat the command: it could then be applied twice. Read what it would have
-    changed, or make commands that are safe to repeat. ``reason`` says what was lost.
+    Do not retry blindly, because the command could be applied twice. Read the state that it would
+    have changed, or make your commands idempotent.
 
-    ``request`` names the command, as in 17.42: ``client.explain`` and ``paxos explain`` say what
-    became of it. It is empty where the cluster has no name for what was asked.
+    Attributes:
+        reason: Why the outcome is unknown.
+        request: The request ID, such as ``17.42``. Pass it to ``client.explain`` or ``paxos
+            explain`` to look up the outcome. It is empty if the request has no ID.
     """
 
     def __init__(self, reason: str, request: str = "") -> None:

@@ -1,7 +1,7 @@
-"""What an error looks like to whoever opened a node or client: plain, if it is one.
+"""Unwrapping of single-exception groups at the library's API boundary.
 
-Nurseries put every error in a group. A caller who writes ``except StorageFailed`` must see it, so
-a group that holds exactly one error is replaced by that error at the border of the library.
+Trio nurseries wrap every exception in a group, which ``except StorageFailed`` would not catch. A
+group that contains exactly one exception is therefore replaced by that exception.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def plain_errors() -> Iterator[None]:
         try:
             raise error
         finally:
-            # Raising here must not make the group look like the reason.
+            # Re-raising must not make the group appear as the exception's context.
             error.__cause__, error.__context__ = cause, context
             error.__suppress_context__ = hidden
 

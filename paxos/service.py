@@ -1,7 +1,7 @@
-"""The composition root: puts a node or a client together from a cluster file.
+"""The composition root, which assembles and runs a node from a cluster file.
 
-The only module of the library that chooses: which transport for a URL, which storage, which class
-for a state machine. Everything it puts together gets its parts as arguments and chooses nothing.
+It selects the transports, the storage and the state machine classes. The components receive these
+dependencies as arguments.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ __all__ = [
 
 
 GC_THRESHOLDS = (50_000, 20, 100)
-"""Collections of a serving process: its garbage is freed by reference counts nearly always."""
+"""Garbage collector thresholds for ``serve``. Reference counting frees almost all its garbage."""
 
 
 # --- nodes --------------------------------------------------------------------------------------
@@ -97,30 +97,31 @@ async def open_node(
     url: str | None = None,
     prepare: Callable[[node_runtime.Node], None] = lambda _: None,
 ) -> AsyncIterator[node_runtime.Node]:
-    """Run node ``node`` of a cluster inside the context, in this process.
+    """Run a node in this process for the duration of the context.
 
-    When the body begins, the node has recovered from its log and answers. Leaving the context
-    stops it and closes everything; nothing that was acknowledged is lost, then or in a crash.
+    On entry, the node has recovered from its write-ahead log and accepts requests. On exit, it
+    stops and releases its resources. Acknowledged commands survive both a normal exit and a crash.
 
     Args:
-        cluster: The cluster file, or its path.
-        node: Which of its nodes.
-        machines: The state machines by name, fresh ones: the log is applied to them. If None,
-            they are made from the file's ``module:Class``.
-        storage: The node's log instead of what the file says. Closed at the end.
-        transport_for: Finds the transport for a URL.
-        rng: The only source of chance; drawn from the operating system if None.
-        wall_clock_us: The time of day, in microseconds since 1970; this machine's if None.
-        url: Where the node listens instead of what the file says: a founding node's address stays
-            in the file for ever. On a secure cluster, ``tcp://`` and ``ws://`` use TLS too.
-        prepare: Called with the node before it listens.
+        cluster: The cluster file or its path.
+        node: The ID of the node to run.
+        machines: State machines by name. They must be new instances, because the log is replayed
+            into them. None creates them from the ``module:Class`` entries in the cluster file.
+        storage: Overrides the storage in the cluster file. It is closed on exit.
+        transport_for: Returns the transport for a URL.
+        rng: The only source of randomness. None uses a generator seeded by the operating system.
+        wall_clock_us: Returns the Unix time in microseconds. None uses the system clock.
+        url: Overrides the listen address. This is useful because the address of an initial member
+            never changes in the cluster file. In a secure cluster, ``tcp://`` and ``ws://`` also
+            use TLS.
+        prepare: Called with the node before it starts listening.
 
     Raises:
-        ConfigurationInvalid: The file or a state machine cannot be used.
-        StorageError: The log is somebody else's, in use, damaged, or failed while running.
-        TransportError: The node's URL cannot be listened on.
+        ConfigurationInvalid: The cluster file or a state machine is invalid.
+        StorageError: The log belongs to another node, is in use, is corrupt, or failed at run time.
+        TransportError: The node cannot listen on its URL.
     """
-    # Loaded here: a client, which is most of what the command line starts, never needs a node.
+    # Imported lazily, because most CLI commands need only a client.
     from paxos.logging.flight_recorder import FlightRecorder
     from paxos.runtime import node as node_runtime
     from paxos.runtime.connections import Member
@@ -130,7 +131,7 @@ async def open_node(
     part = Part[cluster.node(node).part.upper()]
     url = cluster.listens(node, url)
     if machines is None:
-        # A witness runs none, and their code need not be installed where it runs.
+        # A witness runs no state machines, so their code need not be installed on its host.
         machines = {} if part is Part.WITNESS else load_machines(cluster.machines)
     for name, machine in machines.items():
         check_machine(name, machine)
@@ -171,14 +172,14 @@ async def _monitored(
     machines: Mapping[str, StateMachine],
     transport_for: TransportFor,
 ) -> AsyncIterator[None]:
-    """Serve the node's pages for monitoring inside the context, if the file names an address."""
+    """Serve the monitoring endpoints and the dashboard, if an HTTP address is configured."""
     where = cluster.http(running.id)
     if not where:
         yield
         return
     from paxos.monitoring import (
         dashboard,
-        endpoints,  # they need HTTP, and most nodes do without
+        endpoints,  # lazy: most nodes do not serve HTTP
     )
 
     directory = cluster.data_directory(running.id)
@@ -201,25 +202,25 @@ async def serve(
     ready: Callable[[node_runtime.Node], None],
     url: str | None = None,
 ) -> Removal:
-    """Run a node as the whole purpose of this process, until it is cancelled or needed no more.
+    """Run a node as this process's main task, until it is cancelled or removed from the cluster.
 
     Args:
         cluster: The cluster file.
-        node: Which of its nodes.
-        ready: Called once the node answers clients.
-        url: Where it listens instead of what the file says.
+        node: The ID of the node to run.
+        ready: Called once the node accepts client requests.
+        url: Overrides the listen address in the cluster file.
 
     Returns:
-        What removed it, once a leader has said that nobody needs it any more.
+        The node's removal, once a leader has confirmed that the node is safe to stop.
 
     Raises:
-        ConfigurationInvalid, StorageError, TransportError: As ``open_node``.
-        InvariantBroken: The node found that it broke its own rules, and stopped.
+        ConfigurationInvalid, StorageError, TransportError: As for ``open_node``.
+        InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
     gc.collect()
     async with open_node(cluster, node, url=url) as running:
-        # What was made up to here stays: collections need never look at it again. To collect now
-        # would keep the other nodes waiting.
+        # Objects created during startup are long-lived, so exclude them from collections.
+        # Collecting them now would stall the other nodes.
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLDS)
         running.has_process()
@@ -231,18 +232,18 @@ async def serve(
             tell_service_manager("STOPPING=1")
 
 
-# --- clusters in memory -------------------------------------------------------------------------
+# --- in-memory clusters -------------------------------------------------------------------------
 
 
 def memory_cluster(replicas: int = 3, name: str | None = None) -> ClusterFile:
-    """Return a cluster whose nodes all run in this process, and keep their logs in its memory.
+    """Return the cluster file of a cluster whose transport and storage are in process memory.
 
-    For tests, and to try a state machine out: it survives the end of any of its nodes, because a
-    node that is opened again finds its log again, but not the end of the process.
+    This is meant for tests and experiments. A node that is closed and reopened recovers its log,
+    but all data is lost when the process exits.
 
     Args:
-        replicas: How many nodes.
-        name: Begins the nodes' URLs, ``memory://NAME-1`` and so on; drawn if None.
+        replicas: The number of nodes.
+        name: The prefix of the node URLs, as in ``memory://NAME-1``. None generates a random one.
     """
     name = name or f"paxos-{secrets.token_hex(4)}"
     nodes = tuple(
@@ -257,17 +258,18 @@ async def open_local(
     machines: Mapping[str, Callable[[], StateMachine]],
     replicas: int = 3,
     *,
-    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - of each request, not of this call
+    timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - applies to each request, not to this call
 ) -> AsyncIterator[trio_client.Client]:
-    """Run a whole cluster in this process and its memory, with a client of it as the value.
+    """Run an in-memory cluster in this process, and yield a client for it.
 
     Args:
-        machines: What makes each node's own state machine, by name: a class, for instance.
-        replicas: How many nodes.
-        timeout: How long a request may take, in seconds, unless it says otherwise.
+        machines: State machine factories, such as classes, by name. Each is called once per node.
+        replicas: The number of nodes.
+        timeout: The default request timeout, in seconds.
 
     Raises:
-        MachineInvalid: What should make a state machine is one, or makes none, or the same twice.
+        MachineInvalid: A factory is not callable, does not return a state machine, or returns the
+            same instance twice.
     """
     if not in_trio():
         async with in_asyncio(partial(open_local, machines, replicas, timeout=timeout)) as client:

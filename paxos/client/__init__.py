@@ -1,5 +1,6 @@
-"""The client's side: requests of programs and of administrators, and how each of them ends.
+"""The client library.
 
-``client`` is what programs use, ``admin`` and ``survey`` what operators' commands are made of.
-Which replica is asked, and when again, is decided by the pure client in ``paxos.core.client``.
+``client`` is the trio client, ``aio`` and ``sync`` are its asyncio and blocking facades, and
+``admin`` implements administrative requests. Replica selection and retries are in the sans-I/O
+client, ``paxos.core.client``.
 """

@@ -1,7 +1,7 @@
-"""Rights of a cluster, for programs: who may do what, and changes of it.
+"""The Python API for reading and changing a cluster's access control list (ACL).
 
-Only translates: the rights table of ``paxos.core.acl`` is replicated like a state machine, and
-every replica judges by it.
+This module only encodes requests and decodes responses. The ACL (``paxos.core.acl``) is replicated
+like a state machine, and every replica enforces it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from paxos.core.ids import Slot
 
 
 class Asks(Protocol):
-    """What is needed of a client."""
+    """The client methods that ``Access`` needs."""
 
     async def submit(self, machine: str, command: bytes) -> Done:
         """See ``paxos.Client``."""
@@ -24,49 +24,49 @@ class Asks(Protocol):
 
 
 class Told(NamedTuple):
-    """Rights as they are: ``me`` is the name that this client has proved."""
+    """ACL entries (``rights``), and the client's authenticated name (``me``)."""
 
     me: str
     rights: AccessControlList
 
 
 class Access:
-    """The rights of a client's cluster.
+    """A client for the cluster's ACL.
 
     Args:
-        client: It shows a certificate; its name is who asks.
+        client: The client to use. The name in its certificate identifies the caller.
     """
 
     def __init__(self, client: Asks) -> None:
         self._client = client
 
     async def grant(self, *grants: Grant) -> Slot:
-        """Grant these rights, all or none; return the slot from which on they count.
+        """Add ``grants`` atomically, and return the slot at which they take effect.
 
         Raises:
-            RequestForbidden: This client may not administer.
-            CommandFailed: There can be no such right; or it is the first one, and not this client's
-                own to administer.
+            RequestForbidden: This client is not an administrator.
+            CommandFailed: A grant is invalid, or the first grant would not make this client an
+                administrator.
         """
         return (await self._client.submit(ACCESS, change("grant", grants))).slot
 
     async def revoke(self, *grants: Grant) -> Slot:
-        """Revoke these grants, all or none; return the slot from which on they do not count.
+        """Revoke ``grants`` atomically, and return the slot at which that takes effect.
 
         Raises:
-            RequestForbidden: This client may not administer.
-            CommandFailed: One was never granted, or nobody would be left to administer.
+            RequestForbidden: This client is not an administrator.
+            CommandFailed: A grant does not exist, or no administrator would remain.
         """
         return (await self._client.submit(ACCESS, change("revoke", grants))).slot
 
     async def everything(self) -> Told:
-        """Return all rights, and who changed them. Only administrators may ask, if there are any.
+        """Return the whole ACL, including who changed it.
 
         Raises:
-            RequestForbidden: This client may not.
+            RequestForbidden: The cluster has an ACL, and this client is not an administrator.
         """
         return Told(*read_answer((await self._client.read(ACCESS, b"all"))[1]))
 
     async def mine(self) -> Told:
-        """Return the rights of this client's name, its groups' among them. Anybody may ask."""
+        """Return the grants of this client and its groups. This needs no permission."""
         return Told(*read_answer((await self._client.read(ACCESS, b"mine"))[1]))

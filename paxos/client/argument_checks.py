@@ -1,7 +1,7 @@
-"""What a program can get wrong in a call of a client, told at that call: its place, and types.
+"""Validation of client calls: the argument types and the calling context.
 
-A client lives in one trio run. Called from another, or in a forked process, its task would never
-hear of the request, and the caller would wait for ever. Knows nothing of requests.
+A client belongs to one trio run. A request from another run or from a forked process would never
+reach the client's task, and the caller would hang. These checks raise an error instead.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _BYTES = frozenset({bytes, bytearray, memoryview})
 
 
 class Home:
-    """The trio run that a client belongs to; made in it."""
+    """The trio run that a client belongs to. It must be created inside that run."""
 
     def __init__(self) -> None:
         self._token: trio.lowlevel.TrioToken | None = current_trio_token()
@@ -30,7 +30,7 @@ class Home:
         _homes.add(self)
 
     def now(self) -> float:
-        """Return trio's time.
+        """Return the run's current time.
 
         Raises:
             RuntimeError: The caller is not in this run.
@@ -39,22 +39,22 @@ class Home:
         return self._clock.current_time()
 
     def check(self) -> None:
-        """Refuse a caller who is not in this run, as ``now`` does."""
+        """Raise ``RuntimeError`` if the caller is not in this run."""
         try:
             if current_trio_token() is self._token:
                 return
         except RuntimeError:
-            pass  # not in any run: told below, with what to do
+            pass  # not in any trio run; the error below is more helpful
         raise self._misplaced()
 
     def soon(self, function: Callable[[], object]) -> None:
-        """Call ``function`` in this run, from any thread; never if the run has ended."""
+        """Schedule ``function`` in this run, from any thread. Do nothing if the run has ended."""
         if self._token is not None:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(function)
 
     def leave(self) -> None:
-        """Note that this process is a copy, in which nobody serves the client."""
+        """Mark the run as unavailable. This is called in a forked child."""
         self._token = None
 
     def _misplaced(self) -> RuntimeError:
@@ -83,15 +83,15 @@ if hasattr(os, "register_at_fork"):
 
 
 def check_one(machine: object, item: object, what: str) -> None:
-    """Refuse what is no text and bytes.
+    """Check that ``machine`` is a string and ``item`` is bytes-like.
 
     Args:
         machine: The state machine's name.
-        item: What it is to get.
-        what: "command" or "query".
+        item: The command or query.
+        what: ``"command"`` or ``"query"``, for the error message.
 
     Raises:
-        TypeError: The text says what to write instead.
+        TypeError: An argument has the wrong type.
     """
     if type(machine) is str and type(item) is bytes:
         return
@@ -102,7 +102,7 @@ def check_one(machine: object, item: object, what: str) -> None:
 
 
 def check_many(machine: object, items: Sequence[Any], what: str) -> None:
-    """As ``check_one``, for a sequence of what the state machine is to get."""
+    """Like ``check_one``, for a sequence of commands or queries."""
     if isinstance(items, str | bytes | bytearray | memoryview):
         raise TypeError(
             f"this takes a list of {_plural(what)}, each as bytes, not one {_kind(items)}:"
@@ -116,10 +116,10 @@ def check_many(machine: object, items: Sequence[Any], what: str) -> None:
 
 
 def check_choice(value: str, choices: Collection[str], what: str) -> None:
-    """Refuse what is not one of ``choices``.
+    """Check that ``value`` is one of ``choices``.
 
     Raises:
-        ValueError: The text names them.
+        ValueError: It is not. The message lists the choices.
     """
     if value not in choices:
         raise ValueError(f"{what} is one of {', '.join(map(repr, choices))}, not {value!r}")

@@ -1,12 +1,14 @@
-"""The async client: one task that carries a pure client's words to one replica at a time.
+"""The trio client, which drives the sans-I/O client in ``paxos.core.client`` from one task.
 
-Owns the connection, the handshake and the table of who waits for what. Retries, sessions and where
-to go next are decided by the pure client. It guards one promise to its caller: every request ends,
-once, as done, failed, refused or unknown, and a request that may have been applied is never called
-failed. There is no task per request, and one send per connection and pass.
+This module manages the connection, the handshake and the table of pending requests. The core client
+handles sessions, retries and failover to another replica.
+
+Every request completes exactly once, as done, failed, refused or unknown. A request that may have
+been applied is never reported as a definite failure. There is no task per request: requests from
+one event loop iteration are sent together.
 """
 
-# ruff: noqa: ASYNC109 - a timeout here ends a request with an outcome; a cancel scope could not
+# ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
 
 from __future__ import annotations
 
@@ -24,7 +26,7 @@ from paxos import codec
 from paxos.client.admin.methods import Administers
 from paxos.client.argument_checks import Home, check_many, check_one
 
-# Programs find these here too.
+# These are also re-exported from this module.
 from paxos.client.freshness import LEVELS as LEVELS
 from paxos.client.freshness import Answer as Answer
 from paxos.client.freshness import Freshness, freshness
@@ -93,16 +95,19 @@ DEFAULT_OPTIONS = ClientOptions()
 _making_leases = threading.Lock()
 
 PATIENCE_S = 0.005
-"""Where a client serves other threads and nothing else runs beside it, it waits so long for an
-answer before it falls back to its event loop: most come sooner."""
+"""How long the client blocks on its socket for a response before it yields to the event loop.
+
+This applies only if the client serves other threads and has the event loop to itself. Most
+responses arrive sooner.
+"""
 
 PORTION = 256
-"""So many commands of tasks leave before the rest is asked, so that replicas work meanwhile."""
+"""Queued requests are flushed at this count, so that replicas can start on a large burst early."""
 
-_NO_MACHINE = ""  # no state machine can be named so
+_NO_MACHINE = ""  # not a valid state machine name
 
 OwnNode = Callable[[str, bytes, float, Slot], Done | None]
-"""``Node.read_at_once``."""
+"""The signature of ``Node.read_at_once``."""
 
 
 @asynccontextmanager
@@ -115,15 +120,15 @@ async def running(
     timeout_s: float,
     options: ClientOptions = DEFAULT_OPTIONS,
 ) -> AsyncIterator[Client]:
-    """Run a client inside the context.
+    """Run a client for the duration of the context.
 
     Args:
-        endpoints: URLs of replicas; the first is tried first.
-        transport_for: Finds the transport for a URL.
-        rng: For the session's nonce and jitter.
-        cluster: The cluster's id; empty to take any cluster that answers.
-        timeout_s: How long a request may take unless it says otherwise.
-        options: The client's bounds.
+        endpoints: Replica URLs. The first is tried first.
+        transport_for: Returns the transport for a URL.
+        rng: The source of the session nonce and of jitter.
+        cluster: The expected cluster ID. Empty accepts the first cluster that responds.
+        timeout_s: The default request timeout, in seconds.
+        options: The client's limits and timeouts.
     """
     with plain_errors(), Poller() as poller:
         endpoints = distinct(endpoints)
@@ -155,10 +160,11 @@ async def _run_in(scope: trio.CancelScope, client: Client) -> None:
 
 
 class Client(OffersRecipes, Administers):
-    """Submits commands, reads and watches. Made by ``running``; used by any number of tasks.
+    """A client that submits commands to a cluster, and reads and watches its state machines.
 
-    All of them in the trio run in which it was made: a request from another one, or after a fork,
-    is a RuntimeError. One of wrong types is a TypeError.
+    Use ``paxos.open_client`` to create one. Any number of tasks can share a client, but only within
+    the trio run that opened it. A call from another run or from a forked process raises
+    ``RuntimeError``. Arguments of the wrong type raise ``TypeError``.
     """
 
     def __init__(
@@ -172,50 +178,50 @@ class Client(OffersRecipes, Administers):
         timeout_s: float,
     ) -> None:
         self.endpoints = tuple(endpoints)
-        """The URLs this client was given, each once."""
+        """The URLs that the client was opened with, without duplicates."""
         self._home = Home()
         self._core = core
         self._transport_for = transport_for
         self._poller = poller
         self._cluster = cluster
         self._timeout_s = timeout_s
-        # By token: whom to tell, and the position of the token among those submitted with it.
+        # By token: the waiting task, or a callback and the request's position in its batch.
         self._waiting: dict[int, Waiting] = {}
-        # What tasks have asked and the core has not yet got; its machine, timeout and freshness;
-        # and when it is overdue.
+        # Requests from tasks that have not been passed to the core yet. They share one machine,
+        # timeout, freshness and deadline.
         self._calls: dict[AwaitedCall, None] = {}
         self._calls_to: tuple[str, float | None, Freshness | None] = ("", None, None)
         self._calls_by = 0.0
         self._threads: Threads | None = None
         self._flush_wanted = False
-        self._waits = False  # the client's task: whoever wants something must ring
+        self._waits = False  # the client task is blocked, so new work must wake it
         self._closed = False
         self._connection: _Connection | None = None
-        self._learned: tuple[str, ...] = ()  # where the members were, as told last
+        self._learned: tuple[str, ...] = ()  # the most recently reported member URLs
         self._behind: dict[NodeId, str] = {}
-        """Nodes that a given URL led to which the cluster has another name for: a proxy's."""
-        self._troubles: dict[str, str] = {}  # by endpoint: why the last attempt failed
+        """By node: a configured URL that reaches it but is not its advertised URL (a proxy)."""
+        self._troubles: dict[str, str] = {}  # the last connection error, by endpoint
         self._nursery: trio.Nursery | None = None
-        self._beside: trio.Nursery | None = None  # of further tasks, while ``run`` runs
+        self._beside: trio.Nursery | None = None  # for background tasks, while ``run`` runs
         self._leases: Leases | None = None
-        self._reader: Client | None = None  # where reads and watches go, if not here
+        self._reader: Client | None = None  # a second client for follower reads and watches
         self._own_node: OwnNode | None = None
-        self._reads_anywhere = False  # linearizable reads too are for any replica
-        self._tells_ages = False  # so that sleep must be counted
+        self._reads_anywhere = False  # any replica may serve linearizable reads
+        self._tells_ages = False  # staleness is in use, so suspend time must be measured
 
     @property
     def cluster(self) -> str:
-        """The id of the cluster, as given or as the first replica said; empty before."""
+        """The cluster ID. If none was configured, it is empty until the first handshake."""
         return self._cluster
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """Where replicas are: as was said when this client was made, and by the cluster since."""
+        """All known replica URLs: the configured ones, then those learned from the cluster."""
         return distinct(url for url in (*self.endpoints, *self._learned) if url)
 
     @property
     def seen_through(self) -> Slot:
-        """The highest slot that any answer so far reflected."""
+        """The highest slot reflected in any response so far."""
         if self._reader is None:
             return self._core.seen_through
         return max(self._core.seen_through, self._reader.seen_through)
@@ -223,21 +229,24 @@ class Client(OffersRecipes, Administers):
     # --- commands ------------------------------------------------------------
 
     async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
-        """Have one command applied, exactly once.
+        """Submit a command and wait for its result.
+
+        The client retries across failovers, and the cluster deduplicates the retries, so a
+        successful command is applied exactly once.
 
         Args:
-            machine: Name of the state machine.
-            command: What its ``apply`` gets.
-            timeout: Seconds until the client gives up; the client's own if None.
+            machine: The name of the state machine.
+            command: The bytes to pass to its ``apply`` method.
+            timeout: The timeout in seconds. None uses the client's default.
 
         Returns:
-            The slot it was applied at and what ``apply`` returned.
+            The slot in which the command was applied, and the result of ``apply``.
 
         Raises:
-            CommandFailed: It was applied and the state machine refused it (a RequestFailed), or the
-                cluster's rights do not allow it (a RequestForbidden).
-            RequestRefused: It was not applied and never will be.
-            OutcomeUnknown: It may or may not have been, or be yet, applied.
+            CommandFailed: The state machine rejected the command (``RequestFailed``), or the
+                cluster's ACL denies it (``RequestForbidden``).
+            RequestRefused: The command was not applied and never will be. It is safe to retry.
+            OutcomeUnknown: The command may have been applied, or may be applied later.
         """
         call = self._call(machine, command, timeout, None)
         await wait_task_rescheduled(call)
@@ -248,12 +257,14 @@ class Client(OffersRecipes, Administers):
     async def submit_many(
         self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
     ) -> list[Outcome]:
-        """Have several commands applied, in order, each exactly once; much cheaper than one by one.
+        """Submit several commands, which are applied in order and at most once each.
 
-        They may end up in different slots, with other clients' commands in between.
+        This is much cheaper than calling ``submit`` in a loop. It is not atomic: the commands may
+        be applied in different slots, interleaved with commands from other clients.
 
         Returns:
-            For each command how it ended: Done, Failed, Refused or Unknown. Never raises those.
+            One outcome per command: ``Done``, ``Failed``, ``Refused`` or ``Unknown``. A command
+                that does not succeed raises no exception.
         """
         return await self._all_ended(
             len(commands), lambda note: self.begin_commands(machine, commands, note, timeout)
@@ -267,14 +278,14 @@ class Client(OffersRecipes, Administers):
         *,
         timeout: float | None = None,
     ) -> None:
-        """Submit commands and return at once: the cheapest way, for programs that count calls.
+        """Submit commands without waiting. This has the lowest overhead per command.
 
         Args:
-            machine: Name of the state machine.
-            commands: What its ``apply`` gets, in order.
-            callback: Called once for each command with its position and its outcome, in the
-                client's task. It must not block; what it raises ends the client.
-            timeout: Seconds until the client gives up; the client's own if None.
+            machine: The name of the state machine.
+            commands: The commands to pass to its ``apply`` method, in order.
+            callback: Called once per command, in the client's task, with the command's index and
+                outcome. It must not block. If it raises, the client stops.
+            timeout: The timeout in seconds. None uses the client's default.
         """
         self.begin_commands(machine, commands, callback, timeout)
 
@@ -289,29 +300,32 @@ class Client(OffersRecipes, Administers):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> Answer:
-        """Ask a state machine.
+        """Query a state machine.
 
         Args:
-            machine: Name of the state machine.
-            query: What its ``query`` gets.
-            level: "linearizable": everything done before the read began, confirmed by a quorum;
-                "session": at least what this client has seen; "local": what the replica has.
-            max_age: Instead of a level: any replica may answer, if it can prove that its state
-                reflects everything that was acknowledged so many seconds before the read began,
-                and all that this client has seen. The answer has its ``age``.
-            timeout: Seconds until the client gives up; the client's own if None.
+            machine: The name of the state machine.
+            query: The bytes to pass to its ``query`` method.
+            level: The consistency level. ``"linearizable"`` reflects every command that completed
+                before the read began, as confirmed by a quorum. ``"session"`` reflects at least
+                everything that this client has seen. ``"local"`` returns the replica's current
+                state, which may be stale.
+            max_age: Use bounded staleness instead of a level. Any replica may respond if it can
+                prove that its state includes every command acknowledged more than ``max_age``
+                seconds before the read began, and everything that this client has seen. The
+                result's ``age`` reports the staleness.
+            timeout: The timeout in seconds. None uses the client's default.
 
         Returns:
-            The slot it reflects and what ``query`` returned.
+            The slot that the read reflects, and the result of ``query``.
 
         Raises:
-            CommandFailed: The state machine refused the query (a RequestFailed).
-            RequestRefused: No answer in time.
+            CommandFailed: The state machine rejected the query (``RequestFailed``).
+            RequestRefused: The read timed out.
         """
         check_one(machine, query, "query")
         wanted = freshness(level, max_age)
         if max_age and self._own_node is not None:
-            self._deadline(timeout)  # refuses whom every call refuses
+            self._deadline(timeout)  # raises if the client is closed or in another run
             await trio.lowlevel.checkpoint()
             answer = self.read_here(machine, query, max_age)
             if answer is not None:
@@ -327,7 +341,7 @@ class Client(OffersRecipes, Administers):
     def _ask(
         self, machine: str, queries: Sequence[bytes], wanted: Freshness, deadline: float
     ) -> range:
-        """Have the core ask, as freshly as is wanted."""
+        """Start reads in the core client with the given freshness, and return their tokens."""
         level, max_age = Level.LINEARIZABLE, None
         if not isinstance(wanted, str):
             max_age = int(wanted * 1e6)
@@ -345,13 +359,14 @@ class Client(OffersRecipes, Administers):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> list[Outcome]:
-        """Ask a state machine several things at once; much cheaper than one by one.
+        """Send several queries at once. This is much cheaper than calling ``read`` in a loop.
 
-        Each answer is as fresh as ``read`` says. They may reflect different slots.
+        ``level`` and ``max_age`` apply to each query, as in ``read``. The results may reflect
+        different slots.
 
         Returns:
-            For each query how it ended: Done with the answer, Failed, or Refused. Never raises
-            those.
+            One outcome per query: ``Done`` with the result, ``Failed`` or ``Refused``. A query that
+                does not succeed raises no exception.
         """
         wanted = freshness(level, max_age)
         return await self._all_ended(
@@ -368,47 +383,50 @@ class Client(OffersRecipes, Administers):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> None:
-        """Ask and return at once: the cheapest way, for programs that count calls.
+        """Send queries without waiting. This has the lowest overhead per query.
 
         Args:
-            machine: Name of the state machine.
-            queries: What its ``query`` gets.
-            callback: Called once for each query, as by ``submit_nowait``.
+            machine: The name of the state machine.
+            queries: The queries to pass to its ``query`` method.
+            callback: Called once per query, as in ``submit_nowait``.
             level: See ``read``.
             max_age: See ``read``.
-            timeout: Seconds until the client gives up; the client's own if None.
+            timeout: The timeout in seconds. None uses the client's default.
         """
         self.begin_queries(machine, queries, callback, freshness(level, max_age), timeout)
 
     async def read_barrier(self, *, timeout: float | None = None) -> Slot:
-        """Return a slot that everything acknowledged before this call, to anybody, is at or below.
+        """Perform a read barrier (ReadIndex in Raft) and return its slot.
+
+        Every command that was acknowledged to any client before this call is at or below that slot.
 
         Args:
-            timeout: Seconds until the client gives up; the client's own if None.
+            timeout: The timeout in seconds. None uses the client's default.
 
         Raises:
-            RequestRefused: No leader with a quorum answered in time.
+            RequestRefused: No leader with a quorum responded in time.
         """
         try:
             return (await self.read(_NO_MACHINE, b"", timeout=timeout)).slot
         except RequestFailed as answered:
-            return answered.slot  # what no machine refuses is as linearizable as any answer
+            return answered.slot  # the "no such machine" failure is linearizable too
 
     async def watch_once(
         self, machine: str, query: bytes, *, timeout: float | None = None
     ) -> Answer:
-        """Wait until a state machine has something to tell about ``query``, however long it takes.
+        """Wait until a state machine has an event for ``query``, and return it.
 
-        Reconnects as often as it must. Ask again from where the answer ended.
+        The client reconnects as often as necessary. To follow a stream of events, call this again
+        with a query that starts after the last event.
 
         Args:
-            machine: Name of the state machine.
-            query: What its ``watch`` gets.
-            timeout: Seconds until the client gives up; None for never.
+            machine: The name of the state machine.
+            query: The bytes to pass to its ``watch`` method.
+            timeout: The timeout in seconds. None waits indefinitely.
 
         Raises:
-            CommandFailed: The state machine refused the query (a RequestFailed).
-            RequestRefused: No answer in time, or the replica has too many watches.
+            CommandFailed: The state machine rejected the query (``RequestFailed``).
+            RequestRefused: The watch timed out, or the replica has too many watches.
         """
         check_one(machine, query, "query")
         if self._reader is not None:
@@ -422,11 +440,11 @@ class Client(OffersRecipes, Administers):
         await wait_task_rescheduled(call)
         return self._answer(call)
 
-    # --- the adapter that state machines' own clients are written against ----
+    # --- the interface used by clients of specific state machines ------------
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
-        """As ``submit``, for a state machine's own client: the slot and the result."""
-        # Not through ``submit``: each coroutine between a task and its wait costs a twentieth.
+        """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
+        # This does not call ``submit``, to save a coroutine frame on the hot path.
         call = self._call(machine, command, None, None)
         await wait_task_rescheduled(call)
         done = call.outcome
@@ -435,7 +453,7 @@ class Client(OffersRecipes, Administers):
         raise self._error_of(call)
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
-        """As ``execute``; see ``statemachines.common.client.UndoingClient``."""
+        """Like ``execute``, but undo the command on cancellation; see ``UndoingClient``."""
         return await execute_or_undo(lambda ask: ask(self), machine, command, undo)
 
     async def query(
@@ -445,36 +463,36 @@ class Client(OffersRecipes, Administers):
         level: LevelName = "linearizable",
         max_age: float | None = None,
     ) -> tuple[Slot, bytes]:
-        """As ``read``, for a state machine's own client: the slot and the answer."""
+        """Like ``read``, but typed as ``(slot, result)``. State machine clients call this."""
         return await self.read(machine, query, level=level, max_age=max_age)
 
-    # --- requests of other threads -------------------------------------------
+    # --- requests from other threads -----------------------------------------
 
     def serve(self, threads: Threads) -> None:
-        """Ask ``threads`` in each pass what they want; ``ring`` begins one."""
+        """Collect requests from ``threads`` in every loop iteration. ``ring`` triggers one."""
         self._threads = threads
 
     @property
     def waits(self) -> bool:
-        """Whether the client's task waits for something to do."""
+        """Whether the client's task is blocked, waiting for work."""
         return self._waits
 
     def ring(self) -> None:
-        """Have the client's task look what there is to do. Safe from any thread."""
+        """Wake the client's task. This is thread-safe."""
         self._poller.ring()
 
-    # --- reads that go elsewhere; see ``paxos.client.follower_reads`` ------------------
+    # --- follower reads; see ``paxos.client.follower_reads`` -----------------
 
     def read_through(self, reader: Client) -> None:
-        """Leave reads and watches to another client, which asks any replica."""
+        """Delegate reads and watches to ``reader``, which may use any replica."""
         self._reader, reader._reads_anywhere = reader, True
 
     def read_from(self, node: OwnNode) -> None:
-        """Have a node of this very trio run answer reads with ``max_age``, where it can."""
+        """Let an embedded node in this trio run serve ``max_age`` reads directly."""
         self._own_node = node
 
     def read_here(self, machine: str, query: bytes, max_age: float) -> Answer | None:
-        """Return what the own node answers at once; None if it must be asked as others ask."""
+        """Read directly from the embedded node. Return None if a regular request is needed."""
         if self._own_node is None or self._closed:
             return None
         done = self._own_node(machine, query, max_age, self.seen_through)
@@ -484,22 +502,22 @@ class Client(OffersRecipes, Administers):
         return Answer.of(done)
 
     def saw(self, slot: Slot) -> None:
-        """Have session reads and watches reflect this slot too."""
+        """Make later session reads and watches reflect at least ``slot``."""
         self._core.saw(slot)
 
     @property
     def connected_to(self) -> str | None:
-        """The URL of the replica that this client talks to."""
+        """The URL of the current connection, or None if there is none."""
         return None if self._connection is None else self._connection.endpoint
 
     def move(self, url: str) -> None:
-        """Talk to the replica at ``url`` from now on, also about what was asked before."""
+        """Switch to the replica at ``url``, including for requests that are in flight."""
         self._leave()
         self._carry_out(self._core.move(url, trio.current_time()))
         self._poller.ring()
 
     def rest(self) -> None:
-        """Close the connection until there is something to ask again, unless there is now."""
+        """Close the connection if no request is pending. The next request reconnects."""
         if self._connection is not None and not (self._waiting or self._calls):
             self._lose(self._connection, "there was nothing to ask")
 
@@ -507,22 +525,22 @@ class Client(OffersRecipes, Administers):
 
     @property
     def leases(self) -> Leases:
-        """What renews the leases of this client; see ``statemachines.recipes.protocols``."""
-        from paxos.client.leases import Leases  # most programs need it not
+        """The client's lease keeper; see ``statemachines.recipes.protocols``."""
+        from paxos.client.leases import Leases  # lazy: most programs use no leases
 
-        with _making_leases:  # other threads ask, too
+        with _making_leases:  # other threads also use this property
             if self._leases is None:
                 self._leases = Leases(self, self._home.soon, self._begin_task)
             return self._leases
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
-        """Return a context whose body is cancelled when ``lease`` is lost."""
+        """Return a context manager that cancels its body when ``lease`` is lost."""
         from paxos.client.leases import CancelledBody
 
         return CancelledBody(lease)
 
     async def end_leases(self) -> None:
-        """End the leases that are left, before the client is closed."""
+        """Revoke the remaining leases. Call this before closing the client."""
         if self._leases is not None and not self._closed:
             with trio.CancelScope(shield=True):  # ``end_all`` has its own time limits
                 await self._leases.end_all()
@@ -538,7 +556,7 @@ class Client(OffersRecipes, Administers):
         if self._beside is not None:
             self._beside.start_soon(task)
 
-    # --- who waits for what --------------------------------------------------
+    # --- pending requests ----------------------------------------------------
 
     def _deadline(self, timeout: float | None) -> float:
         if self._closed:
@@ -548,10 +566,10 @@ class Client(OffersRecipes, Administers):
     def begin_commands(
         self, machine: str, commands: Sequence[bytes], callback: Callback, timeout: float | None
     ) -> Sequence[int]:
-        """As ``submit_nowait``; return for each command what ``give_up`` takes."""
+        """Like ``submit_nowait``, but return one token per command for ``give_up``."""
         check_many(machine, commands, "command")
         deadline = self._deadline(timeout)
-        self._begin_calls()  # they came first
+        self._begin_calls()  # preserves the submission order
         tokens = self._core.submit(machine, commands, deadline)
         for position, token in enumerate(tokens):
             self._waiting[token] = (callback, position)
@@ -566,12 +584,12 @@ class Client(OffersRecipes, Administers):
         wanted: Freshness,
         timeout: float | None,
     ) -> Sequence[int]:
-        """As ``read_nowait``; return for each query what ``give_up`` takes."""
+        """Like ``read_nowait``, but return one token per query for ``give_up``."""
         check_many(machine, queries, "query")
         if self._reader is not None:
             self._reader.saw(self._core.seen_through)
             tokens = self._reader.begin_queries(machine, queries, callback, wanted, timeout)
-            return [~token for token in tokens]  # its numbers are not those of this client
+            return [~token for token in tokens]  # negative tokens belong to the reader
         tokens = self._ask(machine, queries, wanted, self._deadline(timeout))
         for position, token in enumerate(tokens):
             self._waiting[token] = (callback, position)
@@ -581,7 +599,7 @@ class Client(OffersRecipes, Administers):
     async def _all_ended(
         self, count: int, start: Callable[[Callback], Sequence[int]]
     ) -> list[Outcome]:
-        """Start requests, and wait until each has ended; give them up if this is cancelled."""
+        """Start requests and wait for all outcomes. Cancellation cancels the requests."""
         if not count:
             return []
         ended: list[Outcome | None] = [None] * count
@@ -604,7 +622,7 @@ class Client(OffersRecipes, Administers):
         return [outcome for outcome in ended if outcome is not None]
 
     def _want_flush(self) -> None:
-        # Once per pass: everything submitted until the client's task runs leaves together.
+        # Wake at most once per iteration, so that requests are batched until the task runs.
         if not self._flush_wanted:
             self._flush_wanted = True
             if self._waits:
@@ -613,8 +631,8 @@ class Client(OffersRecipes, Administers):
     def _call(
         self, machine: str, item: bytes, timeout: float | None, wanted: Freshness | None
     ) -> AwaitedCall:
-        """Note a task's command, or its query if a freshness is ``wanted``; it must wait next."""
-        # Those that tasks ask in one pass are given to the core together: for half its cost.
+        """Queue a command, or a query if ``wanted`` is set. The task must then wait on it."""
+        # Requests from one loop iteration go to the core as one batch, which is cheaper.
         if self._calls and type(item) is bytes and self._calls_to == (machine, timeout, wanted):
             self._home.check()
             if len(self._calls) >= PORTION and self._connection is not None:
@@ -632,7 +650,7 @@ class Client(OffersRecipes, Administers):
         return call
 
     def _begin_calls(self) -> None:
-        """Give the core what tasks have asked, in order."""
+        """Pass the queued requests to the core client, in order."""
         if not self._calls:
             return
         calls, self._calls = self._calls, {}
@@ -642,7 +660,7 @@ class Client(OffersRecipes, Administers):
             tokens: Iterable[int] = self._ask(machine, items, wanted, by)
         elif len(items) <= self._core.room:
             tokens = self._core.submit(machine, items, by)
-        else:  # some of them must be refused, and not all
+        else:  # submit one by one, so that only the commands over the limit are refused
             tokens = [self._core.submit(machine, (item,), by)[0] for item in items]
         waiting = self._waiting
         for call, token in zip(calls, tokens, strict=True):
@@ -650,14 +668,14 @@ class Client(OffersRecipes, Administers):
             waiting[token] = call
 
     def _forget(self, call: AwaitedCall) -> None:
-        """A task was cancelled that waited."""
+        """Drop the request of a cancelled task."""
         if call in self._calls:
             del self._calls[call]
         else:
             self.give_up((call.token,))
 
     def give_up(self, tokens: Sequence[int]) -> None:
-        """Forget requests whose caller was cancelled. A command may be applied all the same."""
+        """Cancel pending requests. A cancelled command may still be applied."""
         for token in tokens:
             if self._waiting.pop(token, None) is not None:
                 self._core.cancel(token)
@@ -670,7 +688,7 @@ class Client(OffersRecipes, Administers):
         if isinstance(outcome, Done):
             return Answer.of(outcome)
         if isinstance(outcome, Unknown):
-            # A read has no effect, so that there is nothing unknown about it.
+            # A read has no side effects, so it is always safe to retry.
             raise RequestRefused(outcome.reason)
         raise self._error_of(call)
 
@@ -679,7 +697,7 @@ class Client(OffersRecipes, Administers):
         return self.error(call.outcome)
 
     def error(self, outcome: Failed | Refused | Unknown) -> PaxosError:
-        """Return what ``submit`` raises for a request that ended so."""
+        """Return the exception that ``submit`` raises for ``outcome``."""
         if not isinstance(outcome, Unknown) and outcome.reason.startswith(NOT_ALLOWED):
             slot = outcome.slot if isinstance(outcome, Failed) else 0
             return RequestForbidden(outcome.reason, slot)
@@ -698,7 +716,7 @@ class Client(OffersRecipes, Administers):
         troubles = troubles_text(self._troubles)
         return NoReplicaReachable(f"{outcome.reason} ({troubles})" if troubles else outcome.reason)
 
-    # --- the one task --------------------------------------------------------
+    # --- the client task -----------------------------------------------------
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Serve requests until cancelled."""
@@ -706,13 +724,13 @@ class Client(OffersRecipes, Administers):
         try:
             await self._serve()
         finally:
-            self._beside = None  # it takes no task once those that run have ended
+            self._beside = None  # the nursery closes once its running tasks have ended
 
     async def _serve(self) -> None:
         core, due_for_threads = self._core, math.inf
         while True:
             if self._flush_wanted:
-                self._poller.ring()  # of what was told that it ended, after the last flush
+                self._poller.ring()  # a callback made a request after the last flush
             due = core.next_deadline()
             self._poller.patience_s = PATIENCE_S if self._is_alone else 0.0
             self._waits = True
@@ -738,23 +756,23 @@ class Client(OffersRecipes, Administers):
 
     @property
     def _is_alone(self) -> bool:
-        """Whether nothing waits for the event loop while this client waits for an answer."""
+        """Whether the client can block on its socket without delaying other tasks."""
         if self._threads is None or self._reader is not None or not self._threads.are_alone:
             return False
         return self._connection is not None and self._connection.greeted
 
     async def _let_them_ask(self) -> None:
-        """Let tasks that were answered run, which often ask again at once.
+        """Yield to the tasks that just got a response, since they often send another request.
 
-        What they ask leaves with this pass then; to fall asleep first and be woken costs several
-        times as much. Twice, since trio may run this task before those that it has made ready.
+        Their requests then go out in this iteration, which is much cheaper than sleeping and being
+        woken. It yields twice, because trio may schedule this task before the ones it woke.
         """
         for _ in range(2):
             if not self._flush_wanted:
                 await trio.lowlevel.checkpoint()
 
     def _flush(self) -> None:
-        """Send what was asked."""
+        """Send the queued requests."""
         self._flush_wanted = False
         self._begin_calls()
         self._carry_out(self._core.flush(trio.current_time(), self._slept_s()))
@@ -770,7 +788,7 @@ class Client(OffersRecipes, Administers):
         for effect in effects:
             if isinstance(effect, Ended):
                 waiting = self._waiting.pop(effect.token, None)
-                if type(waiting) is AwaitedCall:  # as ``tell`` does, for one call less
+                if type(waiting) is AwaitedCall:  # ``tell``, inlined to save a call
                     waiting.outcome = effect.outcome
                     reschedule(waiting.task)
                 elif waiting is not None:
@@ -784,7 +802,7 @@ class Client(OffersRecipes, Administers):
                 assert_never(effect)
 
     def close(self) -> None:
-        """End what is still waited for, as unknown, and close the connection."""
+        """Close the connection, and complete all pending requests with an unknown outcome."""
         self._closed = True
         if self._reader is not None:
             self._reader.close()
@@ -812,7 +830,7 @@ class Client(OffersRecipes, Administers):
                 transport = self._transport_for(url)
                 channel = await transport.connect(url, self._poller, nursery)
                 if connection is not self._connection:
-                    # Left for another while this one was just getting through.
+                    # The client switched to another replica while this one was connecting.
                     channel.close()
                     return
                 connection.channel = channel
@@ -821,7 +839,7 @@ class Client(OffersRecipes, Administers):
             except (TransportError, ChannelClosed) as error:
                 self._lose(connection, str(error))
                 return
-            # What came before the channel was known here rang for nobody.
+            # Poll the channel now: data may have arrived before it was stored above.
             self._poller.ring(channel)
 
     def _leave(self) -> None:
@@ -861,8 +879,8 @@ class Client(OffersRecipes, Administers):
             raise handshake.HandshakeInvalid(
                 f"reached a node of cluster {welcome.cluster}, not of {self._cluster}"
             )
-        # From here on only this cluster: another one at the same addresses knows nothing of what
-        # this client's session and requests are.
+        # Pin the cluster ID. A different cluster at the same addresses would not know this client's
+        # session or requests.
         self._cluster = welcome.cluster
         connection.greeted = True
         self._behind = {
@@ -876,10 +894,10 @@ class Client(OffersRecipes, Administers):
         self._handle(Connected(connection.endpoint, welcome.feature))
 
     def _learn(self, connection: _Connection, members: Mapping[NodeId, str]) -> None:
-        """Note where the replicas are, as the one at the other end says.
+        """Update the replica URLs from the member list that the connected replica reported.
 
-        Behind a proxy the cluster's own names may lead nowhere from here. So URLs that were given
-        go first, until it is known to which node each leads.
+        Behind a proxy, the advertised URLs may be unreachable from this client. The configured URLs
+        therefore take precedence until the client knows which node each one reaches.
         """
         given = {plain(url): url for url in self.endpoints}
         members = {
@@ -898,13 +916,13 @@ class Client(OffersRecipes, Administers):
         self._core.learn(self._learned)
 
     def _answered(self, connection: _Connection, messages: Sequence[ClientAnswer]) -> None:
-        """Take messages that came one after the other: all answer reads, or none does."""
+        """Handle consecutive responses, of which either all or none are read responses."""
         if _answers_read(messages[0]) and connection is self._connection:
             self._handle(ReadsAnswered(cast("Sequence[ReadAnswer]", messages)))
             return
         for message in messages:
             if connection is not self._connection:
-                return  # left for another replica by what an earlier frame of this pass said
+                return  # an earlier frame redirected the client to another replica
             if isinstance(message, StatusAnswer) and message.number == NEWS:
                 members = members_from(message.document)
                 if members is not None:
@@ -927,7 +945,7 @@ class Client(OffersRecipes, Administers):
 
 
 class _Connection:
-    """The connection to one replica, from the first attempt to its loss."""
+    """The state of a connection to one replica, from the first attempt until it closes."""
 
     __slots__ = ("channel", "dialling", "endpoint", "greeted", "members", "outgoing")
 
@@ -937,7 +955,7 @@ class _Connection:
         self.channel: Channel | None = None
         self.greeted = False
         self.members: Mapping[NodeId, str] = {}
-        """URL by node id, as the replica said."""
+        """Member URLs by node ID, as reported by the replica."""
         self.outgoing: list[bytes] = []
 
 

@@ -1,8 +1,8 @@
-"""A client whose reads go to the replica of its own site, and everything else to the leader.
+"""Follower reads: a client that reads from a nearby replica and writes to the leader.
 
-It is two clients with a connection each: one would be sent to the leader by the first write. It
-guards that reads come back to the near replica once that answers again: they leave it only while it
-cannot be reached, or finds nobody to ask.
+It consists of two clients, because a single connection would be redirected to the leader by the
+first write. Reads fail over to another replica only while the nearby one is unreachable or has no
+leader. They move back when it recovers.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import random
 
 RETURN_S = 5.0
-"""How often it is looked whether the near replica answers, while reads go elsewhere."""
+"""How often the nearby replica is probed while another replica serves the reads."""
 
 
 @asynccontextmanager
@@ -40,7 +40,7 @@ async def running_near(
     timeout_s: float,
     options: ClientOptions,
 ) -> AsyncIterator[Client]:
-    """Run a client as ``running`` does, whose reads and watches go to the replica at ``near``."""
+    """Run a client like ``running``, but send reads and watches to the replica at ``near``."""
     run = partial(running, cluster=cluster, timeout_s=timeout_s, options=options)
     async with (
         run(endpoints, transport_for, rng) as client,
@@ -53,14 +53,14 @@ async def running_near(
                 try:
                     yield client
                 finally:
-                    await client.end_leases()  # an undo reads, and the reader is closed first
+                    await client.end_leases()  # an undo needs the reader, which closes first
                 nursery.cancel_scope.cancel()
 
 
 async def _return(
     reader: Client, near: str, transport_for: Callable[[str], Transport], cluster: str
 ) -> None:
-    """Move the reads back to the near replica whenever it can answer them."""
+    """Move reads back to the nearby replica whenever it can serve them."""
     while True:
         await trio.sleep(RETURN_S)
         if reader.connected_to in (None, near):
@@ -69,6 +69,6 @@ async def _return(
             status = await node_status(near, transport_for, cluster=cluster, timeout_s=RETURN_S)
         except NoReplicaReachable:
             continue
-        # Below the feature, and where it hears no leader, it would send them away again.
+        # Without a leader or the required feature level, it would redirect the reads again.
         if status["leader"] and status["configuration"]["feature"] >= FEATURE_AGES:
             reader.move(near)

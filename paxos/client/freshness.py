@@ -1,4 +1,4 @@
-"""How fresh a read must be, and how old its answer is: the same in every way of calling."""
+"""Consistency levels, bounded staleness and the read result type, shared by all clients."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from paxos.core.messages import Level
 from statemachines.common.requests import check_seconds
 
 LevelName = Literal["local", "session", "linearizable"]
-"""How fresh a read must be; see ``paxos.core.messages.Level``."""
+"""The consistency level of a read; see ``paxos.core.messages.Level``."""
 
 LEVELS: Mapping[str, Level] = {level.name.lower(): level for level in Level}
 
 Freshness = LevelName | float
-"""The name of a level; or how old the state that answers may be, in seconds."""
+"""A consistency level, or the maximum staleness in seconds."""
 
 MAX_AGE_S = 1e9
-"""Nobody can ask for less: 31 years."""
+"""The largest valid ``max_age``, about 31 years."""
 
 
 def freshness(level: LevelName, max_age: float | None) -> Freshness:
-    """Return what a caller asks for.
+    """Validate ``level`` and ``max_age``, and return the one that applies.
 
     Raises:
-        ValueError: No such level or age, or both.
+        ValueError: The level or age is invalid, or both were given.
     """
     if level != "linearizable":
         check_choice(level, LEVELS, "level")
@@ -47,19 +47,22 @@ class _SlotAndData(NamedTuple):
 
 
 class Answer(_SlotAndData):
-    """What a read or watch gave, and the slot it reflects.
+    """The result of a read or watch: a ``(slot, data)`` named tuple.
+
+    ``slot`` is the log position that the result reflects.
 
     Attributes:
-        age: Of a read with ``max_age``: the answer reflects everything that was acknowledged, to
-            anybody, so many seconds before it came, or later. Else None.
+        age: For a read with ``max_age``, an upper bound on the staleness, in seconds. The result
+            includes every command acknowledged more than ``age`` seconds before it arrived. None
+            for other reads.
     """
 
     age: float | None = None
 
     @classmethod
     def of(cls, done: Done) -> Answer:
-        """Return what a read gave that ended so."""
-        answer = tuple.__new__(cls, (done.slot, done.data))  # in half the time
+        """Convert the outcome of a successful read."""
+        answer = tuple.__new__(cls, (done.slot, done.data))  # faster than calling the class
         if done.age is not None:
             answer.age = done.age
         return answer

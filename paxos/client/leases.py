@@ -1,9 +1,9 @@
-"""Leases of a client, renewed from its own task, whatever the program does meanwhile.
+"""Lease keep-alive: background tasks that renew a client's leases.
 
-It guards that whoever holds something under a lease stops believing so before the cluster gives it
-to another: it believes for nine tenths of the lease's length, counted from when the last renewal
-that was answered was first sent, on a clock that runs while the machine sleeps. Once lost, a lease
-stays lost, whatever is answered later.
+A holder must consider its lease lost before the cluster expires it. The holder therefore trusts a
+lease for only 90% of its duration, measured from when the last acknowledged renewal was first sent.
+The clock includes time during which the machine is suspended. A lost lease stays lost, even if a
+late renewal succeeds.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from statemachines.recipes.protocols import KeptLease as KeptLeasePort
 Soon = Callable[[Callable[[], object]], None]
 
 RENEWALS = 3
-"""How often a lease is renewed while it lasts."""
+"""The number of renewals per lease duration."""
 
 BELIEF = 0.9
-"""How much of its length the holder believes in: clocks may differ by a tenth in their pace."""
+"""The fraction of the duration that the holder trusts. It allows for 10% of clock drift."""
 
 AGAIN_S = 0.2
-"""Pause after a request that failed."""
+"""The delay before a failed request is retried."""
 
 LOOK_S = 1.0
-"""A sleeping machine's timers stand still: how soon after it wakes a lease is seen to be lost."""
+"""The longest sleep. Timers stop during suspend, so this limits the delay in detecting expiry."""
 
 FAREWELL_S = 1.0
-"""How long a client that is closed waits for the end of its leases; those left lapse."""
+"""How long a closing client waits to revoke its leases. Any that remain expire on their own."""
 
 UNDO_FAREWELL_S = 4.0
 """How long a closing client waits for an undo. It covers a failover, because data is at stake."""
@@ -51,15 +51,15 @@ UNDO_PAUSE_S_MAX = 2.0
 
 
 class KeptLease:
-    """One lease. Every method without an underscore but ``run`` is safe in any thread.
+    """A lease that is kept alive. All public methods except ``run`` are thread-safe.
 
     Args:
-        store: The state machine that granted it.
-        lease: Its number.
-        seconds: Its length.
-        sent: When it was asked for.
+        store: A client of the state machine that granted the lease.
+        lease: The lease ID.
+        seconds: The lease duration.
+        sent: When the grant request was sent.
         renewed: See ``LeaseKeeper.keep``.
-        soon: Has a function called in the client's thread.
+        soon: Schedules a function in the client thread.
     """
 
     def __init__(
@@ -74,35 +74,35 @@ class KeptLease:
         self.lease = lease
         self._store = store
         self._seconds = seconds
-        self._sent = sent  # what was answered last
+        self._sent = sent  # when the last acknowledged grant or renewal was sent
         self._renewed = renewed
         self._soon = soon
         self._process = os.getpid()
-        self._lock = threading.Lock()  # of the next three
-        self._late = False  # somebody was told that it is lost
+        self._lock = threading.Lock()  # protects the next three attributes
+        self._late = False  # a caller has observed the expiry
         self._lost = False
         self._tell: list[Callable[[], object]] = []
-        self._released = False  # nobody holds anything under it any more
-        self._ended = 0  # the one that needs no further end
+        self._released = False  # the holder no longer needs the lease
+        self._ended = 0  # the ID of a lease that the holder has already revoked
         self._woken = trio.Event()
         self._finished = trio.Event()
 
     @property
     def lost(self) -> bool:
-        """Whether it may be over. Once true, it stays so."""
+        """Whether the lease may have expired. Once true, this stays true."""
         if self._process != os.getpid():
-            return True  # this is a copy in a forked process: what is held is its parent's
+            return True  # this is a forked child, and the lease belongs to the parent
         with self._lock:
             self._late = self._is_late()
             return self._late or self._lost
 
     @property
     def seconds_left(self) -> float:
-        """Time until it is lost, unless it is renewed first; 0 if it is lost."""
+        """Seconds until the lease is lost unless it is renewed, or 0 if it is lost."""
         return 0.0 if self.lost else max(self._believed_until() - read_elapsed_s(), 0.0)
 
     def when_lost(self, tell: Callable[[], object]) -> None:
-        """Have ``tell`` called once it is lost, in the client's thread; at once if it is."""
+        """Call ``tell`` in the client thread when the lease is lost, or now if it already is."""
         with self._lock:
             if not self._lost:
                 self._tell.append(tell)
@@ -110,11 +110,11 @@ class KeptLease:
         tell()
 
     def stop(self, ended: int) -> None:
-        """Renew it no more: ``ended``, its number, is over."""
+        """Stop renewing. The caller has already revoked the lease with the ID ``ended``."""
         self._release(ended)
 
     def drop(self) -> trio.Event:
-        """Renew it no more, and end it as soon as the cluster can be reached."""
+        """Stop renewing, and revoke the lease as soon as the cluster is reachable."""
         self._release(0)
         return self._finished
 
@@ -128,13 +128,13 @@ class KeptLease:
 
     def _believed_until(self) -> float:
         if self._renewed is not None:
-            return math.inf  # what hangs on it is written anew
+            return math.inf  # after an expiry, its keys are rewritten under a new lease
         return self._sent + BELIEF * self._seconds
 
-    # --- in the client's task -----------------------------------------------------------------
+    # --- in the client's event loop -----------------------------------------------------------
 
     async def run(self) -> None:
-        """Renew it until it is lost or let go; then end it."""
+        """Renew the lease until it is lost or released, and then revoke it."""
         try:
             while not (self._released or self._lost):
                 if self._is_late():
@@ -144,10 +144,10 @@ class KeptLease:
                         await self._woken.wait()
                 else:
                     await self._renew()
-            if self._ended != self.lease:  # which may be another one by now
+            if self._ended != self.lease:  # the lease may have been replaced in the meantime
                 await self._end()
         finally:
-            self._lose()  # also if the client is closed: then nobody renews it any more
+            self._lose()  # also when the client closes, because renewals stop
             self._finished.set()
 
     async def _renew(self) -> None:
@@ -158,7 +158,7 @@ class KeptLease:
             except LeaseEnded:
                 await self._replace()
             except PaxosError:
-                await trio.sleep(AGAIN_S)  # refused or unknown: the next one may get through
+                await trio.sleep(AGAIN_S)  # refused or unknown; the next attempt may succeed
             else:
                 with self._lock:
                     if not self._is_late():
@@ -174,7 +174,7 @@ class KeptLease:
             await self._renewed(self._store, granted.lease)
             self.lease, self._sent = granted.lease, sent
         except PaxosError:
-            await trio.sleep(AGAIN_S)  # the next renewal finds the old one over again
+            await trio.sleep(AGAIN_S)  # the next renewal fails again and retries this
 
     async def _end(self) -> None:
         lapses = read_elapsed_s() + self._seconds
@@ -195,12 +195,12 @@ class KeptLease:
 
 
 class Leases:
-    """The leases of one client. ``now``, ``keep`` and ``undo`` are safe in any thread.
+    """The lease keeper of one client. ``now``, ``keep`` and ``undo`` are thread-safe.
 
     Args:
-        client: The connection.
-        soon: Has a function called in the client's thread.
-        begin: Starts a task beside the client's own, unless the client is closed.
+        client: The client.
+        soon: Schedules a function in the client thread.
+        begin: Starts a background task, unless the client is closed.
     """
 
     def __init__(
@@ -217,7 +217,7 @@ class Leases:
         self._none_left = trio.Event()
 
     def now(self) -> float:
-        """Return seconds since some fixed moment, those that the machine slept included."""
+        """Return a monotonic time in seconds that includes system suspend."""
         return read_elapsed_s()
 
     def keep(
@@ -228,7 +228,7 @@ class Leases:
         sent: float,
         renewed: Renewed | None = None,
     ) -> KeptLease:
-        """Renew a lease from now on; see ``LeaseKeeper.keep``."""
+        """Start renewing a lease; see ``LeaseKeeper.keep``."""
         store = EdgeConfigClient(self._client, machine)
         kept = KeptLease(store, lease, seconds, sent, renewed, self._soon)
         self._soon(partial(self._start, kept))
@@ -277,7 +277,7 @@ class Leases:
         return finished
 
     async def end_all(self) -> None:
-        """End what is left, before the client is closed: others need not wait for it to lapse."""
+        """Finish pending undos and revoke all leases, so that others need not wait for expiry."""
         if self._undoing:
             with trio.move_on_after(UNDO_FAREWELL_S):
                 for finished in self._undoing.copy():
@@ -297,7 +297,7 @@ async def wait_for_cleanup(cleanup: Cleanup) -> None:
 
 
 class CancelledBody:
-    """A trio block that is cancelled when a lease is lost."""
+    """A trio cancel scope that is cancelled when a lease is lost."""
 
     def __init__(self, lease: KeptLeasePort) -> None:
         self._lease = lease

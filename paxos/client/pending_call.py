@@ -1,7 +1,4 @@
-"""Who waits for how a request ends: a task, or a callback.
-
-Knows nothing of requests; whoever has them tells each waiter once.
-"""
+"""Waiters for pending requests: suspended tasks and callbacks. Each is notified exactly once."""
 
 from __future__ import annotations
 
@@ -13,38 +10,38 @@ from trio.lowlevel import Abort, current_task, reschedule
 from paxos.core.client_events import Outcome
 
 Callback = Callable[[int, Outcome], None]
-"""Called in the client's task with a command's position and how it ended. Must not block."""
+"""Called in the client's task with a request's index and outcome. It must not block."""
 
 
 class Threads(Protocol):
-    """Other threads, for which a client works."""
+    """The hooks through which the client serves requests from other threads."""
 
     @property
     def are_alone(self) -> bool:
-        """Whether nothing else in the client's event loop waits for its turn."""
+        """Whether the client is the only task that needs its event loop."""
 
     def begin_pass(self) -> None:
-        """The client has woken up, and is about to tell who was answered."""
+        """Called when the client wakes up, before it delivers results."""
 
     def begin_all(self) -> None:
-        """Give the client what they have asked for since the last pass."""
+        """Start the requests that were queued since the last iteration."""
 
     def end_pass(self) -> float:
-        """The client has sent all there was, and is about to wait: at most until what this says."""
+        """Called before the client sleeps. Return the latest time at which it must wake up."""
 
 
 class AwaitedCall:
     """A task that waits for one request.
 
     Args:
-        forget: Called with this if the task is cancelled first.
-        item: Its command or query.
+        forget: Called with this object if the task is cancelled.
+        item: The command or query.
 
     Attributes:
-        item: As given.
-        task: Who waits.
-        token: Of the request, once there is one.
-        outcome: How it has ended.
+        item: The command or query.
+        task: The waiting task.
+        token: The request's token, or 0 until the request has been started.
+        outcome: The request's outcome, or None while it is pending.
     """
 
     __slots__ = ("_forget", "item", "outcome", "task", "token")
@@ -57,7 +54,7 @@ class AwaitedCall:
         self.outcome: Outcome | None = None
 
     def __call__(self, _: object) -> Abort:
-        """Take note that the task is cancelled: for ``wait_task_rescheduled``."""
+        """Handle cancellation. This is the abort function for ``wait_task_rescheduled``."""
         self._forget(self)
         return Abort.SUCCEEDED
 
@@ -66,7 +63,7 @@ Waiting = tuple[Callback, int] | AwaitedCall
 
 
 def tell(waiting: Waiting, outcome: Outcome) -> None:
-    """Tell whoever waits; a callback also the position that stands beside it."""
+    """Deliver ``outcome`` to a waiting task or to a callback."""
     if isinstance(waiting, AwaitedCall):
         waiting.outcome = outcome
         reschedule(waiting.task)

@@ -1,4 +1,4 @@
-"""The recipes that a client offers to trio and asyncio programs, by name."""
+"""Client methods that create the configuration store, the fleet APIs and the recipes."""
 
 # ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
 
@@ -33,45 +33,48 @@ if TYPE_CHECKING:
 
 
 class OffersRecipes:
-    """Part of a client whose methods are awaited. Loads what is asked for: most need little."""
+    """A mixin for the trio and asyncio clients. It imports each feature on first use."""
 
     @cached_property
     def config(self: RecipeClient) -> ConfigStore:
-        """The configuration store, which a cluster hosts as state machine "config"."""
+        """The configuration store, which the cluster hosts as the state machine ``"config"``."""
         from statemachines.edge_config.json_client import ConfigStore
 
         return ConfigStore(self)
 
     @property
     def checked_config(self: RecipeClient) -> ValidatingConfig:
-        """The configuration store, whose changes are first checked by ``schemas``: keep it."""
+        """The configuration store, with writes validated against ``schemas``.
+
+        Each access creates a new object, so keep it in a variable and reuse it.
+        """
         from paxos.fleet.validating_config import ValidatingConfig
 
         return ValidatingConfig(self)
 
     @property
     def schemas(self: RecipeClient) -> Schemas:
-        """What values must look like, by prefix."""
+        """The schemas that validate configuration values, by key prefix."""
         from paxos.fleet.schemas import Schemas
 
         return Schemas(self)
 
     @property
     def fleet(self: FleetClient) -> Fleet:
-        """The sites of the cluster: what each runs, and how it is."""
+        """The status of the cluster's sites: their health and the configuration they run."""
         from paxos.fleet.fleet import Fleet
 
         return Fleet(self)
 
     @property
     def rollouts(self: FleetClient) -> Rollouts:
-        """Changes that reach a few sites first, and the others once those are well."""
+        """Staged rollouts, which change a few sites first and the rest if those stay healthy."""
         from paxos.fleet.rollouts import Rollouts
 
         return Rollouts(self)
 
     def lease(self: RecipeClient, seconds: float = SECONDS) -> Lease:
-        """Return a lease, to be had for a block: keys that are put with it go when it is over."""
+        """Return a lease to use as a context manager. Its keys are deleted when it ends."""
         from statemachines.recipes.lease import Lease
 
         return Lease(self, seconds)
@@ -84,13 +87,15 @@ class OffersRecipes:
         seconds: float = SECONDS,
         wait: float | None = None,
     ) -> Lock:
-        """Return the lock called ``name``, to be held for a block.
+        """Return the distributed lock ``name``, to use as a context manager.
 
         Args:
-            name: What is locked.
-            shared: Hold it beside others who share, as readers do.
-            seconds: How long others wait if this process dies.
-            wait: How long to wait for it at most, in seconds; then it is a TimeoutError.
+            name: The lock's name.
+            shared: Acquire it in shared (reader) mode, which admits other shared holders.
+            seconds: The lease duration. If this process dies, the lock is released within this
+                time.
+            wait: The maximum time to wait for the lock, in seconds, before ``TimeoutError`` is
+                raised. None waits indefinitely.
         """
         from statemachines.recipes.lock import Lock
 
@@ -104,13 +109,18 @@ class OffersRecipes:
         seconds: float = SECONDS,
         wait: float | None = None,
     ) -> Election:
-        """Return the office called ``name``: to be elected for a block, or to ask who is.
+        """Return the leader election ``name``.
+
+        Use it as a context manager to campaign and then lead, or call its ``leader`` method to look
+        up the current leader.
 
         Args:
-            name: The office.
-            value: What others are told of this process while it is elected, like its address.
-            seconds: How long the office is empty if this process dies.
-            wait: How long to wait to be elected at most, in seconds; then it is a TimeoutError.
+            name: The election's name.
+            value: The value that observers see while this process leads, such as its address.
+            seconds: The lease duration. If this process dies, a successor is elected within this
+                time.
+            wait: The maximum time to wait to be elected, in seconds, before ``TimeoutError`` is
+                raised. None waits indefinitely.
         """
         from statemachines.recipes.lock import Election
 
@@ -124,7 +134,7 @@ class OffersRecipes:
         seconds: float = SECONDS,
         wait: float | None = None,
     ) -> Semaphore:
-        """Return one of ``places`` places, to be had for a block; the rest as for ``lock``."""
+        """Return a semaphore that admits ``places`` holders. Use it like ``lock``."""
         from statemachines.recipes.semaphore import Semaphore
 
         return Semaphore(self, name, places, seconds=seconds, wait=wait)
@@ -184,19 +194,19 @@ class OffersRecipes:
         await meet(self, name, size, seconds=seconds, wait=wait)
 
     def counter(self: RecipeClient, name: str) -> Counter:
-        """Return the counter called ``name``."""
+        """Return the distributed counter ``name``."""
         from statemachines.recipes.counter import Counter
 
         return Counter(self, name)
 
     def queue(self: RecipeClient, name: str) -> Queue:
-        """Return the queue called ``name``."""
+        """Return the distributed FIFO queue ``name``."""
         from statemachines.recipes.queue import Queue
 
         return Queue(self, name)
 
     def registry(self: RecipeClient, name: str) -> Registry:
-        """Return the registry called ``name``: who is there now, and how to reach each."""
+        """Return the service registry ``name``, which lists live instances for discovery."""
         from statemachines.recipes.registry import Registry
 
         return Registry(self, name)

@@ -1,7 +1,8 @@
 """Commands that acquire something, such as a lease or a task, and are undone on cancellation.
 
-Only the answer says what was acquired. So when the caller is cancelled, the client still waits
-briefly for the answer, and then releases what it names. If no answer comes, the lease expires.
+Only the response identifies the acquired resource. When the caller is cancelled, the client
+therefore waits briefly for the response and then releases the resource. If no response arrives, the
+lease expires.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ async def execute_or_undo(
         done: Done = await in_client(request.send)
         return done.slot, done.data
     except (Exception, GeneratorExit):
-        raise  # there is no answer to undo, or this coroutine may not await
+        raise  # there is nothing to undo, or this coroutine may not await
     except BaseException:
         with suppress(PaxosError):  # the client is closed; the cancellation is raised instead
             await in_client(request.abandon)
@@ -44,7 +45,7 @@ async def execute_or_undo(
 
 
 class _Request:
-    """One such command. Its methods run in the client's event loop, in either order."""
+    """An undoable command. Its methods run in the client's event loop, in either order."""
 
     def __init__(self, machine: str, command: bytes, undo: Undo) -> None:
         self._machine = machine

@@ -1,1 +1,1 @@
-"""An edge: a site's own copy of a part of the configuration, which answers while it is cut off."""
+"""The edge: a site's partial copy of the configuration store, which also works offline."""

@@ -1,8 +1,8 @@
-"""What becomes of a site's writes that come too late: rules, and what programs are told.
+"""Conflict resolution rules and upload results for writes made at an edge.
 
-A write comes too late when the cluster changed its key after the site had last seen it. A rule says
-what the key is to have then. Pure: who asks a rule, and sees to it that its answer still holds when
-it gets to the cluster, is ``paxos.edge.uploader``.
+A write conflicts if its key was modified in the cluster after the revision that the site last saw.
+A rule then chooses the key's value. This module does no I/O. ``paxos.edge.uploader`` calls the
+rule, and applies its result only if the key has not been modified again.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ from statemachines.edge_config.json_client import plain, stored
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """A key that both the site and the cluster have changed.
+    """A write conflict: a key that both the site and the cluster have modified.
 
     Attributes:
-        site: What the site did: return it from a rule to let the site win.
-        found: The cluster's value; None if it deleted the key.
-        written: When the site wrote, by the site's clock, in seconds since 1970.
-        changed: When the cluster changed it, by the cluster's; None if that is forgotten.
+        site: The site's operation. Return it from a rule to let the site win.
+        found: The cluster's value, or None if the key was deleted there.
+        written: The Unix time of the site's write, in seconds, by the site's clock.
+        changed: The Unix time of the cluster's change, in seconds, by the cluster's clock. None if
+            that history has been compacted.
     """
 
     site: Put | Delete
@@ -39,46 +40,49 @@ class Conflict:
 
     @property
     def wanted(self) -> Any:
-        """The site's value; None if it deleted the key."""
+        """The site's value, or None if the site deleted the key."""
         return value_of(self.site)
 
     def put(self, value: object) -> Put:
-        """Return what gives the key another value: for a rule that makes one of both."""
+        """Return an operation that sets the key to ``value``, for a rule that merges values."""
         return Put(self.key, *stored(value))
 
 
 Rule = Callable[[Conflict], Put | Delete | None]
-"""Says what is to be done in the cluster; None leaves it as it is, and keeps the site's value
-aside."""
+"""A conflict resolver, which returns the operation to apply in the cluster.
+
+Returning None keeps the cluster's value, and saves the site's write as a conflict.
+"""
 
 
 def refuse(conflict: Conflict) -> None:
-    """The cluster's value stands."""
+    """Keep the cluster's value."""
 
 
 def last_writer(conflict: Conflict) -> Put | Delete | None:
-    """Who wrote last wins. Where that is forgotten, the cluster's value stands."""
+    """Let the last writer win. If the time of the cluster's change is unknown, keep its value."""
     is_later = conflict.changed is not None and conflict.written > conflict.changed
     return conflict.site if is_later else None
 
 
 def site_wins(conflict: Conflict) -> Put | Delete:
-    """The site's value replaces what the cluster has."""
+    """Overwrite the cluster's value with the site's."""
     return conflict.site
 
 
 RULES: Mapping[str, Rule] = {"refuse": refuse, "last-writer": last_writer, "site-wins": site_wins}
-"""Rules by the name that the command line has for them."""
+"""The built-in rules, by their command-line names."""
 
 
 class Rules:
-    """Which rule counts for which keys.
+    """The conflict rules of an edge, by key prefix.
 
     Args:
-        named: By prefix a rule, or its name. The longest prefix counts, and without one ``refuse``.
+        named: A rule or rule name for each prefix. The longest matching prefix applies, and the
+            default is ``refuse``.
 
     Raises:
-        ConfigurationInvalid: No rule has such a name.
+        ConfigurationInvalid: A rule name is unknown.
     """
 
     def __init__(self, named: Mapping[str, Rule | str]) -> None:
@@ -95,10 +99,10 @@ class Rules:
             self._rules[prefix] = rule
 
     def settle(self, conflict: Conflict) -> Put | Delete | None:
-        """Return what the rule for a key says.
+        """Call the rule for the conflicting key, and return its result.
 
         Raises:
-            ValueError: It wants to change another key.
+            ValueError: The rule returned an operation on a different key.
         """
         matching = (rule for prefix, rule in self._rules.items() if conflict.key.startswith(prefix))
         operation = next(matching, refuse)(conflict)
@@ -109,13 +113,13 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class UploadResult:
-    """A write of a site that the cluster has decided on.
+    """The outcome of uploading one write from an edge to the cluster.
 
     Attributes:
-        wanted: By key, the value that the site wrote; None if it deleted the key.
-        revision: The cluster's revision that it made; None if what the cluster had stands.
-        found: Empty if the cluster has what the site wrote. Else by key what it has instead.
-        kept_as: The key below which the site's values are kept, if the cluster's stand. Else empty.
+        wanted: The values that the site wrote, by key. None represents a deletion.
+        revision: The cluster revision of the write, or None if the cluster's values were kept.
+        found: The cluster's values by key, or empty if the write was applied as written.
+        kept_as: The key under which the write was saved as a conflict, or empty if it was not.
     """
 
     wanted: Mapping[str, Any]
@@ -125,12 +129,12 @@ class UploadResult:
 
     @property
     def applied(self) -> bool:
-        """Whether the cluster has taken the values as the site wrote them."""
+        """Whether the cluster applied the write exactly as the site made it."""
         return not self.found
 
 
 def value_of(operation: Put | Delete) -> Any:
-    """Return the value that an operation leaves, as programs see it; None if it deletes."""
+    """Return the decoded value that an operation writes, or None for a deletion."""
     if isinstance(operation, Delete):
         return None
     return plain(operation.value, operation.content_type)

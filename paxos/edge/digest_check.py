@@ -1,7 +1,8 @@
-"""Finds out what a relay altered, left out or held back: the cluster itself is asked for a digest.
+"""Digest verification, which detects a relay that modified, dropped or delayed updates.
 
-The question goes to a replica on a connection of its own, and the copy is compared as of the
-revision that the answer names. An edge that follows replicas needs none of this: they are trusted.
+The edge fetches digests from a replica over a separate connection, and compares them with its copy
+at the same revision. An edge that follows the replicas directly skips this, because replicas are
+trusted.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from statemachines.config_copy.requests import (
 )
 
 REACH_S = 10.0
-"""How long a copy may take to get where the cluster was when it was asked."""
+"""How long the copy may take to reach the revision of the cluster's digests."""
 
 
 class _Part(NamedTuple):
-    """Keys in [start, stop) that begin with ``prefix``; without a stop, all from ``start`` on."""
+    """The digest of the keys with ``prefix`` in [start, stop). A ``stop`` of None is unbounded."""
 
     prefix: str
     start: str
@@ -39,14 +40,14 @@ async def fault_of(
     local: Client,
     moved: Callable[[int], Awaitable[bool]],
 ) -> str:
-    """Return what is wrong with a copy; empty if it is what the cluster had when this was called.
+    """Compare the copy with the cluster's current state. Return the mismatch, or "" if none.
 
     Args:
-        machine: The name of the configuration, in the cluster and at the edge.
-        scope: Prefixes of the keys that are followed.
-        cluster: Asks the replicas.
-        local: Asks the copy.
-        moved: Waits until the copy has gone on, and returns whether it is said to be at a revision.
+        machine: The state machine name of the configuration store, on both sides.
+        scope: The key prefixes that the edge follows.
+        cluster: A client of the replicas.
+        local: A client of the edge's local replica.
+        moved: Waits for the copy to advance, and returns whether it has reached a given revision.
     """
     had = await _revision(machine, local)
     at, parts = await _digests(machine, scope, cluster)
@@ -67,7 +68,7 @@ async def _revision(machine: str, local: Client) -> int:
 
 
 async def _digests(machine: str, scope: Sequence[str], cluster: Client) -> tuple[int, list[_Part]]:
-    """Return the cluster's revision, and digests of all keys in scope as they were then."""
+    """Return the cluster's revision, and the digests of all keys in scope at that revision."""
     at: int | None = None
     parts: list[_Part] = []
     for prefix in scope:
@@ -77,12 +78,12 @@ async def _digests(machine: str, scope: Sequence[str], cluster: Client) -> tuple
             at, digest, stop = decode_digest((await cluster.read(machine, query, max_age=0.0)).data)
             parts.append(_Part(prefix, start, stop, digest))
             start = stop
-    assert at is not None  # a scope has a prefix
+    assert at is not None  # a scope is never empty
     return at, parts
 
 
 async def _is_same(machine: str, local: Client, at: int, parts: Sequence[_Part]) -> bool:
-    """Whether the copy is the same as of a revision, or as of its own if that is earlier."""
+    """Return whether the copy matches ``parts`` at ``at``, or at its own revision if lower."""
     at = min(at, await _revision(machine, local))
     for prefix, start, stop, digest in parts:
         answer = await local.read(machine, digest_query(prefix, start, stop, at))

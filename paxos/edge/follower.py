@@ -1,11 +1,12 @@
-"""Keeps an edge's copy up to date, for as long as the cluster can be reached, and tries again.
+"""The follower, which replicates changes from the cluster into an edge's copy.
 
-It asks for all changes after the revision that the copy has, then waits until something changes, or
-some seconds. Whom it asks is a replica, or a relay: another edge, which has them already. What a
-relay says is shown at once, and checked with the cluster every minute; a relay that was wrong is
-not asked again for a while. It owns that conversation. How a copy gets over a gap in history is
-owned by ``loading``, how it is compared by ``checking``, and what it takes is decided by
-``statemachines.config_copy.machine``.
+The follower requests all changes after the copy's revision, then watches for more, and polls every
+few seconds. After an error, it reconnects with backoff. Its source is a replica or a relay (another
+edge). Changes from a relay are served immediately, and verified against the cluster at least once a
+minute. A relay that fails verification is bypassed for ``DISTRUST_S``.
+
+``resync`` handles gaps in the history, ``digest_check`` does the verification, and
+``statemachines.config_copy.machine`` validates and applies the changes.
 """
 
 from __future__ import annotations
@@ -50,73 +51,79 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import DEFAULT_LIMITS
 
 MACHINE = "config"
-"""The name of the configuration, in the cluster and at the edge."""
+"""The state machine name of the configuration store, in the cluster and at the edge."""
 
 REFRESH_S = 5.0
-"""How long an edge waits for a change before it asks again: its age stays about as low."""
+"""The polling interval when nothing changes. It roughly limits the staleness of the copy."""
 
 FRESH_S = 1.0
-"""How old a replica's state may be when an edge asks again without news. So one question of the
-replica to the leader does for all the edges that ask it within this time."""
+"""The ``max_age`` of polls, which lets a replica serve many edges with one read barrier."""
 
 CHECK_S = 36.0
-"""How often what came through a relay is compared with the cluster, a quarter more or less. So a
-lie is found, and replaced, within a minute."""
+"""The interval, with 25% jitter, at which a relay's data is verified against the cluster.
+
+Wrong data is therefore detected and replaced within a minute.
+"""
 
 DISTRUST_S = 3600.0
-"""How long a relay that was wrong is not asked."""
+"""How long a relay is bypassed after it fails verification."""
 
 REACH_S = 5.0
-"""How long an edge waits for the first answer on a new link, before it says that there is none."""
+"""The timeout of the first request on a new connection."""
 
 QUIET_REVISIONS, QUIET_S = 1000, 60.0
-"""So many revisions without a change in scope, and so much time, pass before the copy is told of
-them: each telling is a write."""
+"""If nothing in scope changes, the stored revision advances only past both of these thresholds.
+
+Each such update costs a disk write.
+"""
 
 REST_S = 10.0
-"""How often a connection for writes is closed if nothing is written just then. All the edges have
-theirs to one leader, which each costs as much memory as the one that it follows on."""
+"""How often the upload connection is closed if it is idle.
+
+All edges upload to the same leader, where an idle connection uses as much memory as a following
+one.
+"""
 
 SCAN = DEFAULT_LIMITS.scan_max
-"""Revisions that are looked at for one answer, at most."""
+"""The maximum number of revisions scanned for one response."""
 
 FORBIDDEN_S = 60.0
-"""How long writes wait that the cluster's rights do not allow, before they are tried again."""
+"""The delay before an upload that the cluster's ACL denied is retried."""
 
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
-"""Pauses after a failure, doubled each time and spread, so that many edges do not come at once."""
+"""The range of the exponential backoff. Jitter keeps edges from reconnecting at the same time."""
 
 
 class _Goal(NamedTuple):
-    """A copy that has come to this revision has all that was acknowledged before ``asked_at``."""
+    """A catch-up target. At ``revision``, the copy has all writes acknowledged by ``asked_at``."""
 
     revision: int
     asked_at: int
 
 
 class _RelayWrong(Exception):
-    """What a relay said is not so; the text says in which way."""
+    """A relay's data failed verification. The message describes the mismatch."""
 
 
 class Follower:
-    """Follows one cluster for one copy.
+    """Keeps one edge's copy synchronized with its cluster, and runs its uploader and reporter.
 
     Args:
-        cluster: Connects to the replicas.
-        relay: Connects to another edge that is to be followed; None to follow the replicas.
-        scope: Prefixes of the keys that are followed.
-        name: Of this edge, and of no other: names its own keys.
-        local: A client of the edge's own replica.
-        rate: How many bytes per second may be fetched.
-        ages: Is told what the copy reflects.
-        log: Is told when the cluster is lost and found.
-        rng: Spreads what many edges do at the same time.
-        rules: Decide on writes that come too late.
-        tell: Is told what became of each write; see ``Uploader``.
+        cluster: Opens a client of the replicas.
+        relay: Opens a client of the relay to follow. None follows the replicas directly.
+        scope: The key prefixes to follow.
+        name: The edge's unique name, which is part of its internal keys.
+        local: A client of the edge's local replica.
+        rate: The download rate limit, in bytes per second.
+        ages: Tracks the staleness of the copy.
+        log: Logs disconnections and reconnections.
+        rng: The source of jitter.
+        rules: Resolve write conflicts.
+        tell: Called with the result of each upload; see ``Uploader``.
 
     Attributes:
-        copied: Set once the copy is of this scope, and was what the cluster had.
-        replicas: URLs of replicas, as they were known last.
+        copied: Set once the copy has this scope and has caught up with the cluster.
+        replicas: The last known replica URLs.
     """
 
     def __init__(
@@ -149,17 +156,17 @@ class Follower:
         self._tell = tell
         self.copied = trio.Event()
         self.replicas: tuple[str, ...] = ()
-        self._through = 0  # as far as is known; the copy is told of quiet revisions at times
-        self._told_at = trio.current_time()  # when the copy was told last
-        self._moved = trio.Event()  # set when ``_through`` has changed
-        self._changed = trio.Event()  # and when the copy has
-        self._is_doubtful = False  # a relay was wrong: nothing of the copy counts
-        self._relay_after = 0.0  # when a relay is asked again
+        self._through = 0  # the last revision seen, which may be ahead of the stored one
+        self._told_at = trio.current_time()  # when the copy was last updated
+        self._moved = trio.Event()  # set when ``_through`` changes
+        self._changed = trio.Event()  # set when the copy changes
+        self._is_doubtful = False  # a relay failed verification, so the copy must be replaced
+        self._relay_after = 0.0  # when the relay may be used again
         self._pause_s = RETRY_MIN_S
-        self._reached = True  # as was told last
+        self._reached = True  # the last logged connectivity state
 
     async def run(self) -> None:
-        """Follow for ever."""
+        """Follow the cluster until cancelled, and reconnect after errors."""
         while True:
             try:
                 await self._connect()
@@ -170,7 +177,7 @@ class Follower:
                 self._relay_after = trio.current_time() + DISTRUST_S
             except* (RequestRefused, OutcomeUnknown, CommandFailed, AnswerInvalid) as errors:
                 if self._reached:
-                    why = str(_first(errors))  # all say the same: there is no link
+                    why = str(_first(errors))  # concurrent errors have the same cause
                     if errors.subgroup(RequestForbidden) and not self._has_whole_segments:
                         why += "; or end the scope with a slash: without, it takes in neighbours"
                     self._log.warning("cluster not reached: this edge goes on by itself", why=why)
@@ -183,10 +190,10 @@ class Follower:
         return all(prefix[-1:] in "/" for prefix in self._scope)
 
     async def _connect(self) -> None:
-        """Find out which cluster it is, and follow that until something goes wrong."""
+        """Connect, resynchronize if necessary, and follow the cluster until an error occurs."""
         async with AsyncExitStack() as clients:
             cluster = await clients.enter_async_context(self._cluster())
-            # Writes go to the leader, and reads to any replica: each has a connection of its own.
+            # Use a second connection, because writes go to the leader and reads to any replica.
             writer = await clients.enter_async_context(self._cluster())
             if await life_at(cluster) is not None:
                 raise RequestRefused("this is an edge and no replica: reach the cluster via it")
@@ -216,7 +223,7 @@ class Follower:
                     nursery.start_soon(self._check, cluster)
 
     async def _send(self, sender: Uploader) -> None:
-        """Send up what is written here. Who may not write goes on following all the same."""
+        """Upload pending writes. An edge without write permission still keeps following."""
         while True:
             try:
                 await sender.run()
@@ -226,9 +233,9 @@ class Follower:
 
     async def _follow(self, source: Client, present: About, is_relayed: bool) -> None:
         self._through = present.revision
-        # Any replica, with all that is acknowledged by then.
+        # With a max_age of 0, any replica can serve a linearizable read.
         max_age = first_age = None if is_relayed else 0.0
-        due = -math.inf  # when to find out how the copy stands, though there may be no news
+        due = -math.inf  # when to poll next, even if nothing has changed
         goal: _Goal | None = None
         while True:
             asked_at, is_due = elapsed(), trio.current_time() >= due
@@ -237,21 +244,21 @@ class Follower:
                 if is_due:
                     answer = await source.read(MACHINE, query, max_age=max_age)
                     data = answer.data
-                    if answer.age is not None:  # as the replica knew without asking others
+                    if answer.age is not None:  # the replica responded without a new read barrier
                         asked_at = elapsed() - int(answer.age * 1e6)
                 else:
                     data = await _news(source, query, due)
             except CommandFailed as failure:
                 why = decode_failure(failure)
-                # The changes of one revision may not fit a frame; the loader reads key by key.
+                # One revision's changes may not fit a frame. Resynchronization reads single keys.
                 is_too_large = isinstance(failure, ResultTooLarge)
                 if not (is_too_large or isinstance(why, RevisionCompacted | RevisionInFuture)):
                     raise
                 if is_relayed and isinstance(why, RevisionInFuture):
-                    # The relay is behind, or made up what it told before: ``_check`` finds out.
+                    # The relay is lagging, or sent forged revisions. ``_check`` detects which.
                     due = self._soon()
                     continue
-                # A replica is never behind what was: what it does not know yet was made up.
+                # A replica has every real revision, so a future revision must have been forged.
                 how, max_age = CORRECTS if isinstance(why, RevisionInFuture) else GOES_ON, first_age
                 present = await self._loader.load(source, present, how, max_age=max_age)
                 self._move(present.revision)
@@ -259,7 +266,7 @@ class Follower:
                 goal = None
                 continue
             if not data:
-                continue  # it is due
+                continue  # the watch timed out, so poll now
             later, items = decode_since(data)
             now = trio.current_time()
             is_far = later - present.revision > QUIET_REVISIONS and now > self._told_at + QUIET_S
@@ -269,7 +276,7 @@ class Follower:
                 self._note_change()
             is_all = not items and later - self._through != SCAN
             if not is_due and later <= self._through:
-                await trio.sleep(RETRY_MIN_S)  # it answers, and has no news: no sound relay does
+                await trio.sleep(RETRY_MIN_S)  # an empty watch response means a faulty relay
             if later > self._through:
                 self._move(later)
             await self._budget.spend(len(data))
@@ -278,21 +285,21 @@ class Follower:
             if is_relayed:
                 due = self._soon() if is_all else due
                 continue
-            # A scope that never rests has news in each answer: none shows that it was all.
+            # In a busy scope no response is ever empty, so catch up to a fixed revision instead.
             goal = _Goal(later, asked_at) if is_all else goal or await self._goal(source)
             if self._through >= goal.revision:
                 self._met(goal.asked_at)
-                max_age = FRESH_S  # no replica is behind what this client has seen
+                max_age = FRESH_S  # a read never goes behind what this client has seen
                 due, goal = self._soon(), None
 
     async def _goal(self, cluster: Client) -> _Goal:
-        """Ask where the cluster is now."""
+        """Fetch the cluster's current revision."""
         asked_at = elapsed()
         answer = await cluster.read(MACHINE, names_query(self._scope[0], "", 1, None), max_age=0.0)
         return _Goal(decode_names(answer.data)[0], asked_at)
 
     async def _check(self, cluster: Client) -> None:
-        """Compare what came through a relay with the cluster, again and again."""
+        """Periodically verify the relay's data against the cluster."""
         while True:
             asked_at = elapsed()
             try:
@@ -301,7 +308,7 @@ class Follower:
                 if not isinstance(decode_failure(failure), RevisionCompacted):
                     raise
                 await trio.sleep(RETRY_MIN_S)
-                continue  # one of them has forgotten that revision meanwhile
+                continue  # the cluster or the copy has since compacted that revision
             if fault:
                 raise _RelayWrong(fault)
             self.replicas = cluster.urls
@@ -309,7 +316,7 @@ class Follower:
             await trio.sleep(CHECK_S * (0.75 + self._rng.random() / 2))
 
     def _met(self, asked_at: int) -> None:
-        """The copy is what the cluster had when it was asked, or later."""
+        """Record that the copy has every write that was acknowledged before ``asked_at``."""
         self._ages.reflects(asked_at)
         self.copied.set()
         if not self._reached:
@@ -326,7 +333,7 @@ class Follower:
         self._changed = trio.Event()
 
     async def _moved_to(self, revision: int) -> bool:
-        """Wait until more is known, unless all through ``revision`` is; return whether that is."""
+        """Wait for progress if the copy is behind ``revision``. Return whether it reached it."""
         if self._through < revision:
             await self._moved.wait()
         return self._through >= revision
@@ -336,14 +343,14 @@ class Follower:
 
 
 async def _rest(writer: Client) -> None:
-    """Keep no connection to the leader while there is nothing to write."""
+    """Periodically close the connection to the leader if no upload is in flight."""
     while True:
         await trio.sleep(REST_S)
         writer.rest()
 
 
 async def _news(source: Client, query: bytes, due: float) -> bytes:
-    """Wait until there is something to tell; return nothing if there is none until then."""
+    """Watch for changes until the deadline ``due``. Return empty bytes on timeout."""
     with trio.move_on_at(due):
         _, data = await source.watch_once(MACHINE, query)
         return data
@@ -351,11 +358,11 @@ async def _news(source: Client, query: bytes, due: float) -> bytes:
 
 
 async def life_at(client: Client) -> str | None:
-    """Return of which cluster an edge has a copy; None if it is no edge, but a replica."""
+    """Return the ID of the cluster that an edge follows, or None if the peer is a replica."""
     try:
         answer = await client.read(MACHINE, about_query(), level="local", timeout=REACH_S)
     except CommandFailed:
-        return None  # only an edge knows the question
+        return None  # only an edge supports this query
     return decode_about(answer.data).about.life
 
 

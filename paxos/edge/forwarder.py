@@ -1,13 +1,14 @@
-"""Passes on to the cluster what a site's clients ask of other state machines: of its task log.
+"""Request forwarding from an edge to the cluster, for state machines such as the task log.
 
-It answers as a replica would. A command that did not leave for the cluster is said not to be taken,
-so that the client sends it again until its own time is over: without a link nothing is in doubt,
-and no claim is made that nobody hears of. What did leave is asked for again until there is an
-answer, under a request number of the edge's own. So it guards that a command counts once,
-whatever a client sends anew.
+The forwarder responds like a replica. If the cluster is unreachable, it rejects commands as
+overloaded, and the client retries until its timeout. An outage therefore causes no unknown outcome,
+and no task is claimed without its worker knowing. A forwarded command is retried in the edge's
+upstream session until there is a response. Client retries are deduplicated, so each command is
+applied at most once.
 
-It remembers sessions in memory alone. Those that it may have forgotten, after a restart too, are
-told that they have expired: a client goes on in another one, and calls unknown what was under way.
+Client sessions are kept only in memory. A session that may have been lost, through eviction or a
+restart, is reported as expired. The client then opens a new session, and reports the outcome of its
+in-flight commands as unknown.
 """
 
 from __future__ import annotations
@@ -49,18 +50,21 @@ from paxos.errors import RequestFailed, RequestRefused
 from paxos.runtime.node import Node
 
 REACH_S = 1.0
-"""How long the cluster may take to say that it is there. A client waits for twice as long before it
-gives up its connection, and then has to call unknown what it sent."""
+"""The timeout of the upstream liveness check.
+
+A client waits twice as long before it drops its connection, which makes the outcome of its
+in-flight commands unknown.
+"""
 
 HEARD_S = 1.0
-"""For so long after an answer it is not asked whether it is there."""
+"""The liveness check is skipped for this long after an upstream response."""
 
 RETRY_MS = 500
-"""When a client is to send again what was not taken."""
+"""The delay after which a client should retry a rejected command."""
 
 SESSIONS_MAX = 1000
 REQUESTS_MAX = 10_000
-"""Of one session, above what its client has acknowledged: as many as a replica keeps."""
+"""The limit on unacknowledged requests per session, which matches that of a replica."""
 
 NO_ANSWER = "this edge gets no answer from the cluster"
 STARTING = "this edge is starting"
@@ -75,45 +79,45 @@ _LEVELS: Mapping[Level, LevelName] = {
 
 
 class _Session:
-    """Requests of one session that were taken, and results that its client may not have."""
+    """A session's accepted requests, and the results that its client has not acknowledged."""
 
     __slots__ = ("client", "results")
 
     def __init__(self) -> None:
         self.client: ClientId = 0
-        """Who asked last: a client that connects again has another number."""
+        """The session's latest connection. A client gets a new ID when it reconnects."""
         self.results: dict[RequestNumber, Result | None] = {}
-        """None while one is under way."""
+        """Results by request number. None means that the request is in flight."""
 
 
 class UpstreamForwarder:
-    """Answers a node's clients by asking the cluster.
+    """Forwards the requests of an edge's clients to the cluster.
 
     Args:
-        node: Whose clients they are.
-        own: The state machine that the node has itself.
+        node: The edge's node.
+        own: The name of the state machine that the node serves locally.
     """
 
     def __init__(self, node: Node, own: str) -> None:
         self._node = node
-        self._own = (own, ACCESS, "")  # its rights, and whether it is there, are its own affair too
-        self._sessions: dict[SessionId, _Session] = {}  # the one used longest ago first
-        self._forgotten_through: SessionId | None = None  # None: not known yet
+        self._own = (own, ACCESS, "")  # ACL requests and liveness checks are also local
+        self._sessions: dict[SessionId, _Session] = {}  # least recently used first
+        self._forgotten_through: SessionId | None = None  # None until ``run`` sets it
         self._questions: dict[tuple[ClientId, int], trio.CancelScope] = {}
         self._heard_at = -HEARD_S
-        self._is_cut_off = False  # found so last
-        self._is_looking = False  # whether that is still so
+        self._is_cut_off = False  # the last liveness check failed
+        self._is_looking = False  # a background liveness check is running
         self._cluster: Client | None = None
         self._nursery: trio.Nursery | None = None
-        self._is_wanted = trio.Event()  # somebody has asked something
+        self._is_wanted = trio.Event()  # set by the first request to forward
         self._is_ready = trio.Event()
 
     async def run(self, cluster: Opening, talk: Talk) -> NoReturn:
-        """Answer for ever, from the first time on that there is something to answer.
+        """Forward requests until cancelled. The upstream client opens on the first request.
 
         Args:
             cluster: Opens a client of the replicas.
-            talk: Opens a conversation with the node.
+            talk: Opens a connection to the edge's node.
         """
         async with trio.open_nursery() as self._nursery:
             await self._is_wanted.wait()
@@ -122,23 +126,23 @@ class UpstreamForwarder:
                 self._is_ready.set()
                 await trio.sleep_forever()
 
-    # --- what the node calls ----------------------------------------------------------------------
+    # --- called by the node -----------------------------------------------------------------------
 
     def take(self, client: ClientId, frames: Sequence[bytes]) -> Sequence[bytes]:
-        """Take what is asked of others, and return the rest."""
+        """Consume the frames to be forwarded, and return those that the node must handle."""
         return [left for frame in frames if (left := self._take(client, frame))]
 
     def forget(self, client: ClientId) -> None:
-        """Give up what a client that is gone has asked. Its commands are seen through."""
+        """Cancel the reads and watches of a disconnected client. Its commands continue."""
         for each in [each for each in self._questions if each[0] == client]:
             self._questions.pop(each).cancel()
 
     def _take(self, client: ClientId, frame: bytes) -> bytes:
-        """Return what the node is to answer; empty if that is nothing."""
+        """Return the frame for the node to handle, or empty bytes if it was consumed."""
         try:
             message = codec.decode_client(frame)
         except codec.ProtocolError:
-            return frame  # the node knows what to do about that
+            return frame  # the node handles malformed frames
         if isinstance(message, CancelWatch):
             scope = self._questions.pop((client, message.number), None)
             if scope is not None:
@@ -147,7 +151,7 @@ class UpstreamForwarder:
         if not isinstance(message, Submit | Read | Watch):
             return frame
         if message.machine in self._own or len(message.machine) > MACHINE_NAME_LENGTH_MAX:
-            # Whoever has heard of a slot of the cluster would wait for it in the edge's own log.
+            # ``at_least`` may be a slot of the cluster, which the edge's log might never reach.
             if isinstance(message, Submit) or message.at_least <= self._node.applied_through:
                 return frame
             return codec.encode(_here(message))
@@ -169,7 +173,7 @@ class UpstreamForwarder:
             self._is_wanted.set()
             self._put_off(client, submit, STARTING, 0)
             return
-        if self._is_cut_off:  # said at once: what a client waits for when its time ends is in doubt
+        if self._is_cut_off:  # reject now: a command in flight at a timeout has an unknown outcome
             self._nursery.start_soon(self._look)
             self._put_off(client, submit, NO_ANSWER)
             return
@@ -197,9 +201,9 @@ class UpstreamForwarder:
             self._nursery.start_soon(self._carry, session, submit, anew)
 
     def _session(self, number: SessionId) -> _Session | None:
-        """Return a session; None if it may be one that is forgotten."""
+        """Look up or create a session. Return None if it may have been lost."""
         session = self._sessions.pop(number, None)
-        assert self._forgotten_through is not None  # ``run`` has begun
+        assert self._forgotten_through is not None  # set by ``run``
         if session is None:
             if number <= self._forgotten_through:
                 return None
@@ -214,7 +218,7 @@ class UpstreamForwarder:
     async def _carry(
         self, session: _Session, submit: Submit, commands: dict[RequestNumber, bytes]
     ) -> None:
-        """Have commands applied in the cluster."""
+        """Submit commands to the cluster, and send the results to the client."""
         assert self._cluster is not None
         results = session.results
         try:
@@ -228,11 +232,11 @@ class UpstreamForwarder:
         told: list[Result] = []
         for number, outcome in zip(commands, outcomes, strict=True):
             if number not in results:
-                continue  # the client has given it up
+                continue  # the client has cancelled it
             results[number] = result = _result(number, outcome)
             if isinstance(outcome, Done | Failed):
                 self._heard_at = trio.current_time()
-            # Nothing can say "unknown" but silence, and a refusal of what is asked a second time.
+            # The protocol has no "unknown" status. Send nothing now, and refuse the client's retry.
             if not isinstance(outcome, Unknown):
                 told.append(result)
         self._node.answer(session.client, Results(submit.session, tuple(told)))
@@ -242,10 +246,10 @@ class UpstreamForwarder:
     ) -> None:
         self._node.answer(client, Overloaded(submit.session, submit.first, retry_ms, why))
 
-    # --- questions --------------------------------------------------------------------------------
+    # --- reads and watches ------------------------------------------------------------------------
 
     async def _ask(self, client: ClientId, question: Read | Watch) -> None:
-        """Answer a read or a watch."""
+        """Forward a read or watch, and send the response to the client."""
         asked = (client, question.number)
         with trio.CancelScope() as scope:
             self._questions[asked] = scope
@@ -282,10 +286,10 @@ class UpstreamForwarder:
         self._node.answer(client, ReadAnswer(number, Status.REFUSED, 0, why.encode()))
 
     async def _reach(self, cluster: Client) -> None:
-        """Make sure that the cluster answers, unless it just did.
+        """Check that the cluster is reachable, unless it responded recently.
 
         Raises:
-            RequestRefused: It does not.
+            RequestRefused: The cluster is unreachable.
         """
         if trio.current_time() - self._heard_at < HEARD_S:
             return
@@ -297,7 +301,7 @@ class UpstreamForwarder:
         self._is_cut_off, self._heard_at = False, trio.current_time()
 
     async def _look(self) -> None:
-        """See whether the cluster answers again, unless that is being done."""
+        """Check whether the cluster is reachable again, unless a check is already running."""
         if self._is_looking:
             return
         assert self._cluster is not None
@@ -305,15 +309,15 @@ class UpstreamForwarder:
         try:
             await self._reach(self._cluster)
         except RequestRefused:
-            pass  # whoever asks again has it looked for again
+            pass  # the next request triggers another check
         finally:
             self._is_looking = False
 
 
 def _here(question: Read | Watch) -> Read | Watch:
-    """Return a question without the slot of the cluster that it would wait for in vain."""
+    """Return the request without its minimum slot, which refers to the cluster's log."""
     if isinstance(question, Read) and question.level is Level.SESSION:
-        return replace(question, level=Level.LINEARIZABLE, at_least=0)  # all that was acknowledged
+        return replace(question, level=Level.LINEARIZABLE, at_least=0)  # at least as fresh
     return replace(question, at_least=0)
 
 
@@ -328,7 +332,7 @@ def _result(number: RequestNumber, outcome: Outcome) -> Result:
 
 
 async def _new_session(talk: Talk) -> SessionId:
-    """Have a node open a session. All that were opened before have lower numbers."""
+    """Open a session on a node and return its ID, which exceeds all earlier session IDs."""
     async with talk() as node:
         while True:
             node.say(OpenSession(1))

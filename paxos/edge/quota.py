@@ -1,6 +1,6 @@
 """Retrying uploads while the cluster's quota is full.
 
-Unlike other refusals, this one ends when somebody deletes data. So a refused write stays pending,
+Unlike other refusals, this one ends when data is deleted. A refused write therefore stays pending,
 and the edge keeps following the cluster meanwhile.
 """
 
@@ -18,7 +18,10 @@ from statemachines.common.quota import QUOTA_EXCEEDED
 T = TypeVar("T")
 
 RETRY_S = 5.0
-"""Every refused attempt is still written to the cluster's log, and many edges may be waiting."""
+"""The retry interval.
+
+Every refused attempt is still logged by the cluster, and many edges may be retrying.
+"""
 
 
 async def retry_while_full(upload: Callable[[], Awaitable[T]], log: NodeLog) -> T:

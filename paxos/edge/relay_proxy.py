@@ -1,11 +1,11 @@
-"""Lets other edges through: to the replicas that this edge knows, and to its own copy.
+"""The relay proxy, which lets other edges reach this edge's copy and the cluster's replicas.
 
-It is an HTTP proxy (CONNECT) that leads nowhere else. So an edge behind another one has connections
-of its own to the cluster, encrypted end to end where the cluster is, and what it is told there
-nobody on the way can alter. It never looks into what it carries to a replica.
+It is an HTTP CONNECT proxy that allows no other targets, and never inspects traffic to a replica. A
+downstream edge therefore has direct tunnels to the cluster. If the cluster uses TLS, they are
+encrypted end to end, and a relay cannot tamper with them.
 
-The port has no authentication, and the edge uploads writes with its own certificate. So a tunnel to
-the copy carries only what a following edge needs: reads and watches of the configuration.
+The port has no authentication, and the edge uploads writes with its own certificate. A tunnel to
+the copy therefore allows only reads and watches of the configuration store.
 """
 
 from __future__ import annotations
@@ -26,31 +26,31 @@ from transports.framing import FrameCutter, wrap
 from transports.isolation import serve_isolated
 
 COPY = Address("copy.invalid", 1)
-"""What the copy of the edge itself is asked for as: no host is called so."""
+"""The CONNECT target that selects the edge's own copy. It cannot be a real host name."""
 
 CONNECTIONS_MAX = 4096
-"""Open at once; an edge has three. One more is closed unheard."""
+"""The connection limit, above which new connections are closed. Each edge uses three."""
 
 REQUEST_BYTES_MAX = 16 * 1024
 TIMEOUT_S = 5.0
-"""For the request, and again for the connection onwards."""
+"""The timeout for receiving the CONNECT request, and again for connecting to the target."""
 
 READ_BYTES = 64 * 1024
 
 QUERY_BYTES_MAX = 2 * 1024 * 1024
-"""One request to the copy. The largest names all prefixes of a scope."""
+"""The size limit of one request to the copy. The largest request lists all prefixes of a scope."""
 
 _READABLE = ("config", "")
 """The state machine of the copy, and the name that clients use for a liveness check."""
 
 
 class RelayProxy:
-    """Carries connections.
+    """The HTTP CONNECT proxy of a relay.
 
     Args:
-        copy: Where the edge itself listens.
-        replicas: Tells the URLs of replicas, as they are known now.
-        dial_for: Returns what opens connections to them, by the scheme of their URLs.
+        copy: The edge's listen address.
+        replicas: Returns the currently known replica URLs.
+        dial_for: Returns the function that connects to replicas, for a URL scheme.
     """
 
     def __init__(
@@ -67,10 +67,10 @@ class RelayProxy:
     async def run(
         self, url: str, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Listen at ``url`` until cancelled. Starts with the URL that was bound.
+        """Listen on ``url`` until cancelled, and report the bound URL to ``task_status``.
 
         Raises:
-            TransportError: It cannot be listened on.
+            TransportError: The proxy cannot listen on ``url``.
         """
         sock = await address.bind(url, address.parse(url, "tcp"), CONNECTIONS_MAX)
         task_status.started(address.bound_url("tcp", sock))
@@ -111,10 +111,10 @@ class RelayProxy:
                 both.start_soon(_copy, far, near, both.cancel_scope)
 
     async def _beyond(self, target: str) -> trio.SocketStream | str:
-        """Return a connection to what was asked for, or why there is none.
+        """Connect to ``target``. If it is not allowed, return the reason instead.
 
         Raises:
-            TransportError: The target is known, and cannot be reached.
+            TransportError: The target is allowed but unreachable.
         """
         if target == str(COPY):
             return await address.dial(target, self._copy, TIMEOUT_S)
@@ -148,7 +148,7 @@ async def _copy(
         async for data in source:
             await sink.send_all(data)
     except (trio.BrokenResourceError, trio.ClosedResourceError):
-        pass  # one of the two has left
+        pass  # one side has disconnected
     ended.cancel()
 
 

@@ -1,7 +1,7 @@
-"""Tells the cluster what an edge holds: seldom, and only what has changed.
+"""Status reporting: an edge writes its sync status to the cluster when that status changes.
 
-It owns when that is done. A thousand edges learn of a change in the same moment: each waits a
-little while, by chance, and reports once a minute at most.
+A thousand edges may receive a change at the same moment. Each one therefore waits for a random
+delay, and reports at most once a minute.
 """
 
 from __future__ import annotations
@@ -33,26 +33,26 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
 
 SETTLE_S: Final = 2.0
-"""How long a change is waited for that follows another: both are told at once."""
+"""The debounce delay, which combines consecutive changes into one report."""
 
 SPREAD_S: Final = 8.0
-"""How much later a report may be, by chance."""
+"""The maximum jitter added to the delay."""
 
 PAUSE_S: Final = 60.0
-"""Between two reports, at least."""
+"""The minimum interval between reports."""
 
 
 class Reporter:
-    """Reports for one edge, over one link after the other.
+    """Reports the sync status of one edge. Its state persists across reconnections.
 
     Args:
-        local: A client of the edge's own replica.
-        machine: The name of the configuration, in both.
-        scope: Prefixes of the keys that it holds.
-        name: Of this edge, and of no other.
-        ages: Say how old its copy is.
-        log: Is told if it may not report.
-        rng: Spreads what many edges do at the same time.
+        local: A client of the edge's local replica.
+        machine: The state machine name of the configuration store, on both sides.
+        scope: The key prefixes that the edge follows.
+        name: The edge's unique name.
+        ages: Tracks the staleness of the copy.
+        log: Logs reports that the cluster rejects.
+        rng: The source of jitter.
     """
 
     def __init__(
@@ -72,24 +72,24 @@ class Reporter:
         self._ages = ages
         self._log = log
         self._rng = rng
-        self._next_at = 0.0  # when it may report again
+        self._next_at = 0.0  # the earliest time of the next report
         self._told: SyncStatus | None = None
-        self._held = SyncStatus()  # as was seen last, and since when
+        self._held = SyncStatus()  # the last observed status; ``_held_since`` is when it began
         self._held_since = _now()
 
     async def run(self, upstream: MachineClient, moving: Callable[[], trio.Event]) -> None:
-        """Report for as long as there is a link.
+        """Send reports until the connection fails.
 
         Args:
-            upstream: The cluster.
-            moving: Gives what is set once the copy has changed.
+            upstream: A client of the cluster.
+            moving: Returns an event that is set on the next change to the copy.
         """
         config = EdgeConfigClient(upstream, self._machine)
         if self._told is None:
             self._told = await self._told_before()
         seen = -1
         while True:
-            moved = moving()  # before the look: no change falls between the two
+            moved = moving()  # get the event before reading, so that no change is missed
             if seen == await self._revision():
                 await moved.wait()
                 continue
@@ -114,7 +114,7 @@ class Reporter:
         self._told = report.holding
 
     async def _told_before(self) -> SyncStatus | None:
-        """Return what an earlier process of this edge said last."""
+        """Return the status that this edge last reported before it was restarted."""
         there = (await EdgeConfigClient(self._local, self._machine).get(self._key)).item
         report = there and EdgeReport.unpacked(there.value)
         return report.holding if report and report.scope == self._scope else None
@@ -124,14 +124,14 @@ class Reporter:
         return decode_about(answer.data).about.revision
 
     async def _look(self, since: float) -> int:
-        """Find out what the copy holds, ``since`` then if it is new; return its revision."""
+        """Refresh the status, dating any change to ``since``. Return the copy's revision."""
         while True:
             try:
                 revision, found = await self._read()
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted | RevisionInFuture):
                     raise
-                continue  # another state was brought over between two pages
+                continue  # the copy was resynchronized between two pages
             if found != self._held:
                 self._held, self._held_since = found, since
             return revision
@@ -146,7 +146,7 @@ class Reporter:
                 answer = await self._local.read(self._machine, query)
                 revision, names, start = decode_names(answer.data)
                 found += sync_status_of((name.key, name.revision) for name in names)
-        assert revision is not None  # a scope has a prefix
+        assert revision is not None  # a scope is never empty
         return revision, found
 
 

@@ -1,8 +1,8 @@
-"""Brings a copy to the present state of what is followed by the difference, within a budget.
+"""Rate-limited resynchronization of an edge's copy.
 
-That is for a copy that was away for longer than history is kept, and for a new one. It asks for
-the names of all keys in scope, then for the values that the copy lacks, all as of one revision. The
-copy goes over in one step.
+It is used for a new copy, and for one that is further behind than the retained history. The edge
+lists all keys in scope, and then fetches the values that differ, all at one revision. The copy
+switches to the new state atomically.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from statemachines.edge_config.client import decode_get, get_query
 from statemachines.edge_config.format import DEFAULT_LIMITS
 
 GETS = 256
-"""Values that are asked for together, at most."""
+"""The maximum number of values requested in one batch."""
 
 
 class RateLimiter:
-    """Keeps what is fetched below a rate. A second's worth may come at once.
+    """A download rate limit that allows bursts of one second's worth of data.
 
     Args:
-        rate: Bytes per second.
+        rate: The limit in bytes per second.
     """
 
     def __init__(self, rate: int) -> None:
@@ -44,21 +44,21 @@ class RateLimiter:
         self._spent_until = 0.0
 
     async def spend(self, count: int) -> None:
-        """Note that so many bytes came; wait until more may."""
+        """Account for ``count`` received bytes, and sleep until the rate limit allows more."""
         now = trio.current_time()
         self._spent_until = max(self._spent_until, now) + count / self.rate
         await trio.sleep(max(0.0, self._spent_until - now - 1))
 
 
 class Resynchronizer:
-    """Loads one copy.
+    """Resynchronizes one edge's copy.
 
     Args:
-        machine: The name of the configuration, in the cluster and at the edge.
-        scope: Prefixes of the keys that are followed.
-        local: A client of the edge's own replica.
-        budget: What may be fetched.
-        log: Is told of each load.
+        machine: The state machine name of the configuration store, on both sides.
+        scope: The key prefixes that the edge follows.
+        local: A client of the edge's local replica.
+        budget: The download rate limit.
+        log: Logs each resynchronization.
     """
 
     def __init__(
@@ -71,13 +71,13 @@ class Resynchronizer:
         self._log = log
 
     async def load(self, client: Client, to: About, how: int, *, max_age: float | None) -> About:
-        """Bring the copy to the present state; return where it is then.
+        """Bring the copy to the source's current state, and return its new position.
 
         Args:
-            client: Of what is followed.
-            to: Which life and scope; its revision says nothing.
-            how: As of ``switch_commands``.
-            max_age: How old the state may be, in seconds; None if the client talks to an edge.
+            client: A client of the source: the cluster or a relay.
+            to: The cluster ID and scope. Its revision is ignored.
+            how: The mode; see ``switch_commands``.
+            max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
         """
         known = (await self._names(self._local, None))[1] if how == GOES_ON else {}
         revision, there = await self._names(client, max_age)
@@ -92,7 +92,7 @@ class Resynchronizer:
         return to
 
     async def _names(self, client: Client, max_age: float | None) -> tuple[int, dict[str, Name]]:
-        """Return a revision, and the keys in scope as they were then."""
+        """Return a revision, and the keys in scope at that revision."""
         limit = max(1, min(self._budget.rate // 100, DEFAULT_LIMITS.answer_items_max))
         revision: int | None = None
         there: dict[str, Name] = {}
@@ -105,13 +105,13 @@ class Resynchronizer:
                 there |= {name.key: name for name in names}
                 if client is not self._local:
                     await self._budget.spend(len(answer.data))
-        assert revision is not None  # a scope has a prefix
+        assert revision is not None  # a scope is never empty
         return revision, there
 
     async def _values(
         self, client: Client, keys: Sequence[str], revision: int, max_age: float | None
     ) -> list[Item]:
-        """Read keys as they were at a revision."""
+        """Fetch the values of ``keys`` at ``revision``."""
         items: list[Item] = []
         queries = [get_query(key, revision) for key in keys]
         for outcome in await client.read_many(self._machine, queries, max_age=max_age):
@@ -125,7 +125,7 @@ class Resynchronizer:
 
 
 def portions(sizes: Mapping[str, int], bytes_max: int) -> Iterator[list[str]]:
-    """Cut keys into lists whose values are no more than so many bytes, unless one alone is."""
+    """Split keys into batches of up to ``bytes_max`` value bytes. A larger value is sent alone."""
     portion: list[str] = []
     size = 0
     for key, length in sizes.items():

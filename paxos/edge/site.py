@@ -1,7 +1,8 @@
-"""Runs an edge: a replica of its own, a copy of the configuration on it, and who follows for it.
+"""The entry point of an edge, which assembles its local replica, follower and forwarder.
 
-An edge is a cluster of one. So it has a durable log, comes back after a crash or a reboot without a
-link, and speaks the clients' protocol: programs and commands work against it as against a replica.
+An edge is a single-node cluster that hosts a ``ConfigCopy``. It therefore has a write-ahead log,
+and recovers from a crash or reboot without reaching the upstream cluster. It uses the regular
+client protocol, so programs and CLI commands can treat it like a replica.
 """
 
 from __future__ import annotations
@@ -44,25 +45,25 @@ from transports import address
 from transports.memory import MemoryNetwork
 
 LISTEN = "tcp://127.0.0.1:7101"
-"""Where an edge listens, if nobody says otherwise: for programs on its own machine."""
+"""The default listen URL, which is reachable only from the same machine."""
 
 RATE = 256 * 1024
-"""Bytes per second that an edge fetches, if nobody says otherwise."""
+"""The default download rate limit, in bytes per second."""
 
 _INSIDE = "memory://edge"
-"""Where it reaches its own replica, also before that answers others."""
+"""The internal URL of the local replica, which works before the edge accepts other clients."""
 
 _TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
-"""A replica that is alone has nobody to hear from, and nothing to do while nobody asks."""
+"""Long intervals, because a single replica has no peers and should stay idle between requests."""
 
 _SILENCE_S = 3600.0
-"""How long that may have nothing to tell it."""
+"""The idle timeout of watches on the local replica."""
 
 _SCOPE_NAME = "scope.json"
-"""Says of which scope the copy is; written once there is one."""
+"""The file that records the copy's scope. It is written after the initial synchronization."""
 
 _OWN_KEY_BYTES = 100
-"""An edge's own keys are less than this longer than the first prefix of its scope."""
+"""The bytes reserved for the edge's internal keys, which extend the first prefix of its scope."""
 
 _COPY = "statemachines.config_copy:ConfigCopy"
 
@@ -82,35 +83,39 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     tell: Callable[[UploadResult], object] | None = None,
     transport_for: service.TransportFor = transports.transport_for,
 ) -> AsyncIterator[Node]:
-    """Run an edge inside the context: a copy of a part of a cluster's configuration.
+    """Run an edge, a local copy of part of a cluster's configuration store, in the context.
 
-    When the body begins it answers clients at ``listen``. At the first start it waits for its first
-    copy; after that it needs no link to start. It follows the cluster whenever it can. Clients
-    read, watch and change the keys in scope; changes wait until the cluster has them. What they ask
-    of other state machines, such as the task log, goes on to the cluster. ``client`` of the value
-    is one. In an asyncio program the edge runs in a thread of its own.
+    On entry, the edge accepts clients at ``listen``. The first start waits for the initial
+    synchronization, and later starts work offline. The edge follows the cluster whenever it is
+    reachable.
+
+    Clients can read, watch and write the keys in scope. Writes stay pending until they are
+    uploaded. Requests for other state machines, such as the task log, are forwarded to the cluster.
+    The yielded node's ``client`` attribute is a client of the edge. In an asyncio program, the edge
+    runs in a background thread.
 
     Args:
-        upstream: What to follow: a cluster file or its path, or the URLs of replicas.
-        data: The edge's own directory; made at the first start, and not to be copied.
-        scope: Prefixes of the keys to follow, such as ``["site-7/", "global/"]``. With another
-            scope than before it begins from nothing.
-        listen: Where it listens.
-        via: Follow another edge, whose scope holds this one's, and reach the cluster through it:
-            the URL that it has for ``pass_on``. What it says is compared with the cluster.
-        pass_on: Where it lets other edges follow it, and through to the cluster.
-        rate: How many bytes per second it fetches at most, when it comes back after a while.
-        rules: Who wins where a write of the site comes too late, by prefix: ``"refuse"`` (the
-            cluster, as without a rule), ``"last-writer"``, ``"site-wins"``, or a function that gets
-            a ``Conflict`` and returns what to do. The longest prefix counts.
+        upstream: The cluster to follow: a cluster file, its path, or replica URLs.
+        data: The edge's data directory, which is created on the first start. Do not copy it.
+        scope: The key prefixes to follow, such as ``["site-7/", "global/"]``. Changing the scope
+            causes a full resynchronization.
+        listen: The URL to listen on.
+        via: The ``pass_on`` URL of another edge to use as a relay. This edge follows the relay and
+            reaches the cluster through it. The relay's scope must include this edge's scope. Its
+            data is verified against the cluster.
+        pass_on: The URL on which this edge acts as a relay for other edges.
+        rate: The download rate limit for catching up, in bytes per second.
+        rules: The conflict rule for each key prefix: ``"refuse"`` (the cluster wins; the default),
+            ``"last-writer"``, ``"site-wins"``, or a function that takes a ``Conflict`` and returns
+            the operation to apply. The longest matching prefix applies.
         on_result: Called with the ``UploadResult`` of each write. It must not block. If it raises,
             the edge stops. After a crash, it may be called again for the last write.
-        transport_for: Finds the transport for a URL of ``upstream``.
+        transport_for: Returns the transport for a URL of ``upstream``.
 
     Raises:
-        ConfigurationInvalid: The directory, a URL or the scope cannot be used.
-        StorageError: The data is in use, or damaged, or cannot be written.
-        TransportError: ``listen`` cannot be listened on.
+        ConfigurationInvalid: The directory, a URL or the scope is invalid.
+        StorageError: The data directory is in use, corrupt or not writable.
+        TransportError: The edge cannot listen on ``listen``.
     """
     if on_result is None:
         on_result = (lambda _: None) if tell is None else tell  # ``tell`` is the former name
@@ -142,14 +147,14 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         async with opening() as edge:
             yield edge
     else:
-        from paxos.embedding import node_thread  # trio programs need neither it nor asyncio
+        from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
 
         async with node_thread.beside_asyncio(opening) as beside:
             yield cast(Node, beside)
 
 
 def _check_prefixes(scope: tuple[str, ...], ruled: Iterable[str]) -> None:
-    """Refuse a scope, or the prefix of a rule, in which no key could ever be."""
+    """Reject a scope or a rule prefix that no key could match."""
     try:
         check(check_prefixes, scope)
     except RequestInvalid as error:
@@ -187,7 +192,7 @@ async def _open(
         trio.open_nursery() as nursery,
     ):
         if not _has_copy(data, scope):
-            # Nobody is to be told of keys that they are absent, or unknown, before the first copy.
+            # Accept no clients before the first copy, when existing keys would appear missing.
             await follower.copied.wait()
             await trio.to_thread.run_sync(_note_copy, data, scope)
         await node.listen(listen, nursery)
@@ -207,7 +212,7 @@ async def _following(
     listen: str,
     routes: UpstreamRoutes,
 ) -> AsyncIterator[tuple[Node, Follower]]:
-    """Run an edge that answers nobody but itself yet."""
+    """Run an edge that does not accept external clients yet."""
     network = MemoryNetwork()
     outside = partial(
         transports.transport_for,
@@ -242,7 +247,7 @@ async def _following(
             trio.open_nursery() as nursery,
         ):
             node.client = local
-            await local.read_barrier()  # the log is applied: what ages are told of is there
+            await local.read_barrier()  # replay the log before staleness is tracked
             follower = follow(local=local)
             nursery.start_soon(follower.run)
             nursery.start_soon(
@@ -253,7 +258,7 @@ async def _following(
 
 
 def _has_copy(data: Path, scope: tuple[str, ...]) -> bool:
-    """Whether a whole copy of this scope was there once."""
+    """Return whether the initial synchronization of this scope has ever completed."""
     try:
         return bool((data / _SCOPE_NAME).read_text() == json.dumps(scope))
     except FileNotFoundError:
@@ -262,7 +267,7 @@ def _has_copy(data: Path, scope: tuple[str, ...]) -> bool:
 
 def _note_copy(data: Path, scope: tuple[str, ...]) -> None:
     path = data / _SCOPE_NAME
-    path.with_suffix(".tmp").unlink(missing_ok=True)  # of a start that was cut short
+    path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
     cluster_file.write_durably(path, json.dumps(scope))
 
 

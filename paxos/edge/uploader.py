@@ -1,15 +1,15 @@
-"""Sends a site's waiting writes up, in order, and finds out what became of each exactly once.
+"""The uploader, which applies an edge's pending writes to the cluster in order, exactly once.
 
-One transaction is under way at a time. It holds if the site's *mark*, a key of its own in its
-scope, is that of the write before, and each key stands where the write was made on; it sets the
-mark to this write's. So whatever was lost, late or doubled on the way, the mark's history says what
-was judged. Where keys were changed meanwhile, a rule of the user's decides, and a second
-transaction on the same mark carries that out: it sets them as the rule says, or files what the site
-wanted under the site's conflicts.
+Each upload is a transaction, and only one is in flight. The transaction also updates the site's
+*mark*, an internal key in the edge's scope. The mark's value is the write's idempotency key,
+followed by one byte for the outcome. The transaction succeeds only if the mark still identifies the
+previous write, and each key is still at the revision that the write was based on. After a lost,
+delayed or duplicated message, the mark's history shows whether the write was processed.
 
-The value of the mark is the write's idempotency key, followed by one byte for the outcome.
+If a key was modified in the meantime, a conflict rule decides. A second transaction with the same
+condition on the mark then applies the rule's result, or saves the site's values as a conflict.
 
-It knows no link: whoever runs it does so while there is one.
+The uploader does not reconnect. The follower runs it while the cluster is reachable.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ from statemachines.edge_config.format import JSON
 from statemachines.edge_config.json_client import plain
 
 DONE, OTHERWISE, ASIDE = b"w", b"o", b"a"
-"""How a mark ends: the cluster took a write, or what a rule made of it, or it was put aside."""
+"""The outcome byte of a mark: applied as written, changed by a rule, or saved as a conflict."""
 
 
 class Head(NamedTuple):
-    """The first write that waits; see ``statemachines.config_copy.outbox.Write``."""
+    """The oldest pending write; see ``statemachines.config_copy.outbox.Write``."""
 
     number: int
     mark: bytes
@@ -61,7 +61,7 @@ class Head(NamedTuple):
         return self.mark + self.number.to_bytes(8)
 
     def operations(self) -> list[Put | Delete]:
-        """Return what it does."""
+        """Return the write's changes as transaction operations."""
         return [
             Delete(key) if value is None else Put(key, value, content_type)
             for key, value, content_type in self.changes
@@ -69,21 +69,21 @@ class Head(NamedTuple):
 
 
 class _Refused(Exception):
-    """The cluster refuses a write whatever its keys are; the text says why."""
+    """The cluster rejected a write for a reason other than a conflict."""
 
 
 class Uploader:
-    """Sends the writes of one edge.
+    """Uploads the pending writes of one edge.
 
     Args:
-        upstream: The cluster.
-        local: The edge's own replica.
-        machine: The name of the configuration, in both.
-        area: What the site's own keys begin with, in its scope.
-        log: Is told of conflicts.
-        rules: Decide them.
-        tell: Is told what became of each write, before the edge's own disk is. So after a crash it
-            may be told again, and it is never left out.
+        upstream: A client of the cluster.
+        local: A client of the edge's local replica.
+        machine: The state machine name of the configuration store, on both sides.
+        area: The prefix of the edge's internal keys, which is within its scope.
+        log: Logs conflicts.
+        rules: Resolve conflicts.
+        tell: Called with each result before the edge records it on disk. Delivery is at least once:
+            a crash can repeat a call, but cannot skip one.
     """
 
     def __init__(
@@ -106,13 +106,13 @@ class Uploader:
         self._tell = tell
 
     async def run(self) -> None:
-        """Send for ever."""
+        """Upload pending writes until cancelled."""
         while True:
             _, data = await self._local.watch_once(self._machine, head_query())
             await self.send(Head(*decode_head(data)))
 
     async def send(self, head: Head) -> None:
-        """Have one write judged; whatever is left to do is found by the next try."""
+        """Try to upload one write. If it remains pending, the next call continues with it."""
         try:
             if all(base is not None for _, base in head.bases):
                 there = [Condition(key, "revision", "==", base) for key, base in head.bases]
@@ -125,7 +125,7 @@ class Uploader:
         await self._try(head, [], self._filed(head), ASIDE)
 
     async def _settle(self, head: Head) -> bool:
-        """Do what the rules say of keys that were changed; return whether they settle it."""
+        """Apply the conflict rules to the modified keys. Return whether they resolved the write."""
         bases = dict(head.bases)
         while True:
             then: list[Put | Delete] = []
@@ -151,16 +151,16 @@ class Uploader:
         changed = None if found is None else found.time / 1e6
         if found is None:
             for event in await self._history(operation.key):
-                changed = event.time / 1e6  # the last one deleted it
+                changed = event.time / 1e6  # the last event is the deletion
         return Conflict(operation, _plain(found), head.time / 1e6, changed)
 
     async def _try(
         self, head: Head, there: Sequence[Condition], then: Sequence[Put | Delete], how: bytes
     ) -> bool:
-        """Have the cluster do something for a write; return whether that write needs no more.
+        """Run one upload transaction. Return False if it failed because a key was modified.
 
         Raises:
-            _Refused: It will never do that.
+            _Refused: The cluster rejected the transaction permanently.
         """
         # After an equal write of 0.3.0, the condition on the mark cannot detect a repeated upload.
         if _key_in(head.before) == head.mark and await self._look(head):
@@ -180,7 +180,7 @@ class Uploader:
         return await self._look(head)
 
     async def _look(self, head: Head) -> bool:
-        """Say whether a write was judged already, or the mark changed: its history tells."""
+        """Check the mark's history. Return True if the write was processed or the mark changed."""
         events = await self._history(self._mark)
         own = [event for event in events if _key_in(event.value) == head.idempotency_key]
         if not own and await self._was_uploaded_by_0_3_0(head, events):
@@ -191,7 +191,7 @@ class Uploader:
             return True
         now = events[-1].value if events else None
         if now == head.before:
-            return False  # it is the keys that have changed
+            return False  # the mark is intact, so a key was modified
         self._log.warning(
             "this site's mark was changed: its directory was copied, or the cluster restored"
         )
@@ -227,7 +227,7 @@ class Uploader:
         return events
 
     async def _judge(self, head: Head, mark: bytes, at: int) -> None:
-        """Tell, and then note, what a mark says of a write: it was set at this revision."""
+        """Report and then record the outcome in ``mark``, which was written at revision ``at``."""
         wanted = {each.key: value_of(each) for each in head.operations()}
         if mark.endswith(DONE):
             self._tell(UploadResult(wanted, at, {}))
@@ -248,11 +248,11 @@ class Uploader:
         await self._local.execute(self._machine, judge_command(number, revision, before))
 
     def _file(self, head: Head) -> str:
-        """Name where a conflict is kept; another copy of this site may have one of its number."""
+        """Return the conflict's key. It includes a hash, since a cloned edge can reuse numbers."""
         return f"{self._area}conflicts/{head.number}-{head.mark.hex()[:8]}"
 
     def _filed(self, head: Head) -> list[Put | Delete]:
-        """Return what keeps a write that came too late: its keys, and each value as it was."""
+        """Return the operations that save a write as a conflict: an index, and each value."""
         at = self._file(head)
         names = {
             key: None if value is None else f"{at}/{place}"

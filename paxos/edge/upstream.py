@@ -1,7 +1,4 @@
-"""How an edge reaches what it follows: the cluster, directly or through another edge, and that.
-
-It chooses transports, as ``paxos.service`` does, and knows nothing of what is asked over them.
-"""
+"""Upstream routes: how an edge connects to its cluster, directly or through a relay."""
 
 from __future__ import annotations
 
@@ -22,7 +19,7 @@ from transports.http_proxy import Proxy, dial_by
 from transports.tls_only import is_encrypted
 
 SILENCE_S = 20.0
-"""An edge asks more often than after half of this: so its watches need no signs of life."""
+"""The idle timeout of watches. An edge polls within half of it, so no keep-alives are needed."""
 
 Opening = Callable[[], AbstractAsyncContextManager[Client]]
 """Opens a client."""
@@ -30,13 +27,13 @@ Opening = Callable[[], AbstractAsyncContextManager[Client]]
 
 @dataclass(frozen=True, slots=True)
 class UpstreamRoutes:
-    """The ways of one edge.
+    """The upstream connections of one edge.
 
     Attributes:
         cluster: Opens a client of the replicas.
-        relay: Opens one of the edge that is followed; None if there is none.
-        dial_for: Returns what opens connections to replicas, by the scheme of their URLs.
-        source: What is followed, for people.
+        relay: Opens a client of the relay's copy. None if there is no relay.
+        dial_for: Returns the function that connects to replicas, for a URL scheme.
+        source: A description of the upstream, for error messages.
         is_secure: Whether the cluster uses TLS.
     """
 
@@ -50,16 +47,16 @@ class UpstreamRoutes:
 def find_routes(
     upstream: service.Target, via: str, transport_for: service.TransportFor
 ) -> UpstreamRoutes:
-    """Return how to reach a cluster.
+    """Return the routes to a cluster.
 
     Args:
-        upstream: Its file, or the URLs of replicas.
-        via: The URL at which another edge lets others through; empty to dial the replicas.
-        transport_for: Finds the transport for a URL of a replica.
+        upstream: The cluster file, or replica URLs.
+        via: The URL of a relay. Empty connects to the replicas directly.
+        transport_for: Returns the transport for a replica's URL.
 
     Raises:
-        ConfigurationInvalid: The file cannot be used.
-        TransportError: ``via`` makes no sense.
+        ConfigurationInvalid: The cluster file is invalid.
+        TransportError: ``via`` is not a valid URL.
     """
     target = service.read_target(upstream)
     transport_for = service.transports_for(target, transport_for)
@@ -92,7 +89,7 @@ def find_routes(
 def _open_cluster(
     target: ClusterFile | Sequence[str], transport_for: service.TransportFor
 ) -> AbstractAsyncContextManager[Client]:
-    """Open a client that begins at any of the replicas: a thousand edges are to share them."""
+    """Open a client that tries the replicas in random order, to balance the load from edges."""
     shuffled = SystemRandom().sample
     if isinstance(target, ClusterFile):
         target = replace(target, nodes=tuple(shuffled(target.nodes, len(target.nodes))))

@@ -1,7 +1,8 @@
-"""A node inside any program, with a client of its cluster: what ``paxos.open_node`` opens.
+"""Embedded nodes: ``paxos.open_node`` runs a node and a client inside an application.
 
-A trio program runs it in its own trio run. Beside asyncio and plain threads it has a thread of its
-own, which ``paxos.embedding.node_thread`` runs. Signals and logging stay the program's.
+In a trio program, the node shares the program's trio run. In asyncio and blocking programs, it runs
+in a background thread (``paxos.embedding.node_thread``). The application remains responsible for
+signal handlers and logging configuration.
 """
 
 from __future__ import annotations
@@ -43,33 +44,33 @@ async def open_node(
     wall_clock_us: Callable[[], int] | None = None,
     url: str | None = None,
 ) -> AsyncIterator[Node]:
-    """Run node ``node`` of a cluster inside the context, in this process.
+    """Run a node in this process for the duration of the context.
 
-    When the body begins, the node has recovered from its log and answers; ``client`` of the value
-    is a client of its cluster. Leaving the context stops the node and closes everything; nothing
-    that was acknowledged is lost, then or in a crash. If the node fails, the body is cancelled and
-    the error is raised.
+    On entry, the node has recovered from its write-ahead log and accepts requests. Its ``client``
+    attribute is a client of the cluster. On exit, the node stops and releases its resources.
+    Acknowledged commands survive both a normal exit and a crash. If the node fails, the body is
+    cancelled and the error is raised.
 
-    In an asyncio program the node runs in a thread of its own.
+    In an asyncio program, the node runs in a background thread.
 
     Args:
-        cluster: The cluster file, or its path.
-        node: Which of its nodes.
-        machines: The state machines by name, fresh ones: the log is applied to them. If None,
-            they are made from the file's ``module:Class``.
-        storage: The node's log instead of what the file says. Closed at the end.
-        transport_for: Finds the transport for a URL.
-        rng: The only source of chance; drawn from the operating system if None.
-        wall_clock_us: The time of day, in microseconds since 1970; this machine's if None.
-        url: Where the node listens instead of what the file says: a founding node's address stays
-            in the file for ever.
+        cluster: The cluster file or its path.
+        node: The ID of the node to run.
+        machines: State machines by name. They must be new instances, because the log is replayed
+            into them. None creates them from the ``module:Class`` entries in the cluster file.
+        storage: Overrides the storage in the cluster file. It is closed on exit.
+        transport_for: Returns the transport for a URL.
+        rng: The only source of randomness. None uses a generator seeded by the operating system.
+        wall_clock_us: Returns the Unix time in microseconds. None uses the system clock.
+        url: Overrides the listen address. This is useful because the address of an initial member
+            never changes in the cluster file.
 
     Raises:
-        ConfigurationInvalid: The file or a state machine cannot be used.
-        StorageError: The log is somebody else's, in use, damaged, or failed while running.
-        TransportError: The node's URL cannot be listened on.
-        InvariantBroken: The node found that it broke its own rules, and stopped.
-        TimeoutError: In an asyncio program: the node did not end within ``STOP_TIMEOUT_S``.
+        ConfigurationInvalid: The cluster file or a state machine is invalid.
+        StorageError: The log belongs to another node, is in use, is corrupt, or failed at run time.
+        TransportError: The node cannot listen on its URL.
+        InvariantBroken: The node detected a violation of its own invariants and stopped.
+        TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
     if not isinstance(cluster, ClusterFile):
         cluster = cluster_file.load(Path(cluster))
@@ -88,11 +89,11 @@ async def open_node(
         async with opening() as running:
             yield running
     else:
-        from paxos.embedding import node_thread  # trio programs need neither it nor asyncio
+        from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
 
         service.for_threads(cluster)
         async with node_thread.beside_asyncio(opening) as beside:
-            # It has what a program calls of a Node, with the same types; a test compares them.
+            # It has the public methods of Node, with the same signatures. A test checks this.
             yield cast(Node, beside)
 
 
@@ -103,10 +104,10 @@ def open_blocking(
     machines: Mapping[str, StateMachine] | None = None,
     url: str | None = None,
 ) -> BlockingNode:
-    """Run a node in a thread of its own: as the value of ``with``, or until ``close``.
+    """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
 
-    Arguments and errors are those of ``paxos.open_node``. If the node fails, whatever is asked of
-    it raises the error, and so does the end of the ``with`` block.
+    The arguments and errors are those of ``paxos.open_node``. If the node fails, every later call
+    on it raises the error, and so does leaving the ``with`` block.
     """
     if not isinstance(cluster, ClusterFile):
         cluster = cluster_file.load(Path(cluster))
@@ -128,7 +129,7 @@ async def _open_with_client(
     rng: Random | None,
     **more: Any,
 ) -> AsyncIterator[Node]:
-    transport_for = service.transports_for(cluster, transport_for, node)  # its client's, too
+    transport_for = service.transports_for(cluster, transport_for, node)  # also used by the client
     async with service.open_node(
         cluster, node, transport_for=transport_for, rng=rng, **more
     ) as running:

@@ -1,7 +1,7 @@
-"""A node in a thread of its own, with a trio run there: beside asyncio and plain threads.
+"""An embedded node in a background trio thread, for asyncio and blocking programs.
 
-Its client works in that thread too. Owns the way there and back, and how the program hears of the
-node's end. It guards that no error that ends a node is lost, and that nobody waits for ever.
+The node's client runs in the same thread. The facades here forward calls to that thread. An error
+that stops the node always reaches the program, and no caller is left waiting on a stopped node.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ from paxos.runtime.removal import Removal
 R = TypeVar("R")
 
 OpenNode = Callable[[], AbstractAsyncContextManager[Node]]
-"""Opens a node that has a client, in the thread's own trio run."""
+"""Opens a node and its client, inside the background thread's trio run."""
 
 STOP_TIMEOUT_S = 4.0
-"""How long a program waits for a node to end. What was acknowledged is durable already."""
+"""How long a program waits for the node to stop. Acknowledged commands are already durable."""
 
 _ENDED = (OutcomeUnknown, RequestRefused)
-"""What a request is told if the node ends meanwhile, or has ended."""
+"""The errors that a request gets if the node stops before or during it."""
 
 
 class _Opening:
-    """Opens a node for a ``ClientThread``, which serves the node's client."""
+    """Opens a node inside a ``ClientThread``, and yields the node's client to that thread."""
 
     def __init__(self, open_here: OpenNode) -> None:
         self._open_here = open_here
@@ -53,8 +53,8 @@ class _Opening:
 
     @asynccontextmanager
     async def __call__(self) -> AsyncIterator[Client]:
-        # The token is set before the flag is read, and ``abandon`` does both the other way round:
-        # so one of the two sees the other.
+        # This sets the token and then reads the flag. ``abandon`` sets the flag and then reads the
+        # token, so at least one side sees the other.
         self.token = trio.lowlevel.current_trio_token()
         if not self._is_abandoned:
             with self._scope:
@@ -65,7 +65,7 @@ class _Opening:
         raise RequestRefused("nobody waits for this node any more")
 
     def abandon(self) -> None:
-        """End a node for which nobody waits any more, open or not. May be called in any thread."""
+        """Stop the node, even during startup, because its opener has left. This is thread-safe."""
         self._is_abandoned = True
         if self.token is not None:
             with suppress(trio.RunFinishedError):
@@ -73,31 +73,31 @@ class _Opening:
 
 
 class _NodeElsewhere:
-    """What programs see of a node in another thread, whatever they wait with."""
+    """The base class of the asyncio and blocking facades of a node in another thread."""
 
     def __init__(self, opening: _Opening, thread: ClientThread) -> None:
         self._thread = thread
         self._token = opening.token
         self._node = node = opening.node
         self.id = node.id
-        """This node's id."""
+        """The node's ID."""
         self.part = node.part
-        """What the node takes part in, as it was started."""
+        """The member role that the node was started with."""
         self.url = node.url
-        """Where the node listens; the port that was really bound."""
+        """The node's listen URL, with the port that was actually bound."""
         thread.ended.add_done_callback(self._log_failure)
 
     @property
     def applied_through(self) -> Slot:
-        """The last slot that this node's state machines reflect."""
+        """The last slot applied to this node's state machines."""
         return self._read(lambda: self._node.applied_through)
 
     def status(self) -> dict[str, Any]:
-        """Return what ``paxos status`` shows of this node."""
+        """Return the node's status, as shown by ``paxos status``."""
         return self._read(self._node.status)
 
     def _read(self, function: Callable[[], R]) -> R:
-        """Call a function in the node's thread, between two of its passes."""
+        """Call a function in the node's thread, between two event loop iterations."""
         self._thread.check_process()
         try:
             return trio.from_thread.run_sync(function, trio_token=self._token)
@@ -106,11 +106,11 @@ class _NodeElsewhere:
             raise RequestRefused("the node is closed") from None
 
     def _begin(self, ask: Callable[[], Awaitable[R]]) -> tuple[Call, Future[R]]:
-        """Have something awaited in the node's thread."""
+        """Start an async function in the node's thread. Return the call and its future."""
         self._thread.check_process()
         self._thread.check_waiting()
         future: Future[R] = Future()
-        future.set_running_or_notify_cancel()  # who stops waiting for it does not cancel it
+        future.set_running_or_notify_cancel()  # so that a waiter cannot cancel it
 
         def tell(value: Any, error: BaseException | None) -> None:
             if error is None:
@@ -124,7 +124,7 @@ class _NodeElsewhere:
         return call, future
 
     def _wait_for_end(self) -> None:
-        """Wait for the node's end, and raise what ended it if its program did not."""
+        """Wait for the node to stop. If it failed, raise the error."""
         if not wait((self._thread.ended,), STOP_TIMEOUT_S).done:
             raise self._too_late()
         self._thread.ended.result()
@@ -136,7 +136,7 @@ class _NodeElsewhere:
         )
 
     def _log_failure(self, ended: Future[None]) -> None:
-        """Tell also a program that never looks at its node."""
+        """Log the node's failure, in case the program never calls the node again."""
         error = ended.exception()
         if error is not None:
             logger(node=self.id).error("node failed", why=f"{type(error).__name__}: {error}")
@@ -146,31 +146,31 @@ class _NodeElsewhere:
 
 
 class AsyncioNode(_NodeElsewhere):
-    """Has the methods of ``Node``, for the tasks of the asyncio loop in which it was opened.
+    """The methods of ``Node``, for tasks of the asyncio loop that opened the node.
 
-    ``status`` and ``applied_through`` hold the loop up until the node has answered: for some
-    milliseconds, unless its disk hangs.
+    ``status`` and ``applied_through`` block the loop until the node responds. That takes a few
+    milliseconds, unless the node's disk hangs.
     """
 
     def __init__(self, opening: _Opening, thread: ClientThread) -> None:
         super().__init__(opening, thread)
         self.client = cast(Client, AsyncioClient(thread, has_node=True))
-        """A client of the node's cluster, whose reads this node answers."""
+        """A client of the cluster that reads from this node."""
 
     async def wait_applied(self, slot: Slot) -> None:
-        """Wait until this node's state machines reflect ``slot``."""
+        """Wait until this node has applied ``slot``."""
         await self._there(lambda: self._node.wait_applied(slot))
 
     async def wait_leader(self) -> NodeId:
-        """Wait until this node knows of a leader; return it, a hint like any other."""
+        """Wait until this node knows a leader, and return its ID, which may be out of date."""
         return await self._there(self._node.wait_leader)
 
     async def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
-        """Wait until a condition holds, which is called in the node's thread; see ``Node``."""
+        """Wait until ``condition``, which runs in the node's thread, is true; see ``Node``."""
         await self._there(lambda: self._node.wait_status(condition))
 
     async def released(self) -> Removal:
-        """Wait until this node was removed and nobody needs it any more; see ``Node``."""
+        """Wait until this node has been removed and is safe to stop; see ``Node``."""
         return await self._there(self._node.released)
 
     async def _there(self, ask: Callable[[], Awaitable[R]]) -> R:
@@ -185,7 +185,7 @@ class AsyncioNode(_NodeElsewhere):
             raise
 
     async def ended(self) -> None:
-        """Wait for the node's end, and raise what ended it if its program did not."""
+        """Wait for the node to stop. If it failed, raise the error."""
         ended = asyncio.wrap_future(self._thread.ended)
         if not (await asyncio.wait((ended,), timeout=STOP_TIMEOUT_S))[0]:
             raise self._too_late()
@@ -194,7 +194,7 @@ class AsyncioNode(_NodeElsewhere):
 
 @asynccontextmanager
 async def beside_asyncio(open_here: OpenNode) -> AsyncIterator[AsyncioNode]:
-    """Run a node in a thread of its own while an asyncio task is in the context.
+    """Run a node in a background thread for the duration of an asyncio context.
 
     If the node fails, the body is cancelled and the error is raised.
     """
@@ -214,9 +214,9 @@ async def beside_asyncio(open_here: OpenNode) -> AsyncIterator[AsyncioNode]:
         nonlocal is_cancelled
         is_cancelled = in_body and task.cancel()
 
-    def note_end(ended: Future[None]) -> None:  # in the node's thread
+    def note_end(ended: Future[None]) -> None:  # runs in the node's thread
         if ended.exception() is not None:
-            with suppress(RuntimeError):  # the loop is closed: its tasks are over
+            with suppress(RuntimeError):  # the loop is closed, so its tasks have ended
                 loop.call_soon_threadsafe(cancel)
 
     thread.ended.add_done_callback(note_end)
@@ -234,35 +234,35 @@ async def beside_asyncio(open_here: OpenNode) -> AsyncIterator[AsyncioNode]:
 
 
 class BlockingNode(_NodeElsewhere):
-    """Has the methods of ``Node``, for any thread: each returns when it is done.
+    """A thread-safe node handle with blocking versions of the methods of ``Node``.
 
-    Made by ``paxos.embedding.open_blocking``.
+    Use ``paxos.blocking.open_node`` to create one.
     """
 
     def __init__(self, open_here: OpenNode) -> None:
         opening = _Opening(open_here)
         try:
             self.client = _LentClient(opening, reopens=False)
-            """A client of the node's cluster, whose reads this node answers."""
+            """A client of the cluster that reads from this node."""
         except BaseException:
             opening.abandon()
             raise
         super().__init__(opening, self.client.thread)
 
     def wait_applied(self, slot: Slot) -> None:
-        """Return once this node's state machines reflect ``slot``."""
+        """Block until this node has applied ``slot``."""
         self._there(lambda: self._node.wait_applied(slot))
 
     def wait_leader(self) -> NodeId:
-        """Return the leader, a hint like any other, once this node knows of one."""
+        """Block until this node knows a leader, and return its ID, which may be out of date."""
         return self._there(self._node.wait_leader)
 
     def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
-        """Return once a condition holds, which is called in the node's thread; see ``Node``."""
+        """Block until ``condition``, which runs in the node's thread, is true; see ``Node``."""
         self._there(lambda: self._node.wait_status(condition))
 
     def released(self) -> Removal:
-        """Return once this node was removed and nobody needs it any more; see ``Node``."""
+        """Block until this node has been removed and is safe to stop; see ``Node``."""
         return self._there(self._node.released)
 
     def _there(self, ask: Callable[[], Awaitable[R]]) -> R:
@@ -277,11 +277,11 @@ class BlockingNode(_NodeElsewhere):
                 self._thread.give_up(call)  # interrupted
 
     def close(self) -> None:
-        """Stop the node. May be called again.
+        """Stop the node. This is idempotent.
 
         Raises:
-            PaxosError: What ended the node before, if it was not this.
-            TimeoutError: The node did not end within ``STOP_TIMEOUT_S``.
+            PaxosError: The node had already stopped with this error.
+            TimeoutError: The node did not stop within ``STOP_TIMEOUT_S``.
         """
         self._thread.check_process()
         self._thread.stop()
@@ -304,12 +304,12 @@ class BlockingNode(_NodeElsewhere):
 
 
 class _LentClient(BlockingClient):
-    """A client that ends with its node, and not before."""
+    """The client of an embedded node. It stays open until the node is closed."""
 
     @property
     def thread(self) -> ClientThread:
-        """Where it runs."""
+        """The thread that runs the client and the node."""
         return self._here()
 
     def close(self) -> None:
-        """Do nothing: the node closes it."""
+        """Do nothing. Closing the node closes this client."""

@@ -1,26 +1,26 @@
-"""A copy of a part of an edge configuration, kept where the cluster may be out of reach.
+"""The state machine of an edge: a partial copy of the cluster's configuration store.
 
-The machine of an edge: it answers queries and watches like the configuration itself, with the same
-revisions, but only of keys in its *scope*. It owns what of that is let in. It guards that the copy
-never shows half a transaction, a gap or a repeat, and never goes back in the same *life* of a
-cluster (its id: a restored cluster has another one).
+It serves queries and watches like the store itself, with the same revisions, but only for keys in
+its *scope*. It never exposes a partial transaction, a gap or a duplicate change. Its revision never
+decreases for the same cluster ID, except to discard a relay's forged data. The code calls the
+cluster ID ``life``; a restored cluster has a new one.
 
-From whoever follows the cluster for it (``paxos.edge``) it takes two things. ``TAKE`` says that in
-this life and scope, after one revision and through another, these are all changes. ``PART`` and
-``SWITCH`` bring a later state over in one step, however large it is: changed keys in parts, which
-are kept aside until the last has come. That is for a copy that was away for longer than history is
-kept, and for a new one.
+The follower (``paxos.edge``) updates the copy in two ways. ``TAKE`` applies all changes in a range
+of revisions. ``PART`` stages changed keys, and ``SWITCH`` installs all staged parts atomically. The
+second way resynchronizes a copy that is new or further behind than the retained history.
 
-Writes wait in an outbox. They are shown over the copy by ``get`` and ``list``; watches and history
-tell what the cluster has. ``HEAD`` is watched by whoever sends them up, and ``JUDGE`` says what
-became of the first.
+Local writes are pending in an outbox. ``get`` and ``list`` overlay them on the copy, while watches
+and history report only the cluster's changes. The uploader watches ``HEAD`` for the oldest pending
+write, and records its outcome with ``JUDGE``.
+
+Requests and responses::
 
     TAKE, life, scope, after, through, items -> revision
-    PART, number, items                      -> how many are kept aside
+    PART, number, items                      -> number of staged parts
     SWITCH, life, scope, through, parts, how -> revision
-    JUDGE, number, revision or nil, mark     -> how many wait
-    ABOUT (a query)            -> life, scope, revision, how many wait
-    HEAD (a watch)             -> number, mark, time, changes, whether plain, bases, mark before
+    JUDGE, number, revision or nil, mark     -> number of pending writes
+    ABOUT (a query)  -> life, scope, revision, number of pending writes
+    HEAD (a watch)   -> number, mark, time, changes, is_plain, bases, previous mark
 """
 
 from __future__ import annotations
@@ -50,11 +50,13 @@ HEAD: Final = 45
 GOES_ON: Final = 0
 ANEW: Final = 1
 CORRECTS: Final = 2
-"""How a ``SWITCH`` goes over: with what the copy has, from nothing, or from nothing because what
-the copy has was never so. Only then may it go back."""
+"""The modes of ``SWITCH``: update the current state, replace it, or replace forged data.
+
+Only the last mode may lower the revision.
+"""
 
 PART_ITEMS_MAX: Final = 1000
-"""Items in one command."""
+"""The maximum number of items in one ``PART`` command."""
 
 _SNAPSHOT_NAME = "config_copy"
 _SNAPSHOT_FORMAT = 1
@@ -64,19 +66,19 @@ class ConfigCopy(EdgeConfig):
     """The state machine of an edge.
 
     Args:
-        limits: Bounds, as the followed configuration has them.
+        limits: The limits, which should match those of the cluster's configuration store.
     """
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         super().__init__(limits)
         # An edge has no peers to agree with, so it limits its history at any feature level.
         self._enforces_quota = True
-        self._life = ""  # until the first state has come
+        self._life = ""  # the cluster ID; empty until the first synchronization
         self._scope: tuple[str, ...] = ()
-        self._parts: list[Fields] = []  # items that are kept aside
+        self._parts: list[Fields] = []  # items staged by PART
         self._parts_count = 0
-        self._untrue_through = 0  # revisions up to here were told and never were
-        self._mark = b""  # of the present command
+        self._untrue_through = 0  # the highest forged revision that clients may have seen
+        self._mark = b""  # the hash of the current command
         self._outbox = Outbox()
         self._copying: dict[int, Callable[[Fields], Fields]] = {
             TAKE: self._take,
@@ -92,7 +94,7 @@ class ConfigCopy(EdgeConfig):
         }
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Take what the followed cluster says, or let a write wait for it."""
+        """Apply an update from the cluster, or add a local write to the outbox."""
         fields = unpack_fields(command, FORMAT)
         kind = fields[1]
         if kind in self._copying:
@@ -105,7 +107,7 @@ class ConfigCopy(EdgeConfig):
         return self._pack(self._writing[kind](fields, at))
 
     def query(self, query: bytes) -> bytes:
-        """Answer of keys in scope. Of others nothing is known, not even that they are absent."""
+        """Run a query. Keys outside the scope cause an error, since their existence is unknown."""
         fields = unpack_fields(query, FORMAT)
         if fields[1] == ABOUT:
             about = (self._life, self._scope, self._store.revision, self._outbox.waiting)
@@ -116,7 +118,7 @@ class ConfigCopy(EdgeConfig):
         return super().query(query)
 
     def watch(self, query: bytes) -> bytes | None:
-        """As ``query``."""
+        """Poll a watch, with the same scope check as ``query``."""
         fields = unpack_fields(query, FORMAT)
         if fields[1] == HEAD:
             return self._head()
@@ -124,7 +126,7 @@ class ConfigCopy(EdgeConfig):
         return super().watch(query)
 
     def stirs(self) -> bool:
-        """Always: what waits here to be sent up is watched, too."""
+        """Return True always, because the outbox is watched as well as the store."""
         return True
 
     def quota_usage(self) -> None:
@@ -134,7 +136,7 @@ class ConfigCopy(EdgeConfig):
         pattern, exact, after = super()._decode_watch(query)
         if self._store.revision < after <= self._untrue_through:
             raise form.compacted(after, self._store.oldest)
-        # Who waits for what comes after a waiting write waits for the next thing that is agreed.
+        # A watch from a pending write's provisional revision starts at the cluster's next change.
         return pattern, exact, self._store.revision if after >= WAITING else after
 
     def _check_scope(self, asked: Any) -> None:
@@ -147,7 +149,7 @@ class ConfigCopy(EdgeConfig):
                     raise CommandFailed(f"this edge has a part only: name a prefix, such as {told}")
                 raise CommandFailed(f"{text!r} is not in the scope of this edge, which is {told}")
 
-    # --- writes that wait -------------------------------------------------------------------------
+    # --- pending writes ---------------------------------------------------------------------------
 
     def _put(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 5)
@@ -174,7 +176,7 @@ class ConfigCopy(EdgeConfig):
     def _write(
         self, conditions: Any, then: Any, otherwise: Any, at: Stamp
     ) -> tuple[bool, int, list[object]]:
-        """Run a transaction on what is shown here; what it changes waits for the cluster."""
+        """Run a transaction on the local view, and add its changes to the outbox."""
         form.check_conditions(conditions, self._limits)
         form.check_operations(then, self._limits, with_leases=False)
         form.check_operations(otherwise, self._limits, with_leases=False)
@@ -202,7 +204,7 @@ class ConfigCopy(EdgeConfig):
                 results.append(present)
         if not changes:
             return done, self._store.revision, results
-        # It goes up as one transaction, with the site's mark; or is filed key by key.
+        # Reserve two operations of the upload transaction, for the mark and the conflict index.
         if max(len(asked) + len(operations), len(changes)) > self._limits.operations_max - 2:
             most = self._limits.operations_max - 2
             raise CommandFailed(f"too many keys for a write at an edge: the limit is {most}")
@@ -220,7 +222,7 @@ class ConfigCopy(EdgeConfig):
         return done, added, results
 
     def _shown(self, key: str) -> Version | None:
-        """Return a key as it is shown here: as a waiting write has it, or as the cluster has it."""
+        """Return a key's locally visible version: from a pending write, or else from the copy."""
         version = self._outbox.shown.get(key)
         if version is None:
             return self._store.live(key)
@@ -232,7 +234,7 @@ class ConfigCopy(EdgeConfig):
         return super()._get(fields)
 
     def _range(self, fields: Fields) -> Fields:
-        """List what is agreed, and at the present revision what waits over it."""
+        """List a range of keys. At the current revision, overlay the pending writes."""
         _, revision, items, next_key = super()._range(fields)
         shown = self._outbox.shown
         if not shown or revision != self._store.revision:
@@ -265,7 +267,7 @@ class ConfigCopy(EdgeConfig):
         self._outbox.followed(self._store.revision)
         return FORMAT, self._outbox.waiting
 
-    # --- what is taken over -----------------------------------------------------------------------
+    # --- updates from the cluster -----------------------------------------------------------------
 
     def _take(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
@@ -278,7 +280,7 @@ class ConfigCopy(EdgeConfig):
         for item in items:
             key, value, content_type, _, revision, _, time = item
             if revision <= store.revision:
-                continue  # it is known
+                continue  # already applied
             if revision > store.revision + 1:
                 store.commit()
                 self._skip_to(revision - 1)
@@ -290,7 +292,7 @@ class ConfigCopy(EdgeConfig):
         return FORMAT, self._trim(store.revision)
 
     def _skip_to(self, revision: int) -> None:
-        """Go on to a revision over others that changed nothing in scope, however many."""
+        """Advance to ``revision``, skipping any number of revisions with no changes in scope."""
         store = self._store
         self._watches.advance(store.keys_at, store.revision)
         store.skip_to(revision)
@@ -323,7 +325,7 @@ class ConfigCopy(EdgeConfig):
             if how != CORRECTS:
                 raise CommandFailed("this edge has a later revision")
             self._untrue_through = self._store.revision
-        # Each item stands by itself from here on: what came before it is not known.
+        # The new store starts without history: it has only the latest version of each key.
         kept = self._store.latest.values() if how == GOES_ON else ()
         items = {item[0]: item for item in chain(kept, self._parts)}
         base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]

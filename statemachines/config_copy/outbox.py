@@ -1,9 +1,9 @@
-"""Writes of a site that wait for its cluster, and what they make of the copy until it has them.
+"""The outbox: an edge's ordered queue of pending writes, and their overlay on the copy.
 
-It owns their order, and on what each stands: for every key that a write touched, its *base*, which
-is the revision of the key that was seen, or the waiting write that had made it. It knows no
-cluster: whoever sends them up says what became of each. It guards that nothing stands on a value
-that the cluster did not take, and that a write is shown until the copy itself has it.
+For each key that it touches, a write records a *base*. This is the revision of the key that the
+write saw, or a reference to the earlier pending write that produced the value. The uploader reports
+each write's outcome. If the cluster did not accept a write, the bases that refer to it are
+invalidated. An accepted write stays in the overlay until the copy has received it from the cluster.
 """
 
 from __future__ import annotations
@@ -18,25 +18,27 @@ from statemachines.edge_config.mvcc import REVISION, VALUE, Version
 
 WRITES_MAX: Final = 10_000
 BYTES_MAX: Final = 4 * 1024 * 1024
-"""What may wait: as much as one answer may hold beside what is agreed."""
+"""The size limit of the outbox, chosen so that one response can hold it along with copied keys."""
 
 Change = tuple[str, bytes | None, str]
-"""A key, its new value (None: it is deleted), and the value's content type."""
+"""A key, its new value (None for a deletion), and the value's content type."""
 
 
 @dataclass(slots=True)
 class Write:
-    """One write, of one or more keys, which go up together or not at all.
+    """One write to one or more keys, which is uploaded atomically.
 
     Attributes:
-        number: Rises, and is never used again.
-        mark: Hash of its slot, time and command. Equal writes in one batch share it; together with
-            ``number`` it is unique, also among copies of this site's directory.
-        time: When it was made, microseconds since the Unix epoch.
-        changes: What it changes.
-        is_plain: Whether it only writes. One that also asks or reads stands or falls with that.
-        bases: By key, on what it stands; None on a value that the cluster did not take.
-        judged: The revision at which the cluster has it; 0 while it waits.
+        number: A sequence number that is never reused.
+        mark: A hash of its slot, time and command. Equal writes in one batch share it. Together
+            with ``number``, it forms an idempotency key that is unique even among copies of the
+            data directory.
+        time: When the write was made, in microseconds since the Unix epoch.
+        changes: The changed keys and values.
+        is_plain: Whether it is a blind write. Conflict rules do not apply to a write with
+            conditions or reads.
+        bases: The base of each key. None means a value that the cluster did not accept.
+        judged: The revision at which the cluster applied it, or 0 while it is pending.
     """
 
     number: int
@@ -49,17 +51,17 @@ class Write:
 
     @property
     def size(self) -> int:
-        """Its bytes, as they count against ``BYTES_MAX``."""
+        """The number of bytes that the write counts toward ``BYTES_MAX``."""
         return sum(len(key) + len(value or b"") for key, value, _ in self.changes)
 
 
 class Outbox:
-    """What waits, and what was judged and is not in the copy yet. Replicated.
+    """Pending writes, and uploaded writes that the copy does not have yet. Replicated state.
 
     Attributes:
-        given: The number of the last write.
-        before: The mark of the last write that was judged, as the cluster has it; None for none.
-        shown: By key, what is to be shown over the copy.
+        given: The number of the most recent write.
+        before: The cluster's mark after the last processed write, or None if there was none.
+        shown: The versions to overlay on the copy, by key.
     """
 
     def __init__(self) -> None:
@@ -67,9 +69,9 @@ class Outbox:
         self.before: bytes | None = None
         self.shown: dict[str, Version] = {}
         self._writes: dict[int, Write] = {}
-        # Of these, so that coming back costs the same for each write, however many wait:
+        # Indexes over ``_writes``, so that the cost per upload does not grow with the backlog.
         self._judged: dict[int, Write] = {}
-        self._standing: dict[int, list[Write]] = {}  # by the number of the write they stand on
+        self._standing: dict[int, list[Write]] = {}  # dependent writes, by their base's number
         self._by_key: dict[str, list[int]] = {}
         self._bytes = 0
 
@@ -78,31 +80,31 @@ class Outbox:
 
     @property
     def is_full(self) -> bool:
-        """Whether no further write may wait."""
+        """Whether the outbox has reached its count or size limit."""
         return len(self._writes) >= WRITES_MAX or self._bytes >= BYTES_MAX
 
     @property
     def head(self) -> Write | None:
-        """The first write that waits."""
+        """The oldest pending write."""
         return next((write for write in self._writes.values() if not write.judged), None)
 
     @property
     def waiting(self) -> int:
-        """How many writes wait."""
+        """The number of pending writes."""
         return len(self._writes) - len(self._judged)
 
     def version(self, change: Change, time: int) -> Version | None:
-        """Return a key as the next write leaves it."""
+        """Return the version that ``change`` would have as part of the next write."""
         key, value, content_type = change
         at = WAITING + self.given + 1
         return None if value is None else (key, value, content_type, at, at, 1, time)
 
     def base(self, key: str, agreed: Version | None) -> int:
-        """Return on what a write of ``key`` stands that is made now.
+        """Return the base for a new write to ``key``.
 
         Args:
             key: The key.
-            agreed: What the copy has of it.
+            agreed: The key's version in the copy, or None if it is missing there.
         """
         numbers = self._by_key.get(key)
         if not numbers:
@@ -121,13 +123,13 @@ class Outbox:
         *,
         is_plain: bool,
     ) -> int:
-        """Let a write wait; return the revision that its keys are shown at."""
+        """Append a pending write, and return its provisional revision."""
         self.given += 1
         self._put(Write(self.given, mark, time, tuple(changes), is_plain, dict(bases)))
         return WAITING + self.given
 
     def end(self, number: int, revision: int | None, before: bytes) -> None:
-        """The cluster has a write at ``revision``, or (None) something else in its place."""
+        """Record that a write was applied at ``revision`` or, if None, not applied as written."""
         self.before = before
         write = self._writes.get(number)
         if write is None or write.judged:
@@ -144,7 +146,7 @@ class Outbox:
             self._judged[number] = write
 
     def followed(self, revision: int) -> None:
-        """The copy is at ``revision``: what the cluster had by then needs no showing."""
+        """Drop the uploaded writes that the copy, now at ``revision``, has received."""
         for write in [each for each in self._judged.values() if each.judged <= revision]:
             self._drop(write)
 
@@ -182,7 +184,7 @@ class Outbox:
     # --- snapshots --------------------------------------------------------------------------------
 
     def records(self) -> list[Fields]:
-        """Return everything as records: the first says how many follow."""
+        """Return the outbox as snapshot records. The first record gives the number of writes."""
         head = (self.given, self.before, len(self._writes))
         return [
             head,
@@ -194,7 +196,7 @@ class Outbox:
 
     @classmethod
     def restored(cls, records: Iterator[Fields]) -> Outbox:
-        """Return what ``records`` was of; takes as many of them as that gave."""
+        """Rebuild an outbox from the output of ``records``, consuming only those records."""
         made = cls()
         made.given, made.before, count = next(records)
         for _ in range(count):

@@ -1,4 +1,4 @@
-"""What is asked of a configuration to follow it, and of a copy to bring it there. Pure."""
+"""Encoding and decoding of the requests that synchronize an edge's copy with its cluster."""
 
 from __future__ import annotations
 
@@ -11,16 +11,15 @@ from statemachines.edge_config import format as form
 from statemachines.edge_config.format import FORMAT
 
 PART_BYTES_MAX = 512 * 1024
-"""Values in one command, unless a single one is longer."""
+"""The size limit of the items in one ``PART`` command. A larger item is sent alone."""
 
 _MACHINE = "edge configuration"
 Item = tuple[Any, ...]
-"""A key as one change left it: key, value, content type, and what else ``edge_config_format``
-says."""
+"""One version of a key: key, value, content type and metadata (see ``edge_config.format``)."""
 
 
 class About(NamedTuple):
-    """What a copy is of: which cluster, which prefixes, through which revision."""
+    """The position of a copy: its cluster ID (``life``), key prefixes and revision."""
 
     life: str
     scope: tuple[str, ...]
@@ -28,30 +27,30 @@ class About(NamedTuple):
 
 
 class Copy(NamedTuple):
-    """A copy: what it is of, and how many writes wait."""
+    """The state of a copy: its position, and its number of pending writes."""
 
     about: About
     waiting: int
 
 
 def since_query(scope: Sequence[str], after: int) -> bytes:
-    """Ask for all changes in scope after a revision."""
+    """Build a query for all changes in ``scope`` after the revision ``after``."""
     return request(FORMAT, form.SINCE, tuple(scope), after)
 
 
 def decode_since(data: bytes) -> tuple[int, list[Item]]:
-    """Return through which revision the changes are told, and the changes."""
+    """Return the last revision that the response covers, and the changes."""
     through, items = answer_fields(data, 2, FORMAT, _MACHINE)
     return through, list(answer_list(items))
 
 
 def about_query() -> bytes:
-    """Ask a copy what it is of."""
+    """Build a query for the state of a copy."""
     return request(FORMAT, copy.ABOUT)
 
 
 def decode_about(data: bytes) -> Copy:
-    """Read the answer to ``about_query``."""
+    """Decode the response to ``about_query``."""
     life, scope, revision, waiting = answer_fields(data, 4, FORMAT, _MACHINE)
     return Copy(About(life, scope, revision), waiting)
 
@@ -65,29 +64,29 @@ class Name(NamedTuple):
 
 
 def names_query(prefix: str, start: str, limit: int, revision: int | None) -> bytes:
-    """Ask for the names, as of a revision, of keys from ``start`` on that begin with ``prefix``."""
+    """Build a query that lists the keys with ``prefix`` from ``start`` on, at ``revision``."""
     return request(FORMAT, form.NAMES, prefix, start, limit, revision)
 
 
 def decode_names(data: bytes) -> tuple[int, list[Name], str | None]:
-    """Return the revision, the names, and where the next begin, if there are more."""
+    """Return the revision, the keys, and the start of the next page (None after the last)."""
     revision, names, start = answer_fields(data, 3, FORMAT, _MACHINE)
     return revision, [Name(*answer_row(name, 3)) for name in answer_list(names)], start
 
 
 def digest_query(prefix: str, start: str, stop: str | None, revision: int | None) -> bytes:
-    """Ask for a digest, as of a revision, of keys in [start, stop) that begin with ``prefix``."""
+    """Build a query for a digest of the keys with ``prefix`` in [start, stop), at ``revision``."""
     return request(FORMAT, form.DIGEST, prefix, start, stop, revision)
 
 
 def decode_digest(data: bytes) -> tuple[int, bytes, str | None]:
-    """Return the revision, the digest, and where it ends if it is not of all the keys."""
+    """Return the revision, the digest, and the start of the next page (None after the last)."""
     revision, digest, stop = answer_fields(data, 3, FORMAT, _MACHINE)
     return revision, digest, stop
 
 
 def head_query() -> bytes:
-    """Watch for the first write that waits."""
+    """Build a watch for the oldest pending write."""
     return request(FORMAT, copy.HEAD)
 
 
@@ -97,22 +96,22 @@ def decode_head(data: bytes) -> tuple[Any, ...]:
 
 
 def judge_command(number: int, revision: int | None, before: bytes | None) -> bytes:
-    """Tell a copy what became of a write: it stands at a revision, or (None) does not."""
+    """Build a command that records an upload's revision, or None if not applied as written."""
     return request(FORMAT, copy.JUDGE, number, revision, before)
 
 
 def take_command(of: About, through: int, items: Sequence[Item]) -> bytes:
-    """Tell a copy all changes after its revision and through another."""
+    """Build a command that applies all changes after ``of.revision``, up to ``through``."""
     return request(FORMAT, copy.TAKE, *of, through, tuple(items))
 
 
 def switch_commands(to: About, items: Iterable[Item], how: int) -> Iterator[bytes]:
-    """Bring a copy to a later state in one step, whatever lies between.
+    """Yield the commands that switch a copy to a new state atomically.
 
     Args:
-        to: The state.
-        items: Keys that differ; those with the value None are gone.
-        how: GOES_ON, ANEW or CORRECTS of ``statemachines.config_copy.machine``.
+        to: The new position.
+        items: The keys that differ. A value of None deletes the key.
+        how: ``GOES_ON``, ``ANEW`` or ``CORRECTS`` from ``statemachines.config_copy.machine``.
     """
     parts = 0
     for part in _parts(items):
@@ -122,7 +121,7 @@ def switch_commands(to: About, items: Iterable[Item], how: int) -> Iterator[byte
 
 
 def _parts(items: Iterable[Item]) -> Iterator[tuple[Item, ...]]:
-    """Cut items into commands of bounded size; at least one, which begins the count anew."""
+    """Split items into parts. There is always a part 0, which discards earlier staged parts."""
     part: list[Item] = []
     size = 0
     for item in items:

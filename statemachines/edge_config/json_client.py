@@ -1,8 +1,8 @@
-"""The configuration store as a Python program sees it: plain values in, plain values out.
+"""The high-level client of the configuration store (``client.config``), with Python values.
 
-Owns which bytes stand for which value; what is sent and how answers are read is the edge
-configuration's client. It guards that every answer says at which revision of the store it holds, so
-that whoever lists and then watches from there misses nothing. It knows no event loop.
+This module converts between Python values and stored bytes, and delegates requests to
+``EdgeConfigClient``. Every result includes the store revision that it reflects, so a caller can
+list keys and then watch from that revision without missing a change. It works with any event loop.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ _BYTES = (bytes, bytearray, memoryview)
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A key as it was at a revision of the store.
+    """A key and its value at one store revision. It is false if the key does not exist.
 
     Attributes:
         key: The key.
-        value: What was put: a document as of JSON, a str or bytes. None if the key is absent.
-        revision: The store's revision that this was read at.
-        age: Of a read with ``max_age``: it reflects everything that was acknowledged so many
-            seconds before the answer came, or later.
+        value: A JSON-compatible value, a string or bytes. None if the key does not exist.
+        revision: The store revision at which the key was read.
+        age: For a read with ``max_age``, an upper bound on the staleness, in seconds. The entry
+            reflects every write acknowledged more than ``age`` seconds before the response arrived.
     """
 
     key: str
@@ -64,15 +64,15 @@ class Entry:
         return self.changed
 
     def __bool__(self) -> bool:
-        """Return whether the key exists, whatever its value is."""
+        """Return whether the key exists, regardless of its value."""
         return self.changed != 0
 
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """Keys in order, all as they were at ``revision``. Watch from there, and nothing is missed.
+    """Entries in key order, all read at ``revision``. A watch from there misses no change.
 
-    ``age`` is as in ``Entry``, counted to when the first of them came.
+    ``age`` is as in ``Entry``, measured when the first page arrived.
     """
 
     entries: tuple[Entry, ...]
@@ -88,14 +88,14 @@ class Listing:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One change of one key.
+    """A watch event: one change to one key.
 
     Attributes:
         key: The key.
-        value: Its new value; None if it was deleted.
-        deleted: Whether it was deleted.
-        revision: The store's revision that the change made. All changes of a transaction share it:
-            to go on later without a gap, watch ``after`` the one before the last that you saw.
+        value: The new value, or None if the key was deleted.
+        deleted: Whether the key was deleted.
+        revision: The store revision of the change. All changes of a transaction share one revision.
+            To resume without a gap, watch with ``after=revision - 1``, which may repeat events.
     """
 
     key: str
@@ -106,12 +106,12 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """What came of a change that had a condition.
+    """The result of a conditional write. It is true if the write succeeded.
 
     Attributes:
-        succeeded: Whether the condition held, and all was changed. If not, nothing was.
-        revision: The store's revision: that of the change, or the present one.
-        entries: If it did not succeed: the keys of the condition as they are. Else empty.
+        succeeded: Whether the condition held. If so, all changes were applied; otherwise none were.
+        revision: The store revision of the write, or the current revision if it failed.
+        entries: After a failure, the current entries of the condition's keys. Otherwise empty.
     """
 
     succeeded: bool
@@ -124,24 +124,24 @@ class Attempt:
 
 
 class Leased(Protocol):
-    """What keys can hang on."""
+    """An object with a lease that keys can be attached to, such as a lease or a held lock."""
 
     @property
     def lease(self) -> int:
-        """The number of its lease."""
+        """The lease ID."""
 
 
 class ConfigStore:
-    """The configuration store of a cluster.
+    """A client for the cluster's configuration store, a versioned (MVCC) key-value store.
 
-    A value is whatever JSON can say, or bytes. Keys are paths like ``site-7/fps``.
+    Keys are paths such as ``site-7/fps``. Values are bytes, or anything that JSON can represent.
 
-    Every method raises ``RequestInvalid`` for what no store would take, before anything is sent,
-    and otherwise what the client raises: refused, or unknown.
+    Invalid arguments raise ``RequestInvalid`` before anything is sent. Every method can also raise
+    the client's errors, such as ``RequestRefused`` and ``OutcomeUnknown``.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(self, client: MachineClient, machine: str = "config") -> None:
@@ -150,15 +150,15 @@ class ConfigStore:
         self._store = EdgeConfigClient(client, machine)
 
     async def put(self, key: str, value: object, *, lease: Leased | None = None) -> PutResult:
-        """Write a value; the answer has the ``revision`` that this made.
+        """Write a value. The result has the new store ``revision``.
 
         Args:
             key: The key.
-            value: Its value.
-            lease: The key is deleted when this is over: a lease, or a lock that is held.
+            value: The value.
+            lease: A lease or a held lock. The key is deleted when its lease ends.
 
         Raises:
-            LeaseLost: ``lease`` is over.
+            LeaseLost: The lease has already ended.
         """
         data, content_type = stored(value)
         if lease is None:
@@ -169,14 +169,14 @@ class ConfigStore:
     async def get(
         self, key: str, *, level: Level = "linearizable", max_age: float | None = None
     ) -> Entry:
-        """Read one key; an absent one has the value None and ``changed`` 0.
+        """Read one key. For a missing key, ``value`` is None and ``mod_revision`` is 0.
 
         Args:
             key: The key.
-            level: How fresh it must be, as for ``Client.read``.
-            max_age: How old it may be instead, in seconds, as for ``Client.read``.
+            level: The consistency level; see ``Client.read``.
+            max_age: The maximum staleness in seconds, instead of a level; see ``Client.read``.
         """
-        # Not through ``_store``: what that makes of an answer costs as much as the read itself.
+        # This bypasses ``_store``, whose result objects are too costly for this hot path.
         query = get_query(key)
         if max_age is None:
             answer = await self._client.query(self._machine, query, level)
@@ -188,18 +188,18 @@ class ConfigStore:
         return Entry(key, value, changed, revision, age_of(answer))
 
     async def delete(self, key: str) -> DeleteResult:
-        """Delete a key; the answer says whether it was there, and the store's ``revision``."""
+        """Delete a key. The result has ``deleted`` (whether it existed) and the ``revision``."""
         return await self._store.delete(key)
 
     async def list(
         self, prefix: str = "", *, level: Level = "linearizable", max_age: float | None = None
     ) -> Listing:
-        """Read every key that begins with ``prefix``, all at one revision.
+        """Read all keys that start with ``prefix``, at a single revision.
 
         Args:
-            prefix: End it with a slash to keep to a subtree.
-            level: How fresh it must be, as for ``Client.read``.
-            max_age: How old it may be instead, in seconds, as for ``Client.read``.
+            prefix: The key prefix. End it with a slash to select a subtree.
+            level: The consistency level; see ``Client.read``.
+            max_age: The maximum staleness in seconds, instead of a level; see ``Client.read``.
         """
         items = self._store.items(prefix, level=level, max_age=max_age)
         found = [item async for item in items]
@@ -211,27 +211,27 @@ class ConfigStore:
     async def effective(
         self, device: str, *, level: Level = "linearizable", max_age: float | None = None
     ) -> dict[str, Entry]:
-        """Read the settings of a device by their names: its own, and those that it inherits.
+        """Read a device's effective settings by name, including inherited defaults.
 
-        Its own are the keys below its path, such as ``eu/site-7/cam-3/fps``. A setting that it
-        lacks comes from ``defaults`` of the nearest level above that has it:
-        ``eu/site-7/defaults/fps``, ``eu/defaults/fps``, ``defaults/fps``. The key of each entry
-        says where it came from.
+        A device's own settings are the keys below its path, such as ``eu/site-7/cam-3/fps``. A
+        missing setting is inherited from the nearest ancestor's ``defaults``: first
+        ``eu/site-7/defaults/fps``, then ``eu/defaults/fps``, then ``defaults/fps``. Each entry's
+        ``key`` shows where the value came from. All entries are read at one revision.
 
         Args:
-            device: Its path.
-            level: How fresh they must be, as for ``Client.read``. All are of one revision.
-            max_age: How old they may be instead, in seconds, as for ``Client.read``.
+            device: The device's path.
+            level: The consistency level; see ``Client.read``.
+            max_age: The maximum staleness in seconds, instead of a level; see ``Client.read``.
         """
         revision, found = await read_effective(self._store, device, level, max_age)
         return {name: _entry(item.key, item, revision) for name, item in found.items()}
 
     async def compare_and_set(self, key: str, changed: int, value: object) -> Attempt:
-        """Write a value if nobody has changed the key since it was read.
+        """Write a value only if the key has not been modified since it was read.
 
         Args:
             key: The key.
-            changed: Its ``changed`` when it was read; 0 if it must be absent.
+            changed: The key's expected ``mod_revision``. 0 requires that the key does not exist.
             value: The new value.
         """
         return await self.transaction({key: changed}, put={key: value})
@@ -244,17 +244,17 @@ class ConfigStore:
         delete: Sequence[str] = (),
         lease: Leased | None = None,
     ) -> Attempt:
-        """Change several keys at one revision, if nobody has changed those it depends on.
+        """Write and delete keys atomically, if the keys in ``unchanged`` have not been modified.
 
         Args:
-            unchanged: By key its ``changed`` when it was read; 0 if it must be absent. May be
-                empty, and may name keys that are not written.
-            put: Values to write, by key.
-            delete: Keys to delete.
-            lease: What is written is deleted when this is over, as for ``put``.
+            unchanged: The expected ``mod_revision`` of each key. 0 requires that the key does not
+                exist. The mapping may be empty, and may include keys that are not written.
+            put: The values to write, by key.
+            delete: The keys to delete.
+            lease: A lease to attach the written keys to, as in ``put``.
 
         Raises:
-            LeaseLost: ``lease`` is over.
+            LeaseLost: The lease has already ended.
         """
         conditions = [Condition(key, "revision", "==", at) for key, at in unchanged.items()]
         number = _number(lease)
@@ -273,21 +273,21 @@ class ConfigStore:
         return Attempt(False, result.revision, tuple(entries))
 
     def watch(self, prefix: str = "", *, after: int | None = None) -> Changes:
-        """Iterate over the changes of keys that begin with ``prefix``, in order, for ever.
+        """Iterate indefinitely over changes to keys that start with ``prefix``, in order.
 
         Args:
-            prefix: End it with a slash to keep to a subtree.
-            after: The revision of the store that is already known, such as that of a listing; None
-                begins with the next change.
+            prefix: The key prefix. End it with a slash to select a subtree.
+            after: Report changes after this revision, such as that of a listing. None starts with
+                the next change.
         """
         return Changes(self._store.watch(prefix, after=after))
 
 
 class Changes:
-    """The changes of a watch. Leave the loop whenever you like: nothing needs to be closed.
+    """An async iterator over the changes of a watch. It does not need to be closed.
 
-    Iterating raises ``RevisionCompacted`` if changes were forgotten before they could be told: list
-    again, and go on from there.
+    Iteration raises ``RevisionCompacted`` if changes were compacted before they were delivered. In
+    that case, list the keys again and watch from the listing's revision.
     """
 
     def __init__(self, events: WatchEvents) -> None:
@@ -300,11 +300,11 @@ class Changes:
         return _change(await anext(self._events))
 
 
-# --- which bytes stand for which value ------------------------------------------------------------
+# --- value encoding -------------------------------------------------------------------------------
 
 
 def stored(value: object) -> tuple[bytes, str]:
-    """Return a value's bytes and content type: text as the command line writes it."""
+    """Encode a value as bytes and a content type. Strings are plain text, as in the CLI."""
     if isinstance(value, _BYTES):
         return bytes(value), BYTES
     if isinstance(value, str):
@@ -316,7 +316,7 @@ def stored(value: object) -> tuple[bytes, str]:
 
 
 def plain(data: bytes, content_type: str) -> Any:
-    """Return what ``stored`` was given; the bytes if another client wrote something else."""
+    """Decode a value that ``stored`` encoded. Return the raw bytes if it cannot be decoded."""
     try:
         if content_type == JSON:
             return json.loads(data)

@@ -1,9 +1,9 @@
-"""What programs of many machines need of one another: locks, elections, counters, queues and more.
+"""Coordination recipes: locks, elections, semaphores, barriers, counters, queues and registries.
 
-Each recipe is a small client of the configuration store: it writes keys in transactions, and waits
-for changes. No replica knows of it. Its coroutines await the client alone, so that the same ones
-serve trio, asyncio and, through ``paxos.blocking``, plain threads.
+Each recipe is implemented on the client side, with transactions and watches on the configuration
+store. Its coroutines await only the client, so the same code runs on trio, on asyncio and, through
+``paxos.blocking``, in plain threads.
 """
 
 SECONDS = 10.0
-"""Length of a lease, unless somebody says otherwise: how long others wait for a dead process."""
+"""The default lease duration, which limits how long a dead process can block others."""

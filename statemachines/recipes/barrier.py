@@ -1,4 +1,4 @@
-"""A barrier: everybody waits until enough have come, and then all go on."""
+"""A distributed barrier, at which callers wait until a given number have arrived."""
 
 from __future__ import annotations
 
@@ -22,21 +22,24 @@ from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import changed, join, keys_below
 
 _MET = b"met"
-"""Value of the key of one who may go on: each learns it of its own key, whoever is gone by then."""
+"""The value that releases a waiter.
+
+It is written to each waiter's key, as others may leave first.
+"""
 
 
 class Barrier(Held):
-    """Is held once ``size`` have come. The next ``size`` make a meeting of their own.
+    """A reusable barrier. ``acquire`` returns once a group of ``size`` callers has arrived.
 
-    Who dies while it waits is not counted, once its lease is over.
+    A caller that dies while waiting is no longer counted after its lease expires.
 
     Args:
-        client: The connection.
-        name: What everybody waits for.
-        size: How many; the same for everybody who uses the name.
-        seconds: Length of the lease.
-        wait: How many seconds to wait for the others at most; None for ever.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        name: The barrier's name.
+        size: The group size. All users of the barrier must pass the same value.
+        seconds: The lease duration.
+        wait: The maximum time to wait for the group, in seconds. None waits indefinitely.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(
@@ -61,7 +64,7 @@ class Barrier(Held):
 
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
         mine = await join(store, self._prefix, lease)
-        # The last to come sees all the others, as each looks after it has come.
+        # Each caller lists the keys after writing its own, so the last one sees the whole group.
         while True:
             present, _ = await keys_below(store, self._prefix)
             if all(item.key != mine.key for item in present):
@@ -73,7 +76,7 @@ class Barrier(Held):
         await _met(store, mine.key, mine.revision)
 
     async def _open(self, store: EdgeConfigClient, group: Sequence[KeySummary]) -> None:
-        """Let a group go on, unless one of it has left or others have let it go on."""
+        """Release a group, unless a member has left or another caller has already released it."""
         leases = [int(item.key.removeprefix(self._prefix)) for item in group]
         with suppress(LeaseEnded):
             await store.transaction(
@@ -86,10 +89,10 @@ class Barrier(Held):
 
 
 async def _met(store: EdgeConfigClient, key: str, after: int) -> None:
-    """Wait until the owner of ``key`` may go on.
+    """Wait until the waiter with ``key`` is released.
 
     Raises:
-        LeaseLost: The key is gone.
+        LeaseLost: The key was deleted.
     """
     while True:
         found = await store.get(key, level="session")
@@ -103,7 +106,7 @@ async def _met(store: EdgeConfigClient, key: str, after: int) -> None:
 async def meet(
     client: RecipeClient, name: str, size: int, *, seconds: float, wait: float | None
 ) -> None:
-    """Wait until ``size`` have come; see ``Barrier``."""
+    """Wait until ``size`` callers have arrived; see ``Barrier``."""
     meeting = Barrier(client, name, size, seconds=seconds, wait=wait)
     await meeting.acquire()
     await meeting.release()

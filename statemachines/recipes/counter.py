@@ -1,7 +1,7 @@
-"""A number that many add to, and none of them twice.
+"""A distributed counter with atomic increments.
 
-The store adds by itself. With a read and a conditional write, a client that is a little slower than
-the others would lose for as long as they go on.
+The store performs the addition. With a compare-and-set loop instead, a slightly slower client could
+starve under contention.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from statemachines.recipes.key_layout import single_key
 
 
 class Counter:
-    """An integer of up to 600 digits; 0 until somebody adds to it.
+    """A distributed integer counter that starts at 0 and holds up to 600 digits.
 
     Args:
-        client: The connection.
-        name: What it counts, like ``site-7/visitors``. Its key is ``counter/`` and the name.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        name: The counter's name, such as ``site-7/visitors``. Its key is ``counter/NAME``.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(self, client: MachineClient, name: str, machine: str = "config") -> None:
@@ -29,7 +29,7 @@ class Counter:
         self._key = single_key("counter", name)
 
     async def get(self) -> int:
-        """Return its present value."""
+        """Return the current value."""
         item = (await EdgeConfigClient(self._client, self._machine).get(self._key)).item
         try:
             return 0 if item is None else form.whole_number(item.value, self._key)
@@ -37,7 +37,7 @@ class Counter:
             raise RequestInvalid(str(failure)) from None
 
     async def add(self, number: int = 1) -> int:
-        """Add ``number``, which may be negative, and return what that made."""
+        """Atomically add ``number``, which may be negative, and return the new value."""
         if type(number) is not int:
             raise TypeError(f"a counter counts in int, not {type(number).__name__}")
         try:
@@ -55,5 +55,5 @@ class Counter:
 
 
 def add_command(key: str, number: int) -> bytes:
-    """Add to the number that a key holds."""
+    """Build a command that adds ``number`` to the integer stored in ``key``."""
     return request(form.FORMAT, form.ADD, key, b"%d" % number)

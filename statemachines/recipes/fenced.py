@@ -1,4 +1,4 @@
-"""What is held with a fencing token, so that a holder that comes too late can be refused."""
+"""Fencing tokens, which let a protected resource reject a holder whose lease has expired."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from statemachines.recipes.lease_holder import Held
 
 
 class Place(NamedTuple):
-    """A key that stands for what is held, and the revision at which it was written."""
+    """The key that represents a holder or waiter, and the revision at which it was written."""
 
     key: str
     revision: int
 
 
 class Fenced(Held):
-    """Something held that a key stands for, from its first write until its lease is over."""
+    """A held resource with a fencing token. One key represents the holder until its lease ends."""
 
     _place: Place | None = None
     """Set by ``_take``."""
 
     @property
     def token(self) -> int:
-        """The fencing token: higher for each later holder. What is protected must check it."""
+        """The fencing token. It increases with each holder; protected resources must check it."""
         return self._taken().revision
 
     @property
     def guard(self) -> Mapping[str, int]:
-        """A condition for ``config.transaction``: true only while the cluster says it is held."""
+        """A ``config.transaction`` condition that is true only while the resource is held."""
         return dict([self._taken()])
 
     def _taken(self) -> Place:

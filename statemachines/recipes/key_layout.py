@@ -1,7 +1,7 @@
-"""Where recipes keep their keys in the configuration store.
+"""The layout of recipe keys in the configuration store.
 
-It guards that no two recipes meet: what a name stands for lies below a segment of its own, ``@``,
-that no name may have. So the lock ``a`` never takes those who wait for ``a/b`` for its own.
+A recipe's keys are stored below the reserved segment ``@``, so recipes cannot overlap. For example,
+listing the waiters of lock ``a`` (``lock/a/@/``) never includes those of lock ``a/b``.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ MARK = "@"
 
 
 def place(recipe: str, name: str) -> str:
-    """Return the prefix of all keys of the recipe called ``name``, with a slash at its end.
+    """Return the prefix, ending in a slash, of all keys of the recipe called ``name``.
 
     Raises:
-        RequestInvalid: It cannot be part of a key.
+        RequestInvalid: ``name`` cannot be part of a key.
     """
     return f"{single_key(recipe, name)}/{MARK}/"
 

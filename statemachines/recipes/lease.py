@@ -1,4 +1,4 @@
-"""A lease by itself, for keys that shall go with the process that wrote them."""
+"""A standalone lease, for ephemeral keys that are deleted when their writer exits."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from statemachines.recipes.protocols import RecipeClient
 
 
 class Lease(Held):
-    """Keys that are put with it are deleted when it is over.
+    """A lease. Keys attached to it are deleted when it ends.
 
     Args:
-        client: The connection.
-        seconds: How long it lives without being renewed, as it is in the background.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        seconds: The lease duration (TTL). The lease is renewed in the background.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(self, client: RecipeClient, seconds: float, machine: str = "config") -> None:

@@ -1,8 +1,8 @@
-"""What one has while a lease lives: taken, believed in, and given back, whatever becomes of it.
+"""The base class of recipes that hold a resource under a lease.
 
-Owns the life of everything that is held; how it is taken is each recipe's own. It guards that
-nothing is left behind that nobody knows of: every key a recipe writes hangs on a lease of its own,
-so that an attempt that was cancelled, or whose outcome is unknown, is undone by ending that lease.
+``Held`` implements acquiring, releasing and detecting a lost lease. Each subclass defines how its
+resource is taken. Every key that an attempt writes is attached to that attempt's lease. If the
+attempt is cancelled or its outcome is unknown, revoking the lease therefore removes all its keys.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from statemachines.recipes import SECONDS
 from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient, Renewed
 
 HASTY_MAX = 10
-"""After so many leases in a row that were over within a second, no further one is tried."""
+"""Acquisition fails after this many consecutive leases have each expired within a second."""
 
 
 class Held(ABC):
-    """Something to be held by one object at a time: for a block, or until it is released.
+    """A resource held under a lease. Use ``async with``, or ``acquire`` and ``release``.
 
     Args:
-        client: The connection.
-        what: Its recipe and name, for errors.
-        seconds: Length of its lease. It is renewed in the background.
-        wait: How many seconds to wait for it at most; None for ever.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        what: A description of the resource, for error messages.
+        seconds: The lease duration. The lease is renewed in the background.
+        wait: The maximum time to wait for the resource, in seconds. None waits indefinitely.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(
@@ -54,32 +54,32 @@ class Held(ABC):
         self._wait = wait
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        self._busy = False  # held, or about to be
+        self._busy = False  # held, or being acquired
         self._kept: KeptLease | None = None
         self._body: AbstractContextManager[object] | None = None
 
     @abstractmethod
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
-        """Wait until it can be had, and take it under ``lease``.
+        """Wait until the resource is available, and take it under ``lease``.
 
         Raises:
-            LeaseLost: The lease ended meanwhile; it is tried again under another.
+            LeaseLost: The lease ended while waiting. The caller retries with a new lease.
         """
 
     def _renewed(self) -> Renewed | None:
-        """Return what writes it anew under another lease; None if a lost one is lost for good."""
+        """Return a function that rewrites the keys under a new lease, or None if loss is final."""
         return None
 
-    # --- taking it, and giving it back ------------------------------------------------------------
+    # --- acquiring and releasing ------------------------------------------------------------------
 
     async def acquire(self) -> bool:
-        """Wait until it is held, and return True, as ``threading.Lock.acquire`` does.
+        """Wait until the resource is acquired, and return True like ``threading.Lock.acquire``.
 
-        Whatever this raises, it is not held.
+        If this raises, the resource is not held.
 
         Raises:
-            TimeoutError: Others had it all the time that was given.
-            LeaseLost: Its lease is shorter than the cluster takes to answer.
+            TimeoutError: The resource was not available within ``wait`` seconds.
+            LeaseLost: The lease is shorter than the cluster's response time.
         """
         if self._busy:
             raise RuntimeError(f"this object holds {self._what} or waits for it: make another one")
@@ -94,7 +94,7 @@ class Held(ABC):
             raise
 
     async def _attempts(self, store: EdgeConfigClient, until: float) -> None:
-        """Take it; where the lease ends on the way, again under another one."""
+        """Take the resource, and retry with a new lease whenever the lease ends first."""
         now = self._client.leases.now
         hasty, began = 0, now()
         while not await self._attempt(store):
@@ -123,7 +123,7 @@ class Held(ABC):
             kept.drop()
             return False
         except Exception:
-            await self._end(kept)  # so that nobody sees a place of one who has given up
+            await self._end(kept)  # leave the wait queue before raising
             raise
         except BaseException as error:
             await self._wait_for(kept.drop(), error)
@@ -136,7 +136,7 @@ class Held(ABC):
                 await self._client.wait_for_cleanup(cleanup)
 
     async def release(self) -> None:
-        """Give it back; no error if it is not held. If the cluster is away, it lapses by itself."""
+        """Release the resource if it is held. If the cluster is unreachable, the lease expires."""
         kept, self._kept, self._busy = self._kept, None, False
         if kept is not None:
             await self._end(kept)
@@ -149,42 +149,42 @@ class Held(ABC):
         try:
             await self._store.end(lease)
         except PaxosError:
-            kept.drop()  # goes on in the background
+            kept.drop()  # keeps trying to revoke it in the background
         except BaseException as error:
             await self._wait_for(kept.drop(), error)
             raise
         else:
             kept.stop(lease)
 
-    # --- while it is held -------------------------------------------------------------------------
+    # --- state of the lease -----------------------------------------------------------------------
 
     @property
     def held(self) -> bool:
-        """Whether it is held. Once lost, it stays lost."""
+        """Whether the resource is held. A lost lease is never regained."""
         return self._kept is not None and not self._kept.lost
 
     @property
     def seconds_left(self) -> float:
-        """How long it stays held without another renewal; 0 if it is not held."""
+        """Seconds until the lease is lost unless it is renewed, or 0 if it is not held."""
         return 0.0 if self._kept is None else self._kept.seconds_left
 
     def check(self) -> None:
-        """Do nothing while it is held.
+        """Check that the resource is held.
 
         Raises:
-            LeaseLost: It is not, or may be another's.
+            LeaseLost: The resource is not held, or its lease may have expired.
         """
         if not self.held:
             raise LeaseLost(f"{self._what} is not held, or no more: its lease was not renewed")
 
     @property
     def lease(self) -> int:
-        """Number of the lease that it is held under: keys put with it go when this is over."""
+        """The ID of the underlying lease. Keys attached to it are deleted when it ends."""
         self.check()
         assert self._kept is not None
         return self._kept.lease
 
-    # --- for a block ------------------------------------------------------------------------------
+    # --- context manager --------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         await self.acquire()
@@ -203,10 +203,11 @@ class Held(ABC):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool:
-        """Release it.
+        """Release the resource.
 
         Raises:
-            LeaseLost: It was lost before the block ended, which was cancelled if it could be.
+            LeaseLost: The lease was lost during the block. In trio and asyncio, that cancels the
+                block.
         """
         assert self._body is not None
         held = False
@@ -222,17 +223,17 @@ class Held(ABC):
         return False
 
     async def _finish(self, _error: BaseException | None) -> None:
-        """Do what is left while it is still held. Gets what ended the block."""
+        """Run before the release, if still held. The argument is the block's exception or None."""
         return
 
 
 class _Patience:
-    """A connection whose waits for changes end at a given time.
+    """A client wrapper whose watches raise ``TimeoutError`` at a deadline.
 
     Args:
-        client: The connection.
-        until: When, by its leases' clock.
-        what: What is waited for.
+        client: The client to wrap.
+        until: The deadline, on the clock of ``client.leases``.
+        what: A description of the awaited resource, for the error message.
     """
 
     def __init__(self, client: RecipeClient, until: float, what: str) -> None:

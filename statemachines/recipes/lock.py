@@ -1,4 +1,4 @@
-"""What one holds at a time, first come, first served: locks, also shared ones, and offices."""
+"""Distributed locks (exclusive or shared) and leader election, granted in FIFO order."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from statemachines.recipes.wait_queue import join, wait_for_turn
 
 
 class Lock(Fenced):
-    """A lock of the cluster.
+    """A distributed lock with a fencing token. It is not reentrant.
 
     Args:
-        client: The connection.
-        name: What is locked, like ``site-7/calibration``.
-        shared: Whether others who share may hold it too, as readers do.
-        seconds: Length of its lease: how long others wait if this process dies.
-        wait: How many seconds to wait for it at most; None for ever.
-        owner: What others can read of the holder, in its key.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        name: The lock's name, such as ``site-7/calibration``.
+        shared: Acquire it in shared (reader) mode, which admits other shared holders.
+        seconds: The lease duration. If this process dies, the lock is released within this time.
+        wait: The maximum time to wait for the lock, in seconds. None waits indefinitely.
+        owner: A value that identifies the holder. It is stored in the holder's key.
+        machine: The state machine name of the configuration store.
     """
 
     _recipe = "lock"
@@ -52,18 +52,18 @@ class Lock(Fenced):
 
 
 class Election(Lock):
-    """An office that one process has at a time. To hold it is to be elected.
+    """A leader election: an exclusive lock whose holder is the leader.
 
-    Who only asks who is elected needs no ``owner``, and does not stand for election.
+    Calling ``leader`` or ``leaders`` only observes the election, and needs no ``owner``.
     """
 
     _recipe = "election"
 
     async def leader(self) -> Any:
-        """Return what the elected one gave as ``owner``; None if there is none."""
+        """Return the current leader's value, or None if there is no leader."""
         values, _ = await values_below(self._store, self._prefix)
         return values[0] if values else None
 
     def leaders(self) -> PrefixView[Any]:
-        """Iterate over who is elected: the present one first, then each change, for ever."""
+        """Yield the current leader's value, and then the new value after each change."""
         return PrefixView(self._store, self._prefix, lambda values: values[0] if values else None)

@@ -1,4 +1,4 @@
-"""What stands below a prefix now, and again whenever it changes."""
+"""A live view of the values below a key prefix."""
 
 from __future__ import annotations
 
@@ -13,21 +13,22 @@ T = TypeVar("T")
 
 
 async def values_below(store: EdgeConfigClient, prefix: str) -> tuple[list[Any], int]:
-    """Return the values below a prefix, the oldest key first, and the revision they are of."""
+    """Return the values below ``prefix``, oldest key first, and the revision of the read."""
     items = store.items(prefix)
     found = sorted([item async for item in items], key=lambda item: item.create_revision)
     return [plain(item.value, item.content_type) for item in found], items.revision
 
 
 class PrefixView(Generic[T]):
-    """Tells what is made of the values below a prefix: at once, and whenever that has changed.
+    """An async iterator over a value that is derived from the keys below a prefix.
 
-    What changes while nobody asks is told as it is then. Leave the loop whenever you like.
+    It yields the current value first, and then each different one. Changes between two iterations
+    are coalesced. It does not need to be closed.
 
     Args:
-        store: Where they are.
-        prefix: That of their keys.
-        made: Makes what is told of the values, the oldest key first.
+        store: A client of the configuration store.
+        prefix: The key prefix.
+        made: Derives the yielded value from the keys' values, oldest key first.
     """
 
     def __init__(
@@ -36,7 +37,7 @@ class PrefixView(Generic[T]):
         self._store = store
         self._prefix = prefix
         self._made = made
-        self._told: list[T] = []  # what was told last, if anything was
+        self._told: list[T] = []  # the last yielded value, if any
         self._after = 0
 
     def __aiter__(self) -> PrefixView[T]:

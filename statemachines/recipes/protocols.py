@@ -1,9 +1,9 @@
-"""What recipes need of a client beside its requests: leases that are renewed, and an end to waits.
+"""The client interfaces that recipes need: lease renewal, timeouts and cancellation.
 
-The port that recipes stand on and clients implement; it knows no event loop and no thread.
+The trio, asyncio and blocking clients all implement them, so recipes depend on no event loop.
 """
 
-# ruff: noqa: ASYNC109 - a timeout here ends a request with an outcome; a cancel scope could not
+# ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
 
 from __future__ import annotations
 
@@ -15,46 +15,46 @@ from statemachines.common.client import MachineClient
 from statemachines.edge_config.client import EdgeConfigClient
 
 Renewed = Callable[[EdgeConfigClient, int], Awaitable[object]]
-"""Writes under a new lease what hung on the one before; awaited in the client's own task."""
+"""Rewrites an expired lease's keys under a new lease. It runs in the client's event loop."""
 
 
 class Cleanup(Protocol):
-    """Work in the client's own task, for ``RecipeClient.wait_for_cleanup``."""
+    """Background work in the client's event loop; see ``RecipeClient.wait_for_cleanup``."""
 
     async def wait(self) -> None:
-        """Wait until it has ended. Only for the client's own event loop."""
+        """Wait until the work has finished. Call this only in the client's event loop."""
 
 
 class KeptLease(Protocol):
-    """A lease that the client renews until it is told otherwise. Safe in any thread."""
+    """A lease that the client renews until ``stop`` or ``drop`` is called. It is thread-safe."""
 
     @property
     def lease(self) -> int:
-        """Its number."""
+        """The lease ID."""
 
     @property
     def lost(self) -> bool:
-        """Whether it may be over. Once true, it stays so."""
+        """Whether the lease may have expired. Once true, this stays true."""
 
     @property
     def seconds_left(self) -> float:
-        """Time until it is lost, unless it is renewed first; 0 if it is lost."""
+        """Seconds until the lease is lost unless it is renewed, or 0 if it is lost."""
 
     def when_lost(self, tell: Callable[[], object]) -> None:
-        """Have ``tell`` called once it is lost, in the client's thread; at once if it is."""
+        """Call ``tell`` in the client thread when the lease is lost, or now if it already is."""
 
     def stop(self, ended: int) -> None:
-        """Renew it no more: ``ended``, its number, is over."""
+        """Stop renewing. The caller has already revoked the lease with the ID ``ended``."""
 
     def drop(self) -> Cleanup:
-        """Renew it no more, and end it as soon as the cluster can be reached."""
+        """Stop renewing, and revoke the lease as soon as the cluster is reachable."""
 
 
 class LeaseKeeper(Protocol):
-    """What renews the leases of a client, from the client's own task."""
+    """The keep-alive service that renews a client's leases in the background."""
 
     def now(self) -> float:
-        """Return seconds since some fixed moment, those that the machine slept included."""
+        """Return a monotonic time in seconds that includes system suspend."""
 
     def keep(
         self,
@@ -64,15 +64,15 @@ class LeaseKeeper(Protocol):
         sent: float,
         renewed: Renewed | None = None,
     ) -> KeptLease:
-        """Renew a lease from now on.
+        """Start renewing a lease.
 
         Args:
-            machine: The state machine that granted it.
-            lease: Its number.
-            seconds: Its length.
-            sent: When it was asked for, by ``now``.
-            renewed: Writes anew what hung on the lease after it was lost, under another one: such
-                a lease is lost only if the client is closed.
+            machine: The state machine that granted the lease.
+            lease: The lease ID.
+            seconds: The lease duration.
+            sent: When the grant request was sent, on the clock of ``now``.
+            renewed: If given, an expired lease is replaced, and this function rewrites its keys
+                under the new one. Such a lease is lost only when the client closes.
         """
 
     def undo(
@@ -88,22 +88,22 @@ class LeaseKeeper(Protocol):
 
 
 class RecipeClient(MachineClient, Protocol):
-    """A connection to a cluster with leases."""
+    """A client that supports leases."""
 
     async def watch_once(
         self, machine: str, query: bytes, *, timeout: float | None = None
     ) -> tuple[int, bytes]:
-        """Wait until there is something to tell, but no longer than ``timeout`` seconds."""
+        """Wait up to ``timeout`` seconds for a watch event."""
 
     @property
     def leases(self) -> LeaseKeeper:
-        """What renews its leases."""
+        """The client's lease keeper."""
 
     async def wait_for_cleanup(self, cleanup: Cleanup) -> None:
         """Wait briefly for ``cleanup``, even in a cancelled task. It continues afterwards."""
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
-        """Return a context whose body is cancelled when the lease is lost.
+        """Return a context manager that cancels its body when the lease is lost.
 
-        Leaving it swallows that cancellation, and no other. Nothing can cancel a plain thread.
+        On exit, it suppresses that cancellation and no other. In a plain thread, it does nothing.
         """

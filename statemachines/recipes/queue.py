@@ -1,7 +1,8 @@
-"""A queue whose items are each done once they were taken and not given back.
+"""A distributed FIFO queue whose items can be claimed under a lease.
 
-An item's key is its number in the queue; who has taken it has a key below that, under a lease. The
-first of those who wait looks for a free item; all others wait for the one before them.
+An item's key is its sequence number. A consumer claims the item by writing a leased marker key
+below it. Only the first waiting consumer watches for a free item. Every other consumer watches its
+predecessor.
 """
 
 from __future__ import annotations
@@ -20,23 +21,23 @@ from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import changed, join, wait_for_turn
 
 _TAKEN = "/taken"
-"""What the key of one who has taken an item adds to the item's: it stands right behind it."""
+"""The suffix of an item's claim marker, which sorts directly after the item's key."""
 
 _PAGE = 100
-"""Keys to look at in one go: a free item stands behind those that are taken."""
+"""The page size for finding the first free item, which follows the claimed ones."""
 
 
 class Taken(Fenced):
-    """An item that is this one's alone for a block, and done when the block ends without an error.
+    """A claim on a queue item, which is removed if the block ends without an error.
 
-    Else it is the next to be taken again: if the block raises, or its process dies.
+    If the block raises or the process dies, the item keeps its position and is delivered again.
 
     Args:
-        client: The connection.
-        name: The queue.
-        seconds: Length of its lease: how long an item is taken whose process died.
-        wait: How many seconds to wait for an item at most; None for ever.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        name: The queue's name.
+        seconds: The lease duration. If this process dies, the item is released within this time.
+        wait: The maximum time to wait for an item, in seconds. None waits indefinitely.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(
@@ -56,7 +57,7 @@ class Taken(Fenced):
 
     @property
     def value(self) -> Any:
-        """What was put."""
+        """The item's value."""
         if self._item is None:
             raise RuntimeError(f"{self._what} was not taken so far")
         return plain(self._item.value, self._item.content_type)
@@ -87,7 +88,7 @@ class Taken(Fenced):
                 raise LeaseLost("the lease ended before there was an item")
 
     async def _first_free(self, store: EdgeConfigClient) -> tuple[str | None, int]:
-        """Return the key of the first item that nobody has taken, and the revision of that."""
+        """Return the key of the first unclaimed item (or None), and the revision of the scan."""
         start: str | None = ""
         revision: int | None = None
         last: str | None = None
@@ -165,12 +166,12 @@ async def _restore(item: KeyValue, marker: Place, lease: int, store: EdgeConfigC
 
 
 class Queue:
-    """A queue of values, first in, first out.
+    """A distributed FIFO queue.
 
     Args:
-        client: The connection.
-        name: Which queue, like ``site-7/uploads``.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        name: The queue's name, such as ``site-7/uploads``.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(self, client: RecipeClient, name: str, machine: str = "config") -> None:
@@ -181,25 +182,25 @@ class Queue:
         self._prefix = place("queue", name)
 
     async def put(self, value: object) -> None:
-        """Put a value at the end. Of unknown outcome, it may be there or not, once."""
+        """Append a value. After ``OutcomeUnknown``, it was appended once or not at all."""
         data, content_type = stored(value)
-        # Whoever writes a key makes it one version older, so that no two get the same number.
+        # Each write increments the key's version, which gives a unique sequence number.
         tail = f"{self._prefix}tail"
         drawn = (await self._store.transaction([], [Put(tail, b""), Get(tail)])).results[1]
         assert isinstance(drawn, KeyValue)
         await self._store.put(f"{self._prefix}items/{drawn.version:016}", data, content_type)
 
     def take(self, *, seconds: float = SECONDS, wait: float | None = None) -> Taken:
-        """Return the next item, to be had for a block; see ``Taken``."""
+        """Return a context manager that claims the next item; see ``Taken``."""
         return Taken(self._client, self._name, seconds=seconds, wait=wait, machine=self._machine)
 
     async def get(self, *, wait: float | None = None) -> Any:
-        """Take the next value out. If this process dies with it, it is gone: see ``take``.
+        """Remove and return the next value. Use ``take`` if it must survive a consumer's crash.
 
         If the call is cancelled or raises, the item keeps its position in the queue: the client
         undoes a delete that was already sent.
 
         Raises:
-            TimeoutError: There was none for ``wait`` seconds.
+            TimeoutError: No item was available within ``wait`` seconds.
         """
         return await self.take(wait=wait)._pop()

@@ -1,4 +1,4 @@
-"""Who offers a service now, and how to reach each."""
+"""A service registry, for discovering the live instances of a service."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from statemachines.recipes.protocols import RecipeClient, Renewed
 
 
 class Entry(Held):
-    """An entry of a registry: there while it is held, and again after the cluster was away.
+    """A registry entry. It is listed while held, and registered again after an outage.
 
     Args:
-        client: The connection.
-        name: The registry.
-        value: What others find.
-        seconds: How long they find it after this process died.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        name: The registry's name.
+        value: The value to publish, such as an address.
+        seconds: The lease duration. If this process dies, the entry is removed within this time.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(
@@ -51,12 +51,12 @@ class Entry(Held):
 
 
 class Registry:
-    """Values that are there for as long as those who gave them.
+    """A service registry. Each value is listed while its owner is alive.
 
     Args:
-        client: The connection.
-        name: Which registry, like ``cameras``.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        name: The registry's name, such as ``cameras``.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(self, client: RecipeClient, name: str, machine: str = "config") -> None:
@@ -67,14 +67,14 @@ class Registry:
         self._prefix = place("registry", name)
 
     def entry(self, value: object, *, seconds: float = SECONDS) -> Entry:
-        """Return an entry with ``value``, to be held for as long as others shall find it."""
+        """Return a context manager that registers ``value`` for the duration of its block."""
         return Entry(self._client, self._name, value, seconds=seconds, machine=self._machine)
 
     async def list(self) -> Sequence[Any]:
-        """Return the values of all entries, the oldest first."""
+        """Return the values of all entries, oldest first."""
         values, _ = await values_below(self._store, self._prefix)
         return values
 
     def watch(self) -> PrefixView[Sequence[Any]]:
-        """Iterate over what ``list`` returns: now, and whenever it has changed, for ever."""
+        """Yield the current result of ``list``, and then the new result after each change."""
         return PrefixView(self._store, self._prefix, tuple)

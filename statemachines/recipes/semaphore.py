@@ -1,4 +1,4 @@
-"""What a few may hold at a time, first come, first served."""
+"""A distributed semaphore, granted in FIFO order."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from statemachines.recipes.wait_queue import changed, join, keys_below, wait_for
 
 
 class Semaphore(Fenced):
-    """One of a number of places, of which each holder has one.
+    """A distributed semaphore. Each holder has one of a fixed number of permits.
 
-    The first of those who wait looks for a free place; all others wait for the one before them.
+    Only the first waiter watches for a free permit. Every other waiter watches its predecessor.
 
     Args:
-        client: The connection.
-        name: What there are places of.
-        places: How many; the same for everybody who uses the name.
-        seconds: Length of its lease: how long a place is taken whose holder died.
-        wait: How many seconds to wait for one at most; None for ever.
-        machine: The name under which the cluster hosts the store.
+        client: The client to use.
+        name: The semaphore's name.
+        places: The number of permits. All users of the semaphore must pass the same value.
+        seconds: The lease duration. If this process dies, its permit is released within this time.
+        wait: The maximum time to wait for a permit, in seconds. None waits indefinitely.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class Semaphore(Fenced):
         while True:
             holders, revision = await keys_below(store, self._held)
             if len(holders) < self._places:
-                break  # and nobody else may take one before this has
+                break  # only the first waiter may take a permit, so it stays free
             await changed(store, self._held, revision)
         done = await store.transaction(
             [Condition(turn.key, "revision", "==", turn.revision)],

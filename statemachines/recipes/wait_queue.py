@@ -1,8 +1,8 @@
-"""Those who wait for the same thing, in the order in which they came.
+"""The FIFO wait queue that locks, semaphores, barriers and queues are built on.
 
-Each has a key below one prefix, under its own lease; the revision that made the key is its place.
-Who comes later never has a lower one, so that whoever saw nobody before it is the first for as long
-as its key is there. Each waits for the one before it alone: nobody's end wakes more than must know.
+Each waiter writes a leased key below a common prefix, and the key's creation revision is its
+position. Revisions only increase, so a waiter that sees no predecessor stays first while its key
+exists. Each waiter watches only its predecessor, which avoids a thundering herd.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from statemachines.edge_config.format import BYTES
 from statemachines.recipes.fenced import Place
 
 SHARED = "shared-"
-"""How the last segment of a key begins whose owner lets others have the same beside it."""
+"""The prefix of the last key segment of a waiter in shared mode."""
 
 
 async def join(
@@ -25,16 +25,16 @@ async def join(
     *,
     shared: bool = False,
 ) -> Place:
-    """Go to the end of the line. The key is named by the lease: nobody else writes it."""
+    """Join the end of the queue. The key contains the lease ID, so it is unique."""
     key = f"{prefix}{SHARED if shared else ''}{lease}"
     return Place(key, (await store.put(key, value, content_type, lease=lease)).revision)
 
 
 async def wait_for_turn(store: EdgeConfigClient, prefix: str, mine: Place) -> None:
-    """Wait until nobody is before ``mine``; or nobody but others who share, if it does.
+    """Wait until ``mine`` has no predecessor. A shared waiter ignores shared predecessors.
 
     Raises:
-        LeaseLost: The key is gone.
+        LeaseLost: The waiter's key was deleted.
     """
     shares = is_shared(prefix, mine.key)
     while True:
@@ -52,14 +52,14 @@ async def wait_for_turn(store: EdgeConfigClient, prefix: str, mine: Place) -> No
 
 
 def is_shared(prefix: str, key: str) -> bool:
-    """Whether the owner of ``key`` shares."""
+    """Return whether ``key`` belongs to a waiter in shared mode."""
     return key.startswith(SHARED, len(prefix))
 
 
 async def keys_below(store: EdgeConfigClient, prefix: str) -> tuple[list[KeySummary], int]:
-    """Return the keys below a prefix in the order in which they came to be, and the revision.
+    """Return the keys below ``prefix`` in creation order, and the revision of the read.
 
-    What this client wrote, or saw, is in it.
+    This is a session read, so it reflects everything that this client has written or seen.
     """
     page = await store.summary_page(prefix, level="session")
     found, revision = list(page.items), page.revision
@@ -72,18 +72,18 @@ async def keys_below(store: EdgeConfigClient, prefix: str) -> tuple[list[KeySumm
 
 
 async def changed(store: EdgeConfigClient, prefix: str, after: int) -> None:
-    """Wait until something below a prefix has changed since revision ``after``, or may have."""
+    """Wait for a change below ``prefix`` after revision ``after``. This may wake spuriously."""
     try:
         await anext(store.watch(prefix, after=after))
     except RevisionCompacted:
-        pass  # the caller looks again
+        pass  # the caller checks again
 
 
 async def _gone(store: EdgeConfigClient, key: str, after: int) -> None:
-    """Wait until a key that was there at revision ``after`` is deleted, or may be."""
+    """Wait for the deletion of ``key`` after revision ``after``. This may wake spuriously."""
     try:
         async for event in store.watch(key, after=after, exact=True):
             if event.type == "delete":
                 return
     except RevisionCompacted:
-        return  # the caller looks again
+        return  # the caller checks again

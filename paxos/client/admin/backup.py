@@ -1,7 +1,7 @@
-"""What a backup promises: it holds all that was acknowledged, to anybody, before it was asked for.
+"""The consistency guarantee of backups.
 
-Owns which slot that is, and the wait until a node's snapshot reflects it. Where the bytes go is the
-caller's business.
+A backup contains every command that was acknowledged to any client before the backup began. This
+module finds the slot that this requires, and waits for a snapshot that includes it.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from paxos.core.messages import SnapshotName
 from paxos.errors import NoReplicaReachable, RequestRefused
 
 POLL_S = 0.25
-"""Before a node that was behind is asked for another snapshot."""
+"""The delay before a lagging node is asked for another snapshot."""
 
 
 async def acknowledged_through(
     known: Slot, barrier: Callable[[], Awaitable[Slot]], *, is_node_named: bool
 ) -> Slot:
-    """Return the slot through which a backup must reflect everything.
+    """Return the highest slot that a backup must include.
 
-    Who names a node may do so without a quorum too: a backup is never needed more. Then it holds
-    what any node that answers knows to be decided.
+    A backup matters most when the quorum is lost, so it is allowed without one if the caller names
+    a node. It then includes every slot that a reachable node knows to be decided.
 
     Args:
-        known: What those nodes know.
-        barrier: Asks a leader with a quorum.
-        is_node_named: Whether the caller said which node to take it from.
+        known: The highest slot through which a reachable node knows all slots to be decided.
+        barrier: Performs a read barrier, which needs a leader with a quorum.
+        is_node_named: Whether the caller selected the source node.
 
     Raises:
-        RequestRefused: No leader could say it, and no node was named.
+        RequestRefused: The read barrier failed, and no node was named.
     """
     try:
         return max(known, await barrier())
@@ -45,16 +45,16 @@ async def acknowledged_through(
 async def snapshot_reflecting(
     slot: Slot, take: Callable[[], Awaitable[SnapshotName]], node: str, patience_s: float
 ) -> SnapshotName:
-    """Have a node take snapshots until one reflects ``slot``; return that one's name.
+    """Request snapshots from a node until one includes ``slot``, and return its name.
 
     Args:
-        slot: What was acknowledged last.
-        take: Has the node take a snapshot.
-        node: Its name, for people.
-        patience_s: How long it may stand still below ``slot``, in seconds.
+        slot: The last acknowledged slot.
+        take: Makes the node take a snapshot.
+        node: The node's name, for the error message.
+        patience_s: How long the node may make no progress, in seconds.
 
     Raises:
-        NoReplicaReachable: It does not catch up.
+        NoReplicaReachable: The node is not catching up.
     """
     reached, deadline = -1, 0.0
     while (name := await take()).through < slot:

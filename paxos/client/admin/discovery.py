@@ -1,8 +1,9 @@
-"""Asks all members about themselves, also those no file names; finds the latest configuration.
+"""Member discovery: collects every member's status and finds the latest membership.
 
-Owns who is asked: the URLs one starts with, then the members that the answers name, until nobody
-is left. What a node says of itself is taken as it is; only the latest configuration is taken from
-all of them together. A node that does not answer is part of the picture, not an error.
+Discovery starts with the given URLs, and then queries each member that the responses list,
+including members that are not in the cluster file. Each status is kept as reported; only the latest
+membership configuration is derived from all of them. An unreachable node is recorded in the result
+and is not an error.
 """
 
 from __future__ import annotations
@@ -25,24 +26,24 @@ from paxos.net.urls import distinct, plain, troubles_text
 from paxos.transport import Transport
 
 Ask = Callable[[str], Awaitable[Mapping[str, Any]]]
-"""Returns a node's status document by its URL, or raises NoReplicaReachable."""
+"""Returns the status document of the node at a URL, or raises ``NoReplicaReachable``."""
 
 Told = Mapping[str, Any] | str
-"""A node's status document, or why there is none."""
+"""A node's status document, or the reason that it could not be fetched."""
 
 
 class ConfigurationUnknown(PaxosError):
-    """No node that answers told a configuration that this release can read."""
+    """No reachable node reported a membership configuration that this release can parse."""
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What the nodes said.
+    """The result of member discovery.
 
     Attributes:
-        governing: The latest configuration that any of them knows.
-        documents: Status documents by URL, of those that answered.
-        reasons: By URL, why there was no answer.
+        governing: The latest membership configuration known to any node.
+        documents: The status documents of the reachable nodes, by URL.
+        reasons: The errors of the unreachable nodes, by URL.
     """
 
     governing: Governing
@@ -50,11 +51,11 @@ class Survey:
     reasons: Mapping[str, str]
 
     def of(self, member: Member) -> Mapping[str, Any] | None:
-        """Return what this member said, in this life; None if it did not answer."""
+        """Return the status of this incarnation of ``member``, or None if it did not respond."""
         return next((self.documents[url] for url in self._urls_of(member)), None)
 
     def url_of(self, member: Member) -> str:
-        """Return where this member answered, which a tunnel may hide; else where it should."""
+        """Return the URL at which ``member`` responded (maybe a tunnel), or its advertised URL."""
         return next(self._urls_of(member), member.url)
 
     def _urls_of(self, member: Member) -> Iterator[str]:
@@ -64,12 +65,12 @@ class Survey:
 
     @property
     def decided_through(self) -> Slot:
-        """The highest slot that any of them knows decided without a gap."""
+        """The highest slot through which any node knows all slots to be decided."""
         return decided_through(self.documents.values())
 
     @property
     def leader(self) -> NodeId | None:
-        """Who says that it leads; the one with the highest ballot if it is several."""
+        """The node that claims to be the leader. If several do, the highest ballot wins."""
         leading = [
             (_ballot_key(document["ballot"]), document["node"])
             for document in self.documents.values()
@@ -79,7 +80,7 @@ class Survey:
 
     @property
     def waits_for(self) -> str:
-        """What the leader says of a change under way, and what it waits for; empty if none is."""
+        """The leader's description of the membership change in progress, or an empty string."""
         told = (d.get("change") for d in self.documents.values() if d["node"] == self.leader)
         return next((str(text) for text in told if text), "")
 
@@ -100,18 +101,18 @@ async def node_status(
     timeout_s: float,
     request: RequestName | None = None,
 ) -> dict[str, Any]:
-    """Ask one node about itself, on a connection of its own.
+    """Fetch one node's status over a dedicated connection.
 
     Args:
-        url: Where it listens.
-        transport_for: Finds the transport for a URL.
-        cluster: The cluster's id it must belong to; empty for any.
-        timeout_s: How long it may take.
-        request: What it is to be asked about, too. Its answer is then the field ``request``; None
-            if it is of a release that knows no such question.
+        url: The node's URL.
+        transport_for: Returns the transport for a URL.
+        cluster: The expected cluster ID. Empty accepts any cluster.
+        timeout_s: The timeout in seconds.
+        request: A request to look up as well. The result is stored in the ``request`` field, which
+            is None if the node's release does not support the lookup.
 
     Raises:
-        NoReplicaReachable: There was no answer in time; ``reason`` says why.
+        NoReplicaReachable: The node did not respond in time. See its ``reason``.
     """
     try:
         with trio.move_on_after(timeout_s):
@@ -138,11 +139,11 @@ async def _ask(
     return document
 
 
-# --- all of them --------------------------------------------------------------------------------
+# --- all nodes ----------------------------------------------------------------------------------
 
 
 async def ask_nodes(ask: Ask, urls: Iterable[str]) -> dict[str, Told]:
-    """Ask the nodes at ``urls``, all at once; return what each said, in the order of the URLs."""
+    """Query the nodes at ``urls`` concurrently, and return the results in URL order."""
     told: dict[str, Told] = dict.fromkeys(urls, "")
 
     async def ask_one(url: str) -> None:
@@ -158,9 +159,10 @@ async def ask_nodes(ask: Ask, urls: Iterable[str]) -> dict[str, Told]:
 
 
 async def ask_members(ask: Ask, endpoints: Iterable[str]) -> dict[str, Told]:
-    """Ask the nodes at ``endpoints``, and every member of whom one of them knows.
+    """Query the nodes at ``endpoints``, and then every member that they report.
 
-    From here, a member's URL may lead to another cluster, as behind a tunnel. That is no answer.
+    A member's advertised URL may reach a different cluster from here, for example when the client
+    uses a tunnel. Such a member is treated as unreachable.
     """
     told = await ask_nodes(ask, distinct(endpoints))
     clusters = {each.get("cluster_id") for each in told.values() if not isinstance(each, str)}
@@ -182,15 +184,15 @@ async def ask_members(ask: Ask, endpoints: Iterable[str]) -> dict[str, Told]:
 
 
 async def survey(ask: Ask, endpoints: Iterable[str]) -> Survey:
-    """Ask everyone.
+    """Discover all members and collect their status.
 
     Args:
-        ask: Asks one node.
-        endpoints: Where to begin.
+        ask: Fetches the status of one node.
+        endpoints: The URLs to start with.
 
     Raises:
-        NoReplicaReachable: Nobody answered.
-        ConfigurationUnknown: Nobody who answered told a configuration that this release reads.
+        NoReplicaReachable: No node responded.
+        ConfigurationUnknown: No node reported a configuration that this release can parse.
     """
     told = await ask_members(ask, endpoints)
     documents = {url: each for url, each in told.items() if not isinstance(each, str)}
@@ -208,9 +210,9 @@ async def survey(ask: Ask, endpoints: Iterable[str]) -> Survey:
 
 
 def latest_configuration(told: Iterable[Told]) -> Governing | None:
-    """Return the configuration of the highest version among nodes' statuses; None if none is told.
+    """Return the membership configuration with the highest version, or None if there is none.
 
-    A node of a later release may tell one that this release cannot read. Others still can.
+    Configurations that this release cannot parse, from nodes of a later release, are skipped.
     """
     latest: Governing | None = None
     for document in told:
@@ -226,6 +228,6 @@ def latest_configuration(told: Iterable[Told]) -> Governing | None:
 
 
 def decided_through(told: Iterable[Told]) -> Slot:
-    """Return the highest slot that any node knows decided without a gap."""
+    """Return the highest slot through which any node knows all slots to be decided."""
     documents = (each for each in told if not isinstance(each, str))
     return max((document["decided_through"] for document in documents), default=0)

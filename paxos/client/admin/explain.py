@@ -1,7 +1,7 @@
-"""Why a write waits, or what became of it: from what the replicas say, in fields and in words.
+"""Request diagnosis: the outcome of a command, or the reason that it is still pending.
 
-Owns what follows when their answers are put together: one that has applied it knows best, then who
-leads. It asks nobody itself.
+This module combines the responses of the replicas and does no I/O. A replica that has applied the
+command takes precedence, followed by the leader.
 """
 
 from __future__ import annotations
@@ -17,16 +17,18 @@ State = Literal["done", "failed", "waiting", "unknown"]
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """What is known of one request.
+    """The known state of one request.
 
     Attributes:
-        request: Its name; None if it has not left its client yet.
-        state: "done" (applied), "failed" (applied, and the state machine refused it), "waiting", or
-            "unknown": no replica that answered can tell.
-        slot: Where it stands, or would; None if it has no slot, or that is known no longer.
-        waiting: What its slot waits for, or the lowest undecided one if it has none: ``slot``,
-            ``for_s``, who has ``voted``, and for how long the others have been ``silent``.
-        lines: All of that for a person. ``str`` joins them.
+        request: The request ID, or None if the client has not sent the request yet.
+        state: ``"done"`` (applied), ``"failed"`` (rejected by the state machine), ``"waiting"``, or
+            ``"unknown"`` (no reachable replica knows).
+        slot: The slot in which it was applied or proposed. None if it has no slot, or the slot is
+            no longer known.
+        waiting: The voting state of its slot or, if it has none, of the lowest undecided slot. The
+            keys are ``slot``, ``for_s`` (seconds pending), ``voted`` (node IDs), and ``silent``
+            (seconds since each other node last responded).
+        lines: A human-readable description. ``str()`` joins the lines.
     """
 
     request: str | None
@@ -40,11 +42,11 @@ class Explanation:
 
 
 def explanation_of(request: str, told: Mapping[str, Told]) -> Explanation:
-    """Put together what replicas said of a request.
+    """Combine the replicas' responses about a request.
 
     Args:
-        request: Its name.
-        told: By URL, each replica's status with its answer as ``request``, or why there is none.
+        request: The request ID.
+        told: By URL, the replica's status with the lookup result in ``request``, or an error text.
     """
     documents = [each for each in told.values() if not isinstance(each, str)]
     found = {each["node"]: each["request"] for each in documents if each.get("request")}
@@ -92,11 +94,11 @@ def _applied(explained: Explanation, answer: Mapping[str, Any]) -> Explanation:
 
 
 def waiting_lines(waiting: Mapping[str, Any], needed: int) -> Iterator[str]:
-    """Say what a slot waits for.
+    """Yield lines that describe which votes an undecided slot is waiting for.
 
     Args:
-        waiting: As a leader's status has it.
-        needed: How many votes decide.
+        waiting: The slot's voting state, from the leader's status.
+        needed: The quorum size.
     """
     voted = ", ".join(map(str, waiting["voted"])) or "nobody"
     yield f"slot {waiting['slot']}, for {waiting['for_s']:.1f} s"

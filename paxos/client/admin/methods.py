@@ -1,10 +1,10 @@
-"""What a client offers to those who run the cluster: statuses, changes of members, backups.
+"""The client's administrative methods: status, membership changes, snapshots and backups.
 
-Each of these calls has connections of its own, to the nodes that it concerns: none waits behind the
-client's commands, and none needs its session.
+Each call opens dedicated connections to the nodes involved. It therefore does not queue behind the
+client's commands, and needs no session.
 """
 
-# ruff: noqa: ASYNC109 - a timeout here ends a request with an outcome; a cancel scope could not
+# ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ from paxos.net.urls import plain, troubles_text
 from paxos.transport import Transport
 
 ADMIN_TIMEOUT_S = 60.0
-"""A change of membership waits for elections and for nodes that catch up."""
+"""The default timeout. A membership change may wait for elections and for nodes to catch up."""
 
 
 class Administers(ABC):
-    """Part of the trio client."""
+    """A mixin that adds the administrative methods to the trio client."""
 
     endpoints: tuple[str, ...]
     _core: pure.Client
@@ -56,18 +56,18 @@ class Administers(ABC):
     @property
     @abstractmethod
     def urls(self) -> tuple[str, ...]:
-        """Where replicas are."""
+        """All known replica URLs."""
 
     @abstractmethod
     async def read_barrier(self, *, timeout: float | None = None) -> Slot:
-        """Return a slot that everything acknowledged so far is at or below."""
+        """Return a slot at or above that of every command acknowledged so far."""
 
     async def status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:
-        """Ask every endpoint about itself.
+        """Fetch the status of every endpoint.
 
         Returns:
-            By URL: the node's status with ``"reachable": True``, or ``"reachable": False`` and
-            the ``"reason"``.
+            A dictionary keyed by URL. Each value is the node's status with ``"reachable": True``,
+                or else has ``"reachable": False`` and a ``"reason"``.
         """
         told = await ask_nodes(self._asking(timeout), self.endpoints)
         return {url: _status_fields(each) for url, each in told.items()}
@@ -84,15 +84,15 @@ class Administers(ABC):
     async def explain(
         self, request: str | None = None, *, timeout: float | None = None
     ) -> Explanation:
-        """Ask all replicas why a command waits, or what became of it.
+        """Ask all replicas for the outcome of a command, or for the reason that it is pending.
 
         Args:
-            request: Its name, as ``OutcomeUnknown.request`` has it. None: of the commands of this
-                client that have no answer yet, the one that has waited longest.
-            timeout: Seconds for each replica's answer; the client's own if None.
+            request: The request ID, as in ``OutcomeUnknown.request``. None selects this client's
+                oldest pending command.
+            timeout: The timeout for each replica, in seconds. None uses the client's default.
 
         Raises:
-            ValueError: That is no name of a request.
+            ValueError: ``request`` is not a valid request ID.
         """
         name, obstacle = self._core.oldest
         if request is not None:
@@ -103,9 +103,10 @@ class Administers(ABC):
         return explanation_of(str(name), told)
 
     async def members_status(self, *, timeout: float | None = None) -> dict[str, dict[str, Any]]:
-        """As ``status``, of every member, and of other endpoints that answer.
+        """Like ``status``, but for every member and for any other endpoint that responds.
 
-        Who the members are the cluster says: one that does not answer has its ``"node"``.
+        The member list comes from the cluster. The entry of an unreachable member includes its ID
+        as ``"node"``.
         """
         told = await ask_members(self._asking(timeout), self.urls)
         latest = latest_configuration(told.values())
@@ -120,10 +121,10 @@ class Administers(ABC):
         }
 
     async def governing(self, *, timeout: float | None = None) -> Governing:
-        """Return the latest decided configuration that any node knows, and its first slot.
+        """Return the latest membership configuration known to any node, with its first slot.
 
         Raises:
-            NoReplicaReachable: No node answered.
+            NoReplicaReachable: No node responded.
         """
         told = await ask_members(self._asking(timeout), self.urls)
         latest = latest_configuration(told.values())
@@ -137,29 +138,29 @@ class Administers(ABC):
     async def reconfigure(
         self, configuration: Configuration, *, timeout: float = ADMIN_TIMEOUT_S
     ) -> AdminDone:
-        """Make ``configuration`` the next one, and wait until it is settled.
+        """Change the membership to ``configuration``, and wait until the change is complete.
 
-        Once this returns, whoever is not in it may be stopped and wiped. Asking again for the same
-        configuration is safe, and waits likewise.
+        After this returns, removed nodes can be stopped and wiped. The call is idempotent:
+        repeating it with the same configuration waits for the same change.
 
         Args:
-            configuration: Its version is one above that of the latest one.
-            timeout: Seconds until the outcome is called unknown.
+            configuration: The new membership. Its version must be the latest version plus one.
+            timeout: The timeout in seconds.
 
         Raises:
-            AdminRefused: It was refused; the text says why and what to do.
-            NoReplicaReachable: No node could be asked.
-            OutcomeUnknown: It may or may not be decided. Ask again.
+            AdminRefused: The leader refused the change. The message gives the reason and the fix.
+            NoReplicaReachable: No node could be reached.
+            OutcomeUnknown: The call timed out, and the change may have been decided. Retry it.
         """
         return await self._ask_leader(Reconfigure(1, configuration), timeout)
 
     async def transfer_leader(
         self, to: NodeId = 0, *, timeout: float = ADMIN_TIMEOUT_S
     ) -> AdminDone:
-        """Have the leader hand over to node ``to``, or to whom it finds best.
+        """Transfer leadership to node ``to``. With the default of 0, the leader picks a node.
 
         Raises:
-            AdminRefused, NoReplicaReachable, OutcomeUnknown: As ``reconfigure``.
+            AdminRefused, NoReplicaReachable, OutcomeUnknown: As for ``reconfigure``.
         """
         return await self._ask_leader(TransferLeader(1, to), timeout)
 
@@ -171,18 +172,18 @@ class Administers(ABC):
     async def take_snapshot(
         self, url: str | None = None, *, timeout: float = ADMIN_TIMEOUT_S
     ) -> SnapshotName:
-        """Have a node take a snapshot now, and compact its log by it.
+        """Make a node take a snapshot now and compact its log.
 
         Args:
-            url: Which node; the first endpoint if None.
-            timeout: Seconds until it is given up.
+            url: The node's URL. None selects the first endpoint.
+            timeout: The timeout in seconds.
 
         Returns:
-            The snapshot's name, once it is durable.
+            The snapshot's name, once the snapshot is durable.
 
         Raises:
-            AdminRefused: The node cannot; the text says why.
-            NoReplicaReachable: It did not answer in time.
+            AdminRefused: The node cannot take a snapshot. The message gives the reason.
+            NoReplicaReachable: The node did not respond in time.
         """
         return await admin.take_snapshot(
             url or self.endpoints[0], self._transport_for, cluster=self._cluster, timeout=timeout
@@ -195,21 +196,24 @@ class Administers(ABC):
         *,
         timeout: float = ADMIN_TIMEOUT_S,
     ) -> SnapshotName:
-        """Take a snapshot and give all its bytes to ``sink``, in order; they are checked.
+        """Take a snapshot, stream it to ``sink``, and verify its checksum.
 
-        It holds all that was acknowledged, to anybody, before this was called. Who names a node may
-        do so without a quorum too: then it holds all that any reachable member knew decided.
+        The backup contains every command that was acknowledged to any client before this call. With
+        an explicit ``url``, it also works without a quorum. It then contains every command that any
+        reachable member knew to be decided.
 
         Args:
-            sink: Called in a thread, it may block. Until this returns, what it got is incomplete.
-            url: Which node; the first endpoint if None.
-            timeout: Seconds for a snapshot, and without any further slot or piece of it.
+            sink: Called with each chunk, in order. It runs in a worker thread and may block. The
+                data is incomplete until this method returns.
+            url: The node to back up. None selects the first endpoint.
+            timeout: Seconds to wait for a snapshot, or for progress while the node catches up or
+                sends chunks.
 
         Raises:
-            AdminRefused: The node cannot; the text says why.
-            LookupError: The snapshot was gone before all of it was read. Begin anew.
-            NoReplicaReachable: Nothing came for too long.
-            RequestRefused: No leader could say what was acknowledged, and no node is named.
+            AdminRefused: The node cannot take a snapshot. The message gives the reason.
+            LookupError: The snapshot was deleted during the download. Start again.
+            NoReplicaReachable: There was no progress for ``timeout`` seconds.
+            RequestRefused: No leader with a quorum responded, and ``url`` is None.
         """
         source = url or self.endpoints[0]
         told = await ask_members(self._asking(None), self.urls)

@@ -1,7 +1,7 @@
-"""One connection to one node, question by question: for what is asked rarely and of that very node.
+"""A request-response connection to one specific node, for administrative requests.
 
-Owns the dial, the handshake and the end of the connection. Retries nothing, keeps no session, and
-knows nothing of who leads: what a program asks all the time goes through the client.
+It connects, performs the handshake and closes. Unlike the client, it has no retries, session or
+leader discovery.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 
 class NodeConnectionFailed(PaxosError):
-    """The node could not be reached, refused, or the connection broke; ``reason`` says which."""
+    """The node was unreachable, refused the handshake or disconnected. See ``reason``."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -40,15 +40,15 @@ async def connect_to_node(
     *,
     cluster: str = "",
 ) -> AsyncIterator[NodeConnection]:
-    """Talk to the node at ``url`` inside the context.
+    """Connect to the node at ``url`` for the duration of the context.
 
     Args:
-        url: Where it listens.
-        transport_for: Finds the transport for a URL.
-        cluster: The cluster's id it must belong to; empty for any.
+        url: The node's URL.
+        transport_for: Returns the transport for a URL.
+        cluster: The expected cluster ID. Empty accepts any cluster.
 
     Raises:
-        NodeConnectionFailed: It could not be reached, or refused.
+        NodeConnectionFailed: The node was unreachable or refused the handshake.
     """
     with plain_errors(), Poller() as poller:
         async with trio.open_nursery() as nursery:
@@ -66,18 +66,18 @@ async def connect_to_node(
 
 
 class NodeConnection:
-    """An open connection. Made by ``connect_to_node``; for one task at a time."""
+    """An open connection from ``connect_to_node``. Only one task may use it at a time."""
 
     def __init__(self, channel: Channel, poller: Poller) -> None:
         self._channel = channel
         self._poller = poller
         self._frames: list[bytes] = []
         self.members: Mapping[NodeId, str] = {}
-        """URL by node id, as the node said."""
+        """Member URLs by node ID, as reported by the node."""
 
     async def greet(self, cluster: str) -> None:
-        """Say who is asking, and hear who answers."""
-        # Nodes keep places for clients that name this feature: what operators ask comes so.
+        """Perform the handshake."""
+        # This feature level marks an operator's connection, for which nodes reserve capacity.
         self._send(handshake.encode(Hello(cluster, Kind.CLIENT, feature=FEATURE_MEMBERSHIP)))
         self._poller.ring(self._channel)
         try:
@@ -94,15 +94,15 @@ class NodeConnection:
         """Send a message.
 
         Raises:
-            NodeConnectionFailed: The connection is gone.
+            NodeConnectionFailed: The connection is closed.
         """
         self._send(codec.encode(message))
 
     async def hear(self) -> ClientAnswer:
-        """Wait for the next message that answers something: news that nobody asked for is not.
+        """Wait for the next response, skipping unsolicited status updates.
 
         Raises:
-            NodeConnectionFailed: The connection is gone, or what came makes no sense.
+            NodeConnectionFailed: The connection is closed, or the response is malformed.
         """
         while True:
             frame = await self._frame()

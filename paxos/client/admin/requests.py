@@ -1,11 +1,11 @@
-"""What an administrator asks of a cluster: changes of membership, handing over, snapshots.
+"""Administrative requests: membership changes, leadership transfer and snapshots.
 
-Owns where such a request goes and what becomes of it when a connection breaks. Asking again is
-safe for all of them, so a request ends as done or refused wherever an answer can be had, and as
-unknown only where none came in time. What the next configuration should be is decided elsewhere.
+This module routes the requests and retries them after connection failures. They are all idempotent,
+so the outcome is unknown only if no response arrives before the timeout. The caller plans the new
+membership.
 """
 
-# ruff: noqa: ASYNC109 - a timeout here ends a request with an outcome; a cancel scope could not
+# ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
 
 from __future__ import annotations
 
@@ -37,15 +37,18 @@ from paxos.transport import Transport
 TransportFor = Callable[[str], Transport]
 
 ATTEMPT_S = 10.0
-"""Without an answer for this long the request is made again, on a new connection: the node may be
-suspended, or cut off without knowing. Above what the refusal of a change may take."""
+"""The timeout of one attempt, after which the request is retried on a new connection.
+
+The node may be suspended or partitioned. This must exceed the time that a leader can take to refuse
+a change.
+"""
 
 PAUSE_S = 0.1
-"""Between two attempts, so that a cluster that elects a leader is not flooded."""
+"""The delay between attempts, which avoids flooding a cluster during an election."""
 
 
 class AdminRefused(PaxosError):
-    """The cluster refused, and nothing was changed; ``reason`` says why and what to do."""
+    """The cluster refused the request and changed nothing. ``reason`` gives the cause and fix."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -53,7 +56,7 @@ class AdminRefused(PaxosError):
 
 
 class AdminDone(NamedTuple):
-    """What was asked for is done: the slot it is about, and what came of it, for a person."""
+    """The result of an administrative request: its slot and a human-readable description."""
 
     slot: Slot
     text: str
@@ -67,19 +70,19 @@ async def ask_leader(
     cluster: str = "",
     timeout: float,
 ) -> AdminDone:
-    """Have the leader do what ``request`` asks, whoever that is, and wait until it is done.
+    """Find the leader, send it ``request``, and wait until the request has completed.
 
     Args:
-        endpoints: URLs of nodes; others are learned from those that answer.
-        transport_for: Finds the transport for a URL.
-        request: Safe to be asked again.
-        cluster: The cluster's id; empty for any.
-        timeout: Seconds until the outcome is called unknown.
+        endpoints: Node URLs. More are learned from the nodes that respond.
+        transport_for: Returns the transport for a URL.
+        request: An idempotent request.
+        cluster: The expected cluster ID. Empty accepts any cluster.
+        timeout: The timeout in seconds.
 
     Raises:
-        AdminRefused: The leader refused.
-        NoReplicaReachable: No node could be asked.
-        OutcomeUnknown: It was asked, and no answer came in time. Ask again.
+        AdminRefused: The leader refused the request.
+        NoReplicaReachable: The request could not be sent to any node.
+        OutcomeUnknown: The request was sent, but no response arrived in time. Retry it.
     """
     search = _Search(endpoints)
     with trio.move_on_after(timeout):
@@ -108,7 +111,7 @@ async def _ask_once(
     cluster: str,
     search: _Search,
 ) -> AdminDone | None:
-    """Ask one node; None if it does not lead."""
+    """Send the request to one node. Return None if that node is not the leader."""
     opened = connect_to_node(url, transport_for, cluster=cluster)
     async with opened as conversation:
         search.learn(conversation.members.values())
@@ -126,17 +129,17 @@ async def _ask_once(
 
 
 class _Search:
-    """Which node to ask next."""
+    """The state of the search for the leader, which selects the next node to try."""
 
     def __init__(self, endpoints: Sequence[str]) -> None:
         self._urls = distinct(endpoints)
         self._position = -1
-        self._followed: set[str] = set()  # hints since the last pause: each once, not in circles
+        self._followed: set[str] = set()  # redirects since the last pause, to avoid loops
         self._troubles: dict[str, str] = {}
         self.hint: str | None = None
-        """Where the leader is said to be."""
+        """The leader's URL according to the last redirect."""
         self.asked = False
-        """Whether the request left at least once."""
+        """Whether the request was sent at least once."""
 
     def next_url(self) -> str:
         hint, self.hint = self.hint, None
@@ -165,14 +168,14 @@ class _Search:
 async def take_snapshot(
     url: str, transport_for: TransportFor, *, cluster: str = "", timeout: float
 ) -> SnapshotName:
-    """Have the node at ``url`` take a snapshot now, and compact its log by it.
+    """Make the node at ``url`` take a snapshot now and compact its log.
 
     Returns:
-        Its name, once it is durable.
+        The snapshot's name, once the snapshot is durable.
 
     Raises:
-        AdminRefused: The node cannot, and says why.
-        NoReplicaReachable: It did not answer in time.
+        AdminRefused: The node cannot take a snapshot. The message gives the reason.
+        NoReplicaReachable: The node did not respond in time.
     """
     try:
         with trio.move_on_after(timeout):
@@ -199,21 +202,21 @@ async def fetch_snapshot(
     cluster: str = "",
     timeout: float,
 ) -> None:
-    """Read a durable snapshot of the node at ``url``, and check all of it.
+    """Download a durable snapshot from the node at ``url``, and verify its checksum.
 
-    Goes on where it was after a broken connection.
+    The download resumes after a connection failure. If this raises, discard the written data.
 
     Args:
-        url: Where the node listens.
-        name: Which snapshot.
-        write: Gets its bytes in order, in a thread: it may block.
-        transport_for: Finds the transport for a URL.
-        cluster: The cluster's id; empty for any.
-        timeout: Seconds without any further piece until it is given up.
+        url: The node's URL.
+        name: The snapshot to download.
+        write: Called with each chunk, in order. It runs in a worker thread and may block.
+        transport_for: Returns the transport for a URL.
+        cluster: The expected cluster ID. Empty accepts any cluster.
+        timeout: The maximum time between two chunks, in seconds.
 
     Raises:
-        LookupError: The node does not have that snapshot (any more). What was written is void.
-        NoReplicaReachable: Nothing came for too long. What was written is void.
+        LookupError: The node does not have the snapshot, or the snapshot is corrupt.
+        NoReplicaReachable: No chunk arrived for ``timeout`` seconds.
     """
     download = _Download(name, write)
     why = f"no further piece within {timeout:g} s"
@@ -235,7 +238,7 @@ async def fetch_snapshot(
 
 
 class _Download:
-    """A snapshot on its way to somebody's file."""
+    """The progress and running checksum of a snapshot download."""
 
     def __init__(self, name: SnapshotName, write: Callable[[bytes], object]) -> None:
         self.name = name
@@ -249,7 +252,7 @@ class _Download:
 
     async def take(self, answer: object) -> None:
         if not isinstance(answer, SnapshotChunk) or answer.offset != self.size:
-            return  # of what an earlier connection asked for
+            return  # a response to a request on an earlier connection
         if not answer.data:
             raise LookupError(f"the node does not have snapshot {self.name} (any more)")
         await trio.to_thread.run_sync(self._keep, answer.data)

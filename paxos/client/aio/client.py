@@ -1,11 +1,11 @@
-"""The client in an asyncio program: what ``paxos.open_client`` gives there.
+"""The asyncio client, which ``paxos.open_client`` returns in an asyncio program.
 
-Owns how an asyncio task waits for the client, which runs in a thread of its own. A cancelled call
-ends as a cancelled call of the trio client does: a command that had not left never will, and one
-that had is applied once or never.
+It passes requests to a trio client in a background thread, and awaits the results as futures.
+Cancellation works as in the trio client: an unsent command is never sent, and a command that was
+already sent is applied once or not at all.
 """
 
-# ruff: noqa: ASYNC109 - a timeout here ends a request with an outcome; a cancel scope could not
+# ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
 
 from __future__ import annotations
 
@@ -48,24 +48,24 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _Ended = Callable[[Any, BaseException | None], None]
-"""Takes what a request gave, or its error, in the asyncio loop."""
+"""A callback that receives a request's result or error, in the asyncio loop."""
 
 
 def _there(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[AsyncioClient, P], Coroutine[Any, Any, R]]:
-    """Return a method that has the trio client do it: the same arguments, results and errors."""
+    """Wrap a trio client method so that it runs in the client thread and asyncio can await it."""
 
     async def call(self: AsyncioClient, /, *args: P.args, **kwargs: P.kwargs) -> R:
         instead = partial(Call, lambda client: method(client, *args, **kwargs))
         return cast(R, await self._outcome(NOWHERE, b"", instead))
 
-    update_wrapper(call, method)  # for help() and the like
+    update_wrapper(call, method)  # copies the docstring and signature
     return call
 
 
 class AsyncioClient(CallsBack, OffersRecipes):
-    """Has the methods of ``Client``, for the tasks of the asyncio loop in which it was opened."""
+    """The methods of ``paxos.Client``, for tasks of the asyncio loop that opened the client."""
 
     def __init__(self, thread: ClientThread, *, has_node: bool = False) -> None:
         self._thread = thread
@@ -77,23 +77,23 @@ class AsyncioClient(CallsBack, OffersRecipes):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The URLs this client was given, each once."""
+        """The URLs that the client was opened with, without duplicates."""
         return self._thread.client.endpoints
 
     @property
     def cluster(self) -> str:
-        """The id of the cluster, as given or as the first replica said; empty before."""
+        """The cluster ID. If none was configured, it is empty until the first handshake."""
         return self._thread.client.cluster
 
     @property
     def seen_through(self) -> Slot:
-        """The highest slot that any answer so far reflected."""
+        """The highest slot reflected in any response so far."""
         return self._thread.client.seen_through
 
-    # Those that programs call most: these cost no task in the client's thread.
+    # The most frequent calls have a fast path that starts no task in the client thread.
 
     async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
-        """Have one command applied, exactly once; see ``Client.submit``."""
+        """Submit a command and wait for its result; see ``Client.submit``."""
         check_one(machine, command, "command")
         done: Done = await self._outcome(commands_to(machine, timeout), command)
         return done
@@ -107,11 +107,11 @@ class AsyncioClient(CallsBack, OffersRecipes):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> Answer:
-        """Ask a state machine; see ``Client.read``."""
+        """Query a state machine; see ``Client.read``."""
         check_one(machine, query, "query")
         wanted = freshness(level, max_age)
         if max_age and self._has_node:
-            await asyncio.sleep(0)  # a task that reads in a loop must not keep others from running
+            await asyncio.sleep(0)  # a task that reads in a loop must not starve other tasks
             if (here := self._thread.read_here(machine, query, max_age)) is not None:
                 return here
         answer: Answer = await self._outcome(queries_to(machine, timeout, wanted), query)
@@ -120,7 +120,7 @@ class AsyncioClient(CallsBack, OffersRecipes):
     async def submit_many(
         self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
     ) -> list[Outcome]:
-        """Have several commands applied, in order; see ``Client.submit_many``."""
+        """Submit several commands in order; see ``Client.submit_many``."""
         if not len(commands):
             return []
         instead = partial(Many, commands_to(machine, timeout), commands)
@@ -140,13 +140,13 @@ class AsyncioClient(CallsBack, OffersRecipes):
     wait_for_cleanup = _there(Client.wait_for_cleanup)
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
-        """As ``submit``, for a state machine's own client: the slot and the result."""
+        """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
         check_one(machine, command, "command")
         done: Done = await self._outcome(commands_to(machine, None), command)
         return done.slot, done.data
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
-        """As ``execute``; see ``statemachines.common.client.UndoingClient``."""
+        """Like ``execute``, but undo the command on cancellation; see ``UndoingClient``."""
         return await execute_or_undo(
             lambda ask: self._outcome(NOWHERE, b"", partial(Call, ask)), machine, command, undo
         )
@@ -158,26 +158,26 @@ class AsyncioClient(CallsBack, OffersRecipes):
         level: LevelName = "linearizable",
         max_age: float | None = None,
     ) -> tuple[Slot, bytes]:
-        """As ``read``, for a state machine's own client: the slot and the answer."""
+        """Like ``read``, but typed as ``(slot, result)``. State machine clients call this."""
         return await self.read(machine, query, level=level, max_age=max_age)
 
     @property
     def leases(self) -> Leases:
-        """What renews the leases of this client, in its thread; see ``Client.leases``."""
+        """The client's lease keeper, which runs in the client thread."""
         return self._thread.client.leases
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
-        """Return a context whose body is cancelled when ``lease`` is lost."""
+        """Return a context manager that cancels its body when ``lease`` is lost."""
         from paxos.client.aio.lease_scope import CancelledBody
 
         return CancelledBody(lease)
 
-    # --- there ----------------------------------------------------------------------------------
+    # --- requests to the client thread ------------------------------------------------------------
 
     async def _outcome(
         self, to: Commands | Queries, item: bytes, instead: Instead | None = None
     ) -> Any:
-        """Hand over a command or query, or something ``instead``, and wait for its end."""
+        """Queue a command or query, or the request that ``instead`` builds. Await the result."""
         future: asyncio.Future[Any] = self._loop.create_future()
         awaited = _Awaited(to, item, future, self._note)
         request = awaited if instead is None else instead(awaited.tell)
@@ -204,7 +204,7 @@ class AsyncioClient(CallsBack, OffersRecipes):
             )
         self._thread.hand_over(request)
         if not self._wake_planned:
-            # After the tasks that are ready now, so that what they ask leaves together.
+            # Wake the thread after the ready tasks have run, so that their requests are batched.
             self._wake_planned = True
             self._loop.call_soon(self._wake)
 
@@ -212,10 +212,10 @@ class AsyncioClient(CallsBack, OffersRecipes):
         self._wake_planned = False
         self._thread.wake()
 
-    # --- and back -------------------------------------------------------------------------------
+    # --- results from the client thread -----------------------------------------------------------
 
     def _note(self, ended: _Ended, value: Any, error: BaseException | None) -> None:
-        """Take how a request ended, in the client's thread."""
+        """Queue a result for delivery to the asyncio loop. This runs in the client thread."""
         self._ended.append((ended, value, error))
         if not self._telling:
             self._telling = True
@@ -225,7 +225,7 @@ class AsyncioClient(CallsBack, OffersRecipes):
         try:
             self._loop.call_soon_threadsafe(self._tell)
         except RuntimeError:
-            pass  # the loop is closed: nobody is left who could wait
+            pass  # the loop is closed, so no task is waiting
 
     def _tell(self) -> None:
         self._telling = False
@@ -235,7 +235,7 @@ class AsyncioClient(CallsBack, OffersRecipes):
 
 
 class _Awaited(Single):
-    """What a task waits for. Called, in the asyncio loop, it wakes that task."""
+    """A request that an asyncio task awaits. Calling it in the loop wakes the task."""
 
     __slots__ = ("_future", "_note")
 
@@ -263,16 +263,16 @@ class _Awaited(Single):
 
 @asynccontextmanager
 async def opened(opening: Opening, *, alone: bool = False) -> AsyncIterator[Client]:
-    """Run a client in a thread of its own, and what makes it an asyncio client here.
+    """Start a client thread, and yield an asyncio client that uses it.
 
     Args:
-        opening: Opens the client, there.
+        opening: Opens the trio client in that thread.
         alone: See ``ClientThread``.
     """
     thread = ClientThread(opening, alone=alone)
     try:
         await asyncio.wrap_future(thread.started)
-        # It has what a program calls of a Client, with the same types; a test compares them.
+        # It has the public methods of Client, with the same signatures. A test checks this.
         yield cast(Client, AsyncioClient(thread))
     finally:
         thread.stop()

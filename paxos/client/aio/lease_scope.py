@@ -1,4 +1,4 @@
-"""A block of an asyncio task that is cancelled when a lease is lost, like ``asyncio.timeout``."""
+"""An asyncio cancel scope that works like ``asyncio.timeout``, triggered by a lost lease."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from statemachines.recipes.protocols import KeptLease
 
 
 class CancelledBody:
-    """Cancels the task that entered it, until it is left; swallows that cancellation alone."""
+    """Cancels its body when a lease is lost, and suppresses only that cancellation."""
 
     def __init__(self, lease: KeptLease) -> None:
         self._lease = lease
-        self._task: asyncio.Task[object] | None = None  # while it is in the block
-        self._cancelling = 0  # requests to cancel the task that others made before
+        self._task: asyncio.Task[object] | None = None  # set while inside the block
+        self._cancelling = 0  # the task's pending cancellation requests on entry
         self._cancelled = False
 
     def __enter__(self) -> None:
         task = asyncio.current_task()
-        assert task is not None  # an asyncio client is awaited in tasks alone
+        assert task is not None  # the asyncio client is only awaited from tasks
         loop = task.get_loop()
         self._task, self._cancelling = task, task.cancelling()
 
-        def tell() -> None:  # in the client's thread
-            with suppress(RuntimeError):  # the loop is closed: its tasks are over
+        def tell() -> None:  # runs in the client thread
+            with suppress(RuntimeError):  # the loop is closed, so its tasks have ended
                 loop.call_soon_threadsafe(self._cancel)
 
         self._lease.when_lost(tell)

@@ -1,4 +1,4 @@
-"""Requests whose end a callback is told: the same for each client that another thread runs."""
+"""The callback-based methods that the asyncio and blocking clients share."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from paxos.core.client_events import Refused
 
 
 class CallsBack(ABC):
-    """Where ``callback`` is called: in the asyncio loop, or for plain threads in the client's own.
+    """A mixin that provides ``submit_nowait`` and ``read_nowait``.
 
-    In the client's own thread it must not call the client: nobody would be left to answer.
+    The asyncio client runs callbacks in the asyncio loop. The blocking client runs them in the
+    client thread, where they must not make blocking client calls, because that would deadlock.
     """
 
     __slots__ = ()
@@ -29,7 +30,7 @@ class CallsBack(ABC):
         *,
         timeout: float | None = None,
     ) -> None:
-        """Submit commands and return at once; ``callback`` is called as each ends."""
+        """Submit commands without waiting. ``callback`` gets each one's index and outcome."""
         check_many(machine, commands, "command")
         self._begin_many(Commands(machine, timeout, plain=True), commands, callback)
 
@@ -43,7 +44,7 @@ class CallsBack(ABC):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> None:
-        """Ask and return at once; ``callback`` is called as by ``submit_nowait``."""
+        """Send queries without waiting. ``callback`` is called as in ``submit_nowait``."""
         check_many(machine, queries, "query")
         wanted = freshness(level, max_age)
         self._begin_many(Queries(machine, timeout, wanted, plain=True), queries, callback)
@@ -55,5 +56,5 @@ class CallsBack(ABC):
 
 
 def call_back(callback: Callback, position: int, value: Any, error: BaseException | None) -> None:
-    """Tell a callback how the request at ``position`` ended."""
+    """Pass the outcome of the request at ``position`` to ``callback``."""
     callback(position, value if error is None else Refused(str(error)))

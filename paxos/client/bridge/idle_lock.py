@@ -1,7 +1,7 @@
-"""Lets other threads look into a trio run while all its tasks wait.
+"""A lock that lets other threads read the state of a trio run while the run is idle.
 
-To hand a read over to a node's thread and back costs ten times the read. It guards that nothing of
-the run goes on while somebody looks, and that nobody who looks ever waits for the run.
+Passing a read to the node's thread and back costs much more than the read itself. The run cannot
+resume while a reader holds the lock, and a reader never waits for the run to become idle.
 """
 
 from __future__ import annotations
@@ -12,23 +12,23 @@ import trio
 
 
 class IdleLock(trio.abc.Instrument):
-    """Knows whether the run that it is an instrument of waits.
+    """A trio instrument that tracks whether the run is blocked waiting for I/O.
 
     Attributes:
-        lock: Hold it to look.
-        is_idle: If true while ``lock`` is held, the run stands still until that is released.
+        lock: Must be held while reading the run's state.
+        is_idle: If this is true while ``lock`` is held, the run stays paused until the release.
     """
 
     def __init__(self) -> None:
-        self.lock = threading.RLock()  # a signal's handler may look while its thread does
+        self.lock = threading.RLock()  # reentrant, because a signal handler may also read
         self.is_idle = False
 
     def before_io_wait(self, timeout: float) -> None:
-        """Let others look."""
+        """Admit readers."""
         self.is_idle = timeout > 0
 
     def after_io_wait(self, timeout: float) -> None:
-        """Let nobody begin to look, and wait for whoever has."""
+        """Stop admitting readers, and wait for the current one to finish."""
         self.is_idle = False
         with self.lock:
             pass

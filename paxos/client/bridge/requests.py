@@ -1,7 +1,7 @@
-"""What asyncio tasks and plain threads hand over to a client in another thread.
+"""The request objects that asyncio tasks and plain threads queue for the client thread.
 
-Owns how each kind of request is given to that client, and what its caller is told. How a caller
-waits is for the subclasses of ``Single``.
+Each class defines how its request is started on the trio client and how the result is reported.
+Subclasses of ``Single`` define how the caller waits.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from paxos.core.client_events import Done, Outcome, Refused, Unknown
 from paxos.errors import OutcomeUnknown
 
 Tell = Callable[[Any, BaseException | None], None]
-"""Takes what the client gave, or its error. Called once, in the client's thread."""
+"""A callback for a request's result or error. It is called once, in the client thread."""
 
 Ask = Callable[[Client], Awaitable[Any]]
-"""Asks the client anything, in its thread."""
+"""An async function that is called with the trio client, in the client thread."""
 
 
 class Commands(NamedTuple):
-    """Where commands go. Neighbours for which it is the same are submitted together."""
+    """The destination of commands. Consecutive commands with equal destinations are batched."""
 
     machine: str
     timeout: float | None
     plain: bool = False
-    """Tell the outcome as it is, whatever it is."""
+    """Report every outcome as a value, instead of converting failures to exceptions."""
 
     def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
         """Submit ``items``."""
         return client.begin_commands(self.machine, items, callback, self.timeout)
 
     def end(self, client: Client, outcome: Outcome, tell: Tell) -> None:
-        """Tell what ``Client.submit`` would have returned or raised."""
+        """Report the result or exception that ``Client.submit`` would give for ``outcome``."""
         if self.plain or isinstance(outcome, Done):
             tell(outcome, None)
         else:
@@ -45,7 +45,7 @@ class Commands(NamedTuple):
 
 
 class Queries(NamedTuple):
-    """Where queries go, as ``Commands``."""
+    """The destination of queries; see ``Commands``."""
 
     machine: str
     timeout: float | None
@@ -53,47 +53,47 @@ class Queries(NamedTuple):
     plain: bool = False
 
     def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
-        """Ask ``items``."""
+        """Send ``items`` as queries."""
         return client.begin_queries(self.machine, items, callback, self.wanted, self.timeout)
 
     def end(self, client: Client, outcome: Outcome, tell: Tell) -> None:
-        """Tell what ``Client.read`` would have returned or raised."""
+        """Report the result or exception that ``Client.read`` would give for ``outcome``."""
         if self.plain:
             tell(outcome, None)
         elif isinstance(outcome, Done):
             tell(Answer.of(outcome), None)
         elif isinstance(outcome, Unknown):
-            tell(None, client.error(Refused(outcome.reason)))  # a read has no effect
+            tell(None, client.error(Refused(outcome.reason)))  # a read is safe to retry
         else:
             tell(None, client.error(outcome))
 
 
-# A program asks the same few places again and again: to find one costs a fifth of making it.
+# Programs reuse a few destinations, and a cache lookup is cheaper than building a tuple.
 commands_to = lru_cache(64)(Commands)
 queries_to = lru_cache(64)(Queries)
 
 
 class Single:
-    """One command or query on its way. A subclass for each way to wait: one object is cheapest."""
+    """One command or query. Subclasses add the waiting, so a request is a single allocation."""
 
     __slots__ = ("item", "to", "token")
 
     to: Commands | Queries
     item: bytes
     token: int
-    """0 until the client has it."""
+    """The client's token, or 0 until the request has been started."""
 
     def tell(self, value: Any, error: BaseException | None) -> None:
-        """See ``Tell``."""
+        """Report the result or error; see ``Tell``."""
         raise NotImplementedError
 
     def give_up(self, client: Client) -> None:
-        """Have the client forget it."""
+        """Cancel the request."""
         client.give_up((self.token,))
 
 
 class Told(Single):
-    """One for which nobody waits: a function is told."""
+    """A request whose result goes to a callback instead of a waiting caller."""
 
     __slots__ = ("_tell",)
 
@@ -102,16 +102,16 @@ class Told(Single):
         self._tell = tell
 
     def tell(self, value: Any, error: BaseException | None) -> None:
-        """See ``Tell``."""
+        """Report the result or error; see ``Tell``."""
         self._tell(value, error)
 
 
 NOWHERE = Commands("", None)
-"""Where a ``Single`` goes that is never handed over, and only waits for a ``Many`` or ``Call``."""
+"""The destination of a ``Single`` that is never queued, but waits for a ``Many`` or ``Call``."""
 
 
 class Many:
-    """Commands whose outcomes are told together, in a list. Cheaper than a task that waits."""
+    """A batch of commands whose outcomes are reported as one list, without the cost of a task."""
 
     __slots__ = ("_commands", "_tokens", "_where", "tell")
 
@@ -124,7 +124,7 @@ class Many:
         self.tell = tell
 
     def begin(self, client: Client) -> None:
-        """Submit them."""
+        """Submit the commands."""
         ended: dict[int, Outcome] = {}
 
         def note(position: int, outcome: Outcome) -> None:
@@ -134,16 +134,16 @@ class Many:
 
         try:
             self._tokens = self._where.begin(client, self._commands, note)
-        except Exception as error:  # noqa: BLE001 - it is the caller's, and is raised there
+        except Exception as error:  # noqa: BLE001 - re-raised in the caller
             self.tell(None, error)
 
     def give_up(self, client: Client) -> None:
-        """Have the client forget them."""
+        """Cancel the commands."""
         client.give_up(self._tokens)
 
 
 class Call:
-    """Anything else that is asked of the client: a task of its own."""
+    """Any other client call. It runs as a separate task in the client thread."""
 
     __slots__ = ("_ask", "_scope", "tell")
 
@@ -155,32 +155,32 @@ class Call:
         self.tell = tell
 
     async def run(self, client: Client) -> None:
-        """Ask, and tell what came of it."""
+        """Run the call, and report its result or error."""
         with self._scope:
             try:
                 answer = await self._ask(client)
             except trio.Cancelled:
-                # Whoever gave it up does not listen; all others must hear that nothing comes.
+                # A caller that cancelled ignores this. Any other caller would otherwise hang.
                 self.tell(None, OutcomeUnknown("the client was closed before the answer came"))
                 raise
-            except Exception as error:  # noqa: BLE001 - it is the caller's, and is raised there
+            except Exception as error:  # noqa: BLE001 - re-raised in the caller
                 self.tell(None, error)
             else:
                 self.tell(answer, None)
 
     def give_up(self, _: Client) -> None:
-        """Cancel it."""
+        """Cancel the call."""
         self._scope.cancel()
 
 
 Request = Single | Many | Call
 
 Instead = Callable[[Tell], Many | Call]
-"""Makes what is handed over instead of a ``Single``, of whom to tell."""
+"""Builds, from the result callback, a request to queue in place of a ``Single``."""
 
 
 def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> None:
-    """Give the client requests that go to the same place."""
+    """Start a batch of requests that have the same destination."""
     if isinstance(to, Queries) and isinstance(to.wanted, float) and not to.plain:
         singles = [each for each in singles if not _answered_here(client, to, to.wanted, each)]
     as_it_is = Done if isinstance(to, Commands) else None
@@ -193,7 +193,7 @@ def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> 
 
     try:
         tokens = to.begin(client, [single.item for single in singles], callback)
-    except Exception as error:  # noqa: BLE001 - it is the callers', and is raised there
+    except Exception as error:  # noqa: BLE001 - re-raised in the callers
         for single in singles:
             single.tell(None, error)
         return

@@ -1,13 +1,12 @@
-"""A client in a thread of its own, for callers who are in no trio run: asyncio and plain threads.
+"""The client thread, which runs a trio client for asyncio tasks and plain threads.
 
-Owns that thread, its trio run, and the way there and back. It guards that whoever asks is told
-once, whatever becomes of the client: done, refused or unknown, and never left waiting. How callers
-wait is theirs: see ``paxos.client.aio.client`` and ``paxos.client.bridge.waiters``.
+Callers queue requests and wake the thread. Every request gets exactly one result, even if the
+client fails or closes, so no caller hangs. ``paxos.client.aio.client`` and
+``paxos.client.bridge.waiters`` implement the waiting.
 
-Why a thread: with 64 writes under way, asyncio tasks write as fast through it as trio tasks do, and
-0.86 times as fast with trio as a guest of their loop, which would help no plain thread. Client and
-transports written for anyio would put it under every trio program too. ``python -m
-benchmarks.ways_of_calling`` measures what there is.
+Running trio as a guest of the asyncio loop was slower than a thread, and would not help blocking
+callers. Writing the client and transports for anyio would add that layer to every trio program.
+``python -m benchmarks.ways_of_calling`` compares the trio, asyncio and blocking clients.
 """
 
 from __future__ import annotations
@@ -43,76 +42,80 @@ from paxos.errors import RequestRefused
 from paxos.exception_groups import plain_errors
 
 Opening = Callable[[], AbstractAsyncContextManager[Client]]
-"""Opens the client, in the thread's own trio run."""
+"""Opens the trio client, inside the client thread's trio run."""
 
 EXIT_S = 5.0
-"""How long a program that forgot to close its client waits for it at its end."""
+"""How long interpreter exit waits for a client that the program did not close."""
 
 GATHERED = 32
-"""While threads wake one another, what they ask leaves when the last is awake, or so many have
-asked: fewer make too many slots, more let the replicas idle."""
+"""The number of queued requests that triggers a flush while callers are still being woken.
+
+Otherwise the flush waits for the last caller. A lower value uses more slots, and a higher value
+leaves the replicas idle.
+"""
 
 
 _to = attrgetter("to")
 
 
 class ClientThread:
-    """Runs a client until it is stopped. Every method that callers use is safe anywhere.
+    """A thread that runs a trio client until it is stopped. Methods for callers are thread-safe.
 
     Args:
         opening: Opens the client.
-        alone: Nothing but the client runs there, no replica. Then single requests need no event
-            loop: callers ring the client, which waits on its own socket.
+        alone: True if the thread runs no replica. Single requests then bypass the event loop: the
+            client blocks on its socket, and callers wake it directly.
     """
 
     def __init__(self, opening: Opening, *, alone: bool = False) -> None:
         self._alone = alone
-        self._calls = 0  # that run
-        self._later: list[Callable[[], object]] = []  # for the end of this pass
+        self._calls = 0  # running ``Call`` tasks
+        self._later: list[Callable[[], object]] = []  # to run at the end of this iteration
         self.process = os.getpid()
-        """Where the thread is: a forked process has a copy of this object, and no such thread."""
+        """The ID of the process that has the thread. A forked child inherits only this object."""
         self.started: Future[Client] = Future()
-        """The client once it is open, or why it cannot be."""
+        """Resolves to the client once it is open, or to the error from opening it."""
         self.ended: Future[None] = Future()
-        """Done once everything is closed; with what ended the client if nobody stopped it."""
+        """Resolves once everything is closed. It holds the error if the client failed."""
         for future in (self.started, self.ended):
-            future.set_running_or_notify_cancel()  # who stops waiting for it does not cancel it
+            future.set_running_or_notify_cancel()  # so that a waiter cannot cancel it
         self._opening = opening
-        # Bounded by the callers: each waits for its own request. The client bounds those it has.
+        # No limit is needed: each caller waits for its request, and the client limits requests in
+        # flight.
         self._asked: deque[Request] = deque()
         self._given_up: deque[Request] = deque()
         self._line = WaitQueue()
         self._idleness = IdleLock()
         self._client: Client | None = None
-        self._ident = 0  # of the thread while it runs: afterwards another may get that number
+        self._ident = 0  # reset when the thread ends, because thread IDs are reused
         self._woken = False
-        self._serves = False  # the client asks in each pass what was handed over
+        self._serves = False  # the client collects queued requests in every iteration
         self._stopping = False
         self._over = False
         self._token: trio.lowlevel.TrioToken | None = None
-        self._nursery: trio.Nursery | None = None  # of calls, while requests are taken
+        self._nursery: trio.Nursery | None = None  # for ``Call`` tasks; None when not serving
         self._stop = trio.Event()
-        # A daemon: a program that forgot to close it ends all the same; see ``_stop_all``.
+        # A daemon thread, so that an unclosed client does not block exit; see ``_stop_all``.
         self._thread = threading.Thread(target=self._run, name="paxos client", daemon=True)
         _threads.add(self)
         self._thread.start()
 
     @property
     def client(self) -> Client:
-        """The client, of which other threads may only read what is a plain number or text."""
-        return self._client or self.started.result()  # to ask a future takes a lock
+        """The trio client. Other threads may only read its immutable values."""
+        return self._client or self.started.result()  # avoids the future's lock
 
     # --- requests -----------------------------------------------------------------------------
 
     def hand_over(self, request: Request) -> None:
-        """Have the client serve ``request`` after the next ``wake``."""
+        """Queue ``request``. The client starts it after the next ``wake``."""
         self._asked.append(request)
 
     def outcome(self, to: Commands | Queries, item: bytes, instead: Instead | None = None) -> Any:
-        """Hand over a command or query, or something ``instead``, and wait for its end.
+        """Queue a command or query, or the request that ``instead`` builds. Block for the result.
 
         Raises:
-            RuntimeError: The caller is a callback.
+            RuntimeError: The caller is a callback in the client thread.
         """
         if threading.get_ident() == self._ident:
             self.check_waiting()
@@ -131,7 +134,7 @@ class ClientThread:
         line.coming.discard(waiter.lock)
         line.wake_next()
         if asked and not line.coming:
-            self.wake()  # for those before this one, who have left it to the last
+            self.wake()  # callers woken earlier left the flush to the last one
         if waiter.error is None:
             return waiter.value
         if self.ended.done() and self.ended.exception() is not None:
@@ -139,19 +142,19 @@ class ClientThread:
         raise waiter.error
 
     def read_here(self, machine: str, query: bytes, max_age: float) -> Answer | None:
-        """Return what a node in the client's thread answers, in this one; None if it is at work."""
+        """Read from the embedded node in the calling thread. Return None if the node is busy."""
         if self._idleness.is_idle:
-            self.check_process()  # in a fork nobody may be left to release the lock
+            self.check_process()  # after a fork, the lock may never be released
             with self._idleness.lock:
                 if self._idleness.is_idle:
                     return self.client.read_here(machine, query, max_age)
         return None
 
     def check_process(self) -> None:
-        """Refuse a forked process, in which the client does not run.
+        """Check that the caller is in the process that opened the client.
 
         Raises:
-            RuntimeError: This process is one.
+            RuntimeError: The caller is in a forked process.
         """
         if self.process != os.getpid():
             raise RuntimeError(
@@ -160,24 +163,24 @@ class ClientThread:
             )
 
     def check_waiting(self) -> None:
-        """Refuse the client's own thread, which would wait for itself.
+        """Check that the caller is not the client thread, where waiting would deadlock.
 
         Raises:
-            RuntimeError: The caller is a callback.
+            RuntimeError: The caller is a callback in the client thread.
         """
         if threading.get_ident() == self._ident:
             raise RuntimeError("a callback cannot wait for the client: it runs in its thread")
 
     def give_up(self, request: Request) -> None:
-        """Have the client forget ``request``, for which nobody waits any more."""
+        """Cancel ``request``, whose caller has stopped waiting."""
         self._given_up.append(request)
         self.wake()
 
     def wake(self) -> None:
-        """Have the client look at what was handed over: once for any number of requests."""
-        # Callers and the client's thread run side by side. Each writes before it reads what the
-        # other writes: a request before ``_over`` and ``_woken`` here, those two before the
-        # requests there. So one of the two sees every request.
+        """Wake the client to process the queued requests. One call covers any number of them."""
+        # This needs no lock. A caller appends its request and then reads ``_over`` and ``_woken``.
+        # The client thread writes those flags and then reads the queue. At least one side therefore
+        # sees each request.
         if self._over:
             self._refuse_all()
         elif not self._woken:
@@ -192,7 +195,7 @@ class ClientThread:
             try:
                 self._token.run_sync_soon(function)
             except trio.RunFinishedError:
-                pass  # the thread is about to refuse what is left, and has closed the rest
+                pass  # the thread is exiting, and will refuse the remaining requests
 
     def _refuse_all(self) -> None:
         while True:
@@ -202,25 +205,25 @@ class ClientThread:
                 return
             request.tell(None, RequestRefused("the client is closed"))
 
-    # --- the end ------------------------------------------------------------------------------
+    # --- shutdown -----------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """Have the client closed; ``ended`` says when that is done. May be called again."""
+        """Start closing the client; ``ended`` resolves when it is closed. This is idempotent."""
         if self.process == os.getpid():
             self._stopping = True
             self._call_soon(self._stop.set)
 
     def join(self, timeout_s: float) -> None:
-        """Wait until the thread has ended, but no longer than ``timeout_s`` seconds."""
+        """Wait up to ``timeout_s`` seconds for the thread to end."""
         if self.process == os.getpid():
             self._thread.join(timeout_s)
 
-    # --- in the thread ------------------------------------------------------------------------
+    # --- in the client thread -----------------------------------------------------------------
 
     def after_this(self, function: Callable[[], object]) -> None:
-        """Call ``function`` once the client has dealt with all that it is dealing with.
+        """Call ``function`` after the client has finished its current batch of work.
 
-        Whoever wakes another thread for each answer has it fight for the interpreter, and wait.
+        Waking another thread for each response would make the two threads contend for the GIL.
         """
         assert self._token is not None
         if self._serves and not self.client.waits:
@@ -236,7 +239,7 @@ class ClientThread:
         self._ident = threading.get_ident()
         try:
             trio.run(self._serve, instruments=[] if self._alone else [self._idleness])
-        except BaseException as error:  # noqa: BLE001 - raised in the thread that opened or closes
+        except BaseException as error:  # noqa: BLE001 - re-raised by open or close
             failure = error
         self._over, self._ident = True, 0
         self._refuse_all()
@@ -264,24 +267,24 @@ class ClientThread:
                     await self._stop.wait()
                     await client.end_leases()
                 finally:
-                    # No pass follows: what is told from now on must not wait for the end of one.
+                    # No iteration follows, so results must be delivered immediately from now on.
                     self._nursery, self._serves, self._line.is_open = None, False, False
                     self._line.wake_all()
-                    client.close()  # tells whoever waits how the request ended
-                    self.end_pass()  # the client makes no other
+                    client.close()  # completes the pending requests
+                    self.end_pass()  # the client will not call it again
                     nursery.cancel_scope.cancel()
 
     @property
     def are_alone(self) -> bool:
-        """Whether no call runs in the loop, which would have to wait."""
+        """Whether no ``Call`` task is running, so that the client may block the event loop."""
         return not self._calls
 
     def begin_pass(self) -> None:
-        """Have threads that are told from now on stand in line."""
+        """Start an iteration. Callers whose requests complete now join the wait queue."""
         self._line.is_open = self._serves
 
     def end_pass(self) -> float:
-        """Do what was to be done once the client has dealt with all; return when to look again."""
+        """End an iteration: run the deferred functions, and return the next wake-up time."""
         self._line.close(trio.current_time())
         later, self._later = self._later, []
         for function in later:
@@ -289,7 +292,7 @@ class ClientThread:
         return self._line.late_at
 
     def begin_all(self) -> None:
-        """Give the client what was handed over."""
+        """Start all queued requests, and process cancellations."""
         self._woken = False
         if self._nursery is None:
             self._refuse_all()
@@ -301,14 +304,14 @@ class ClientThread:
         else:
             for _ in range(2):
                 if 0 < len(asked) < line.length:
-                    # The last thread rang as it woke. Let it ask too, or it needs a slot of its own
-                    # from now on: a tenth more commands with 16 threads.
+                    # The last caller woke this thread before queuing its next request. Yield the
+                    # GIL so that it joins this batch instead of needing a separate slot.
                     time.sleep(0)
             line.wake_all()
-        # Taken first: whoever gave up had handed over before, so that all of these begin below.
-        # What begins and is given up in one go never leaves.
+        # Read cancellations first. A request is queued before it is cancelled, so each of these is
+        # started below. A request that is started and cancelled in one iteration is never sent.
         given_up = [self._given_up.popleft() for _ in range(len(self._given_up))]
-        # No more than are there now: whom the own node answers at once may ask again at once.
+        # Take only the current requests: a caller served by the embedded node may queue more.
         taken = [asked.popleft() for _ in range(len(asked))]
         for to, together in groupby(taken, _to):
             if to is not None:
@@ -318,7 +321,7 @@ class ClientThread:
                 if isinstance(call, Many):
                     call.begin(client)
                     continue
-                self._calls += 1  # from now on: the client must not keep it from starting
+                self._calls += 1  # counted early, so that the client does not block its start
                 self._nursery.start_soon(self._run_call, call, client)
         for request in given_up:
             request.give_up(client)
@@ -331,11 +334,11 @@ class ClientThread:
 
 
 _threads: set[ClientThread] = set()
-"""Those that run; and in a forked process, copies of those that ran where it comes from."""
+"""The running client threads. A forked child also has copies of its parent's entries."""
 
 
 def _stop_all() -> None:
-    """Close what a program forgot to close, before the interpreter goes away under it."""
+    """Close the clients that the program left open, before the interpreter shuts down."""
     threads = list(_threads)
     for thread in threads:
         thread.stop()

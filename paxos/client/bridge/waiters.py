@@ -1,8 +1,8 @@
-"""Plain threads that wait for how a request ends, and wake one another when many are told at once.
+"""Chained wake-up of the threads that wait for results from the client thread.
 
-Woken all together, each would find the interpreter taken, and sleep and be woken once more: that
-costs more than its request. It guards that nobody who was told stays asleep, whatever becomes of
-the thread that was to wake him.
+When many requests complete together, each woken thread wakes the next. Waking them all at once
+would make them contend for the GIL, which costs more than the requests do. A timeout ensures that
+every thread is woken, even if its predecessor is interrupted.
 """
 
 from __future__ import annotations
@@ -15,20 +15,22 @@ from typing import Any
 from paxos.client.bridge.requests import Commands, Queries, Single
 
 LATE_S = 0.005
-"""Who stands in the line for so long is woken with all others: somebody is slow, or interrupted."""
+"""After this long, all queued threads are woken, in case one of them is slow or interrupted."""
 
 
 class WaitQueue:
-    """The threads that were told and are not woken yet. Each that wakes, wakes the next.
+    """The threads that have a result but have not been woken yet. Each one wakes the next.
 
     Attributes:
-        asleep: What they wait on, in order.
-        coming: The same, and that of those who were woken and do not run yet. Each takes its own
-            out. What is asked meanwhile waits for the last, so that all of it leaves together.
-        is_open: A client is amid a pass, and will call ``close``. Else nobody has to stand in line.
-        told: How many were told in this pass. The first is woken at once.
-        length: How many were told in the pass that began the line, until all of them are awake.
-        late_at: When to call ``wake_all``; infinite if nobody has stood here since.
+        asleep: The locks that those threads are blocked on, in order.
+        coming: The same locks, plus those of woken threads that have not resumed yet. Each thread
+            removes its lock. New requests are held until this is empty, to form one batch.
+        is_open: True while the client is in an iteration and will call ``close``. Otherwise threads
+            are woken directly.
+        told: The number of results in this iteration. The first thread is woken directly.
+        length: The number of results in the iteration that started the chain, until all those
+            threads are awake.
+        late_at: When to call ``wake_all``. Infinite if no thread was queued since the last call.
     """
 
     def __init__(self) -> None:
@@ -40,14 +42,14 @@ class WaitQueue:
         self.length = 0
 
     def close(self, now: float) -> None:
-        """End a pass. Two go through the line abreast: one wakes up while the other runs."""
+        """End an iteration. Start a second chain, so that one thread wakes while another runs."""
         if self.told > 1:
             self.late_at, self.length = now + LATE_S, self.told
             self.wake_next()
         self.is_open, self.told = False, 0
 
     def wake_next(self) -> bool:
-        """Wake the first in line; return whether there was one. Safe in any thread."""
+        """Wake the first queued thread, and return whether there was one. This is thread-safe."""
         try:
             self.asleep.popleft().release()
         except IndexError:
@@ -55,7 +57,7 @@ class WaitQueue:
         return True
 
     def wake_all(self) -> None:
-        """Wake all that are left."""
+        """Wake all remaining threads."""
         while self.wake_next():
             pass
         self.coming.clear()
@@ -63,11 +65,11 @@ class WaitQueue:
 
 
 class Waiter(Single):
-    """What one thread waits on, once. A bare lock costs a fraction of a ``threading.Event``.
+    """A request that one thread blocks on. It uses a lock, which is cheaper than an ``Event``.
 
     Attributes:
-        lock: Can be acquired when it is this thread's turn; it must wake the next then.
-        told: Whether ``value`` or ``error`` say how the request ended.
+        lock: Released to wake the thread, which must then wake the next one.
+        told: Whether ``value`` and ``error`` have been set.
     """
 
     __slots__ = ("_line", "error", "lock", "told", "value")
@@ -80,7 +82,7 @@ class Waiter(Single):
         self.lock.acquire()
 
     def tell(self, value: Any, error: BaseException | None) -> None:
-        """Take what the client gave, or its error."""
+        """Store the result or error, and wake the thread or add it to the wait queue."""
         self.value, self.error, self.told = value, error, True
         line = self._line
         if line.is_open:

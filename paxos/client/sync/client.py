@@ -1,4 +1,4 @@
-"""The blocking client and its configuration store, for any number of threads."""
+"""The thread-safe blocking client and its configuration store."""
 
 from __future__ import annotations
 
@@ -47,37 +47,37 @@ R = TypeVar("R")
 def _there(
     method: Callable[Concatenate[TrioClient, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[Client, P], R]:
-    """Return a method that has the trio client do it: the same arguments, results and errors."""
+    """Wrap a trio client method so that it runs in the client thread and blocks the caller."""
 
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
         instead = partial(Call, lambda client: method(client, *args, **kwargs))
         return cast(R, self._here().outcome(NOWHERE, b"", instead))
 
-    update_wrapper(call, method)  # for help() and the like
+    update_wrapper(call, method)  # copies the docstring and signature
     return call
 
 
 class Client(CallsBack):
-    """Has the methods of the trio client, for any thread: each returns when the request has ended.
+    """A thread-safe client with blocking versions of the methods of ``paxos.Client``.
 
-    Made by ``open_client`` and ``open_local``. An interrupted call (Ctrl-C) ends as a cancelled one
-    of the trio client does: its command is applied once or never.
+    Use ``open_client`` or ``open_local`` to create one. Interrupting a call with Ctrl-C cancels it:
+    the command is applied once or not at all.
     """
 
     def __init__(self, opening: Opening, *, reopens: bool = True) -> None:
         self._opening = opening
         self._reopens = reopens
         self._closed = False
-        # By process: a fork leaves the child a copy of this, and none of the threads in it.
+        # Keyed by process ID, because a forked child inherits this object but not its threads.
         self._threads = {os.getpid(): ClientThread(opening, alone=reopens)}
         self._threads[os.getpid()].started.result()
-        weakref.finalize(self, _stop, self._threads).atexit = False  # there, ``thread`` does it
+        weakref.finalize(self, _stop, self._threads).atexit = False  # ``_stop_all`` handles exit
 
     def close(self) -> None:
-        """End what other threads wait for, and the connection. May be called again.
+        """Close the connection and end the pending calls of other threads. This is idempotent.
 
         Raises:
-            PaxosError: What ended the client before, if it was not this.
+            PaxosError: The client had already stopped with this error.
         """
         self._closed = True
         thread = self._threads.get(os.getpid())
@@ -98,48 +98,51 @@ class Client(CallsBack):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The URLs this client was given, each once."""
+        """The URLs that the client was opened with, without duplicates."""
         return self._here().client.endpoints
 
     @property
     def cluster(self) -> str:
-        """The id of the cluster, as given or as the first replica said; empty before."""
+        """The cluster ID. If none was configured, it is empty until the first handshake."""
         return self._here().client.cluster
 
     @property
     def seen_through(self) -> Slot:
-        """The highest slot that any answer so far reflected."""
+        """The highest slot reflected in any response so far."""
         return self._here().client.seen_through
 
     @property
     def config(self) -> Config:
-        """The configuration store, which a cluster hosts as state machine "config"."""
+        """The configuration store, which the cluster hosts as the state machine ``"config"``."""
         return Config(self)
 
     @property
     def checked_config(self) -> Config:
-        """The configuration store, whose changes are first checked by ``schemas``: keep it."""
+        """The configuration store, with writes validated against ``schemas``.
+
+        Each access creates a new object, so keep it in a variable and reuse it.
+        """
         from paxos.fleet.validating_config import ValidatingConfig
 
         return Config(self, store=ValidatingConfig)
 
     @property
     def schemas(self) -> Schemas:
-        """What values must look like, by prefix."""
+        """The schemas that validate configuration values, by key prefix."""
         from paxos.client.sync.fleet import Schemas
 
         return Schemas(self)
 
     @property
     def fleet(self) -> Fleet:
-        """The sites of the cluster: what each runs, and how it is."""
+        """The status of the cluster's sites: their health and the configuration they run."""
         from paxos.client.sync.fleet import Fleet
 
         return Fleet(self)
 
     @property
     def rollouts(self) -> Rollouts:
-        """Changes that reach a few sites first, and the others once those are well."""
+        """Staged rollouts, which change a few sites first and the rest if those stay healthy."""
         from paxos.client.sync.fleet import Rollouts
 
         return Rollouts(self)
@@ -186,10 +189,10 @@ class Client(CallsBack):
         """
         return finished(call_barrier(Port(self), name, count, seconds, wait, timeout))
 
-    # Those that programs call most: these cost no task in the client's thread.
+    # The most frequent calls have a fast path that starts no task in the client thread.
 
     def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
-        """Have one command applied, exactly once; see the trio client's ``submit``."""
+        """Submit a command and wait for its result; see ``paxos.Client.submit``."""
         check_one(machine, command, "command")
         done: Done = self._here().outcome(commands_to(machine, timeout), command)
         return done
@@ -203,7 +206,7 @@ class Client(CallsBack):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> Answer:
-        """Ask a state machine; see the trio client's ``read``."""
+        """Query a state machine; see ``paxos.Client.read``."""
         check_one(machine, query, "query")
         wanted = freshness(level, max_age)
         thread = self._here()
@@ -215,7 +218,7 @@ class Client(CallsBack):
     def submit_many(
         self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
     ) -> list[Outcome]:
-        """Have several commands applied, in order; see the trio client's ``submit_many``."""
+        """Submit several commands in order; see ``paxos.Client.submit_many``."""
         if not len(commands):
             return []
         instead = partial(Many, commands_to(machine, timeout), commands)
@@ -235,7 +238,7 @@ class Client(CallsBack):
     wait_for_cleanup = _there(TrioClient.wait_for_cleanup)
 
     def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
-        """As ``submit``: the slot and the result."""
+        """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
         done = self.submit(machine, command)
         return done.slot, done.data
 
@@ -246,18 +249,18 @@ class Client(CallsBack):
         level: LevelName = "linearizable",
         max_age: float | None = None,
     ) -> tuple[Slot, bytes]:
-        """As ``read``: the slot and the answer."""
+        """Like ``read``, but typed as ``(slot, result)``. State machine clients call this."""
         return self.read(machine, query, level=level, max_age=max_age)
 
     @property
     def leases(self) -> Leases:
-        """What renews the leases of this client, in its thread; see the trio client's."""
+        """The client's lease keeper, which runs in the client thread."""
         return self._here().client.leases
 
-    # --- there and back ---------------------------------------------------------------------------
+    # --- the client thread ------------------------------------------------------------------------
 
     def _here(self) -> ClientThread:
-        """Return this process's thread; start one if this process was forked from the first."""
+        """Return this process's client thread. After a fork, start a new one."""
         thread = self._threads.get(process := os.getpid())
         if thread is None:
             if self._closed:
@@ -267,7 +270,7 @@ class Client(CallsBack):
                     f"the cluster of this client is in the memory of process"
                     f" {next(iter(self._threads))}, and this is process {process}, forked from it"
                 )
-            # No lock: another thread may have held it when the process was forked.
+            # No lock is used, because another thread could have held it during the fork.
             mine = ClientThread(self._opening, alone=True)
             thread = self._threads.setdefault(process, mine)
             if thread is not mine:
@@ -293,12 +296,12 @@ def _stop(threads: Mapping[int, ClientThread]) -> None:
 
 
 class Config(SyncWrapper[ConfigStore]):
-    """The configuration store: the methods of ``ConfigStore``, for any thread.
+    """A thread-safe, blocking version of ``ConfigStore``.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the store.
-        store: Its class.
+        client: The blocking client.
+        machine: The state machine name of the configuration store.
+        store: The ``ConfigStore`` class to wrap.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What belongs to a fleet, for plain threads: the same classes, whose methods return when done."""
+"""Blocking versions of the fleet APIs: site status, rollouts and schemas."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ if TYPE_CHECKING:
 
 
 class _FleetPort(Port):
-    """The blocking client, as the fleet wants it."""
+    """A ``Port`` that also has ``read_many``, which the fleet APIs need."""
 
     async def read_many(
         self, machine: str, queries: Sequence[bytes], *, level: LevelName = "linearizable"
     ) -> list[Outcome]:
-        """Do what ``Client.read_many`` does."""
+        """Call ``Client.read_many``."""
         return self._client.read_many(machine, queries, level=level)
 
 
 class Fleet(SyncWrapper[fleet.Fleet]):
-    """The sites of a cluster.
+    """The status of a cluster's sites.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
+        client: The blocking client.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(self, client: Client, machine: str = "config") -> None:
@@ -41,11 +41,11 @@ class Fleet(SyncWrapper[fleet.Fleet]):
 
 
 class Rollouts(SyncWrapper[rollouts.Rollouts]):
-    """The rollouts of a cluster.
+    """The staged rollouts of a cluster.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
+        client: The blocking client.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(self, client: Client, machine: str = "config") -> None:
@@ -64,11 +64,11 @@ class Rollouts(SyncWrapper[rollouts.Rollouts]):
 
 
 class Schemas(SyncWrapper[schemas.Schemas]):
-    """The schemas of a cluster, by prefix.
+    """The schemas of a cluster, by key prefix.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
+        client: The blocking client.
+        machine: The state machine name of the configuration store.
     """
 
     def __init__(self, client: Client, machine: str = "config") -> None:

@@ -1,6 +1,7 @@
-"""The recipes for plain threads: the same classes, with methods that return when they are done.
+"""Blocking versions of the recipes.
 
-Nothing cancels the body of a ``with`` block whose lease is lost: ask ``held`` or ``check`` in it.
+A thread cannot be cancelled, so the body of a ``with`` block keeps running after its lease is lost.
+Test ``held`` or call ``check`` inside the block.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ F_co = TypeVar("F_co", bound=fenced.Fenced, covariant=True)
 
 
 class Held(SyncWrapper[H_co]):
-    """Something to be held by one object at a time: for a block, or until it is released."""
+    """A resource held under a lease. Use ``with``, or ``acquire`` and ``release``."""
 
     def acquire(self) -> bool:
-        """Wait until it is held, and return True. Whatever this raises, it is not held.
+        """Block until the resource is acquired, and return True. If this raises, it is not held.
 
         Raises:
-            TimeoutError: It was not free within ``wait`` seconds.
-            LeaseLost: Its lease is shorter than the cluster takes to answer.
+            TimeoutError: The resource was not available within ``wait`` seconds.
+            LeaseLost: The lease is shorter than the cluster's response time.
         """
         self._take(self._awaited.acquire)
         return True
@@ -52,21 +53,21 @@ class Held(SyncWrapper[H_co]):
 
     @property
     def held(self) -> bool:
-        """Whether it is held. Once lost, it stays lost."""
+        """Whether the resource is held. A lost lease is never regained."""
         return self._awaited.held
 
     @property
     def lease(self) -> int:
-        """Number of the lease that it is held under: keys put with it go when this is over."""
+        """The ID of the underlying lease. Keys attached to it are deleted when it ends."""
         return self._awaited.lease
 
     @property
     def seconds_left(self) -> float:
-        """How long it stays held without another renewal; 0 if it is not held."""
+        """Seconds until the lease is lost unless it is renewed, or 0 if it is not held."""
         return self._awaited.seconds_left
 
     def check(self) -> None:
-        """Do nothing while it is held; else raise LeaseLost."""
+        """Raise ``LeaseLost`` unless the resource is held."""
         self._awaited.check()
 
     def __enter__(self) -> Self:
@@ -83,67 +84,67 @@ class Held(SyncWrapper[H_co]):
 
 
 class Fenced(Held[F_co]):
-    """Something held that has a fencing token."""
+    """A held resource with a fencing token."""
 
     @property
     def token(self) -> int:
-        """The fencing token: higher for each later holder. What is protected must check it."""
+        """The fencing token. It increases with each holder; protected resources must check it."""
         return self._awaited.token
 
     @property
     def guard(self) -> Mapping[str, int]:
-        """A condition for ``config.transaction``: true only while the cluster says it is held."""
+        """A ``config.transaction`` condition that is true only while the resource is held."""
         return self._awaited.guard
 
 
 class Lease(Held[lease.Lease]):
-    """Keys that are put with it are deleted when it is over."""
+    """A lease. Keys attached to it are deleted when it ends."""
 
 
 class Lock(Fenced[lock.Lock]):
-    """A lock of the cluster."""
+    """A distributed lock."""
 
 
 class Semaphore(Fenced[semaphore.Semaphore]):
-    """One of a number of places, of which each holder has one."""
+    """A distributed semaphore. Each holder has one of a fixed number of permits."""
 
 
 class Election(Fenced[lock.Election]):
-    """An office that one process has at a time. To hold it is to be elected."""
+    """A leader election. The holder is the leader."""
 
     leader = synchronous(lock.Election.leader)
 
     def leaders(self) -> Iterator[Any]:
-        """Iterate over who is elected: the present one first, then each change, for ever."""
+        """Yield the current leader's value, and then the new value after each change."""
         return Each(self._awaited.leaders())
 
 
 class Counter(SyncWrapper[counter.Counter]):
-    """An integer of any size that many add to; 0 until somebody does."""
+    """A distributed integer counter that starts at 0."""
 
     get = synchronous(counter.Counter.get)
     add = synchronous(counter.Counter.add)
 
 
 class Taken(Fenced[queue.Taken]):
-    """An item that is this one's alone for a block, and done when the block ends without error."""
+    """A claim on a queue item, which is removed if the ``with`` block ends without an error."""
 
     @property
     def value(self) -> Any:
-        """What was put."""
+        """The item's value."""
         return self._awaited.value
 
 
 class Queue(SyncWrapper[queue.Queue]):
-    """A queue of values, first in, first out."""
+    """A distributed FIFO queue."""
 
     put = synchronous(queue.Queue.put)
 
     def get(self, *, wait: float | None = None) -> Any:
-        """Take the next value out. If this raises, also by Ctrl-C, the item keeps its position.
+        """Remove and return the next value. On an error or Ctrl-C, the item keeps its position.
 
         Raises:
-            TimeoutError: There was none for ``wait`` seconds.
+            TimeoutError: No item was available within ``wait`` seconds.
         """
         taken = self._awaited.take(wait=wait)
         try:
@@ -153,23 +154,23 @@ class Queue(SyncWrapper[queue.Queue]):
             raise
 
     def take(self, *, seconds: float = SECONDS, wait: float | None = None) -> Taken:
-        """Return the next item, to be had for a block; see ``Taken``."""
+        """Return a context manager that claims the next item; see ``Taken``."""
         return Taken(self._awaited.take(seconds=seconds, wait=wait))
 
 
 class Entry(Held[registry.Entry]):
-    """An entry of a registry: there while it is held, and again after the cluster was away."""
+    """A registry entry. It is listed while held, and registered again after an outage."""
 
 
 class Registry(SyncWrapper[registry.Registry]):
-    """Values that are there for as long as those who gave them."""
+    """A service registry. Each value is listed while its owner is alive."""
 
     list = synchronous(registry.Registry.list)
 
     def entry(self, value: object, *, seconds: float = SECONDS) -> Entry:
-        """Return an entry with ``value``, to be held for as long as others shall find it."""
+        """Return a context manager that registers ``value`` for the duration of its block."""
         return Entry(self._awaited.entry(value, seconds=seconds))
 
     def watch(self) -> Iterator[Sequence[Any]]:
-        """Iterate over what ``list`` returns: now, and whenever it has changed, for ever."""
+        """Yield the current result of ``list``, and then the new result after each change."""
         return Each(self._awaited.watch())

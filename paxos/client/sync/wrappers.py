@@ -1,10 +1,10 @@
-"""Async clients of state machines for plain threads: their coroutines, run without an event loop.
+"""Adapters that run async state machine clients in blocking code, without an event loop.
 
-Such a client awaits its connection and nothing else. Over a connection that has done what is
-awaited when it returns, its coroutines run to their end in one go.
+A state machine client awaits only the client that it wraps. ``Port`` exposes the blocking client
+through async methods that block and never suspend, so each coroutine completes in a single step.
 """
 
-# ruff: noqa: ASYNC109 - a timeout here ends a request with an outcome; a cancel scope could not
+# ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Port:
-    """The blocking client as typed clients want it."""
+    """An adapter that gives the blocking client the async interface of the trio client."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
-        """Do what ``Client.execute`` does."""
+        """Call ``Client.execute``."""
         return self._client.execute(machine, command)
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
-        """As ``execute``; see ``statemachines.common.client.UndoingClient``."""
+        """Like ``execute``, but undo the command on an interrupt; see ``UndoingClient``."""
 
         async def in_client(ask: Ask) -> Any:
             return self._client._here().outcome(NOWHERE, b"", partial(Call, ask))
@@ -55,13 +55,13 @@ class Port:
         level: LevelName = "linearizable",
         max_age: float | None = None,
     ) -> tuple[Slot, bytes]:
-        """Do what ``Client.query`` does."""
+        """Call ``Client.query``."""
         return self._client.query(machine, query, level, max_age)
 
     async def watch_once(
         self, machine: str, query: bytes, *, timeout: float | None = None
     ) -> tuple[Slot, bytes]:
-        """Do what ``Client.watch_once`` does."""
+        """Call ``Client.watch_once``."""
         return self._client.watch_once(machine, query, timeout=timeout)
 
     async def read_barrier(self, *, timeout: float | None = None) -> Slot:
@@ -70,23 +70,23 @@ class Port:
 
     @property
     def leases(self) -> Leases:
-        """What renews the leases of this process's client, in its thread."""
+        """The lease keeper, which runs in this process's client thread."""
         return self._client.leases
 
     async def wait_for_cleanup(self, cleanup: Cleanup) -> None:
-        """Do what ``Client.wait_for_cleanup`` does."""
+        """Call ``Client.wait_for_cleanup``."""
         self._client.wait_for_cleanup(cleanup)
 
     def cancelled_with(self, _lease: KeptLease) -> AbstractContextManager[object]:
-        """Return a context that does nothing: nobody can cancel a thread."""
+        """Return a no-op context manager, because a thread cannot be cancelled."""
         return nullcontext()
 
 
 class SyncWrapper(Generic[T_co]):
-    """Has methods of an async client, and each returns when it is done.
+    """The base class for blocking wrappers of async objects.
 
     Args:
-        awaited: That client, over a ``Port``.
+        awaited: The async object, which must use a ``Port`` as its client.
     """
 
     def __init__(self, awaited: T_co) -> None:
@@ -96,23 +96,23 @@ class SyncWrapper(Generic[T_co]):
 def synchronous(
     method: Callable[Concatenate[T, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[SyncWrapper[T], P], R]:
-    """Return a method that does the same and returns when it is done."""
+    """Turn an async method into a blocking method of a ``SyncWrapper``."""
 
     def call(self: SyncWrapper[T], /, *args: P.args, **kwargs: P.kwargs) -> R:
         return finished(method(self._awaited, *args, **kwargs))
 
-    update_wrapper(call, method)  # for help() and the like
+    update_wrapper(call, method)  # copies the docstring and signature
     return call
 
 
 def offered(
     method: Callable[Concatenate[RecipeClient, P], T], here: Callable[[T], R]
 ) -> Callable[Concatenate[Client, P], R]:
-    """Return a method of the blocking client that makes what ``method`` makes, for threads.
+    """Turn a factory method of the async clients into a method of the blocking client.
 
     Args:
-        method: That of the async clients.
-        here: Makes of that what a thread can call.
+        method: The async clients' method.
+        here: Wraps its result for blocking use.
     """
 
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -123,7 +123,7 @@ def offered(
 
 
 def finished(coroutine: Coroutine[Any, Any, R]) -> R:
-    """Return what a coroutine over a ``Port`` gives: it never has to wait for an event loop."""
+    """Run a coroutine that uses a ``Port``, and so never suspends. Return its result."""
     try:
         coroutine.send(None)
     except StopIteration as end:
@@ -133,10 +133,10 @@ def finished(coroutine: Coroutine[Any, Any, R]) -> R:
 
 
 class Each(Generic[T_co]):
-    """Iterates over what an async iterator gives. After an interrupted wait it goes on.
+    """A blocking iterator over an async iterator. It can resume after an interrupted wait.
 
     Args:
-        awaited: That iterator, over a ``Port``.
+        awaited: The async iterator, which must use a ``Port`` as its client.
     """
 
     def __init__(self, awaited: AsyncIterator[T_co]) -> None:
