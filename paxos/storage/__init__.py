@@ -1,5 +1,6 @@
-"""Durable logs: the port (``base``), the default (``segments``), and two more back ends.
+"""Durable storage for a node's write-ahead log (WAL) and snapshots.
 
-Nothing here knows trio, a transport or what a ballot is good for. Where the code runs, and when, is
-the runtime's business.
+``base`` defines the interface. The back ends are ``segments`` (the default), ``sqlite`` and
+``memory``. They are blocking and independent of trio and the transport; the runtime decides when
+they are called, and on which thread.
 """

@@ -1,10 +1,13 @@
-"""The port for durable logs: a few verbs, and what each promises.
+"""The storage interface: a write-ahead log (WAL) with snapshots.
 
-A log is one node's, written by one process, one batch at a time. The law: when ``sync`` returns,
-everything appended before it survives SIGKILL and loss of power; when it raises, the process must
-end without having said anything that depended on it, and must not try again.
+A log belongs to one node and is written by one process, one batch at a time. ``append`` stages
+records and ``sync`` makes them durable together (group commit).
 
-Back ends are plain blocking objects that know nothing of trio: the runtime decides where they run.
+Durability contract: when ``sync`` returns, every record appended before it survives SIGKILL and
+power loss. When it raises ``StorageFailed``, the process must exit without retrying and without
+sending any message that depends on those records.
+
+Back ends are blocking objects that do not use trio. The runtime decides which thread calls them.
 """
 
 from __future__ import annotations
@@ -19,14 +22,14 @@ from paxos.core.messages import SnapshotName
 from paxos.core.records import Record
 
 SLOT_UNBOUNDED: Slot = 2**63 - 1
-"""End of an unknown range of which nobody knows the end. Compare with it; never count up to it."""
+"""Marks a range of lost slots as open-ended. Compare with it, but never iterate up to it."""
 
 
 class Identity(NamedTuple):
-    """Whose data directory this is.
+    """The cluster, node and incarnation that own a data directory.
 
-    ``cluster`` is the cluster's id in lower-case hex; ``incarnation`` was drawn when the directory
-    was made and is never changed.
+    ``cluster`` is the cluster ID in lowercase hex. ``incarnation`` is generated at random when the
+    directory is created, and never changes.
     """
 
     cluster: str
@@ -35,39 +38,39 @@ class Identity(NamedTuple):
 
 
 class StorageError(PaxosError):
-    """Base of what a log can raise. The text names the file and what to do."""
+    """Base class of storage errors. The message names the file and the fix."""
 
 
 class StorageFailed(StorageError):
-    """A write or sync of reserved space failed. Fatal: the process must end, never retry."""
+    """A write or fsync of reserved space failed. The process must exit and never retry."""
 
 
 class StorageFull(StorageError):
-    """There is no room. Nothing was lost, and nothing became durable; reserve again later."""
+    """The disk is full. Nothing was lost or made durable; call ``reserve`` again later."""
 
 
 class DirectoryInUse(StorageError):
-    """Another process holds the data directory."""
+    """Another process has locked the data directory."""
 
 
 class WrongIdentity(StorageError):
-    """The data directory belongs to another node, cluster or incarnation, or to nobody yet."""
+    """The data directory has no identity, or that of another node, cluster or incarnation."""
 
 
 class DataDamaged(StorageError):
-    """What was durable cannot be read back. The text says which file, and what is in doubt."""
+    """Durable data is corrupt. The message names the file and the affected data."""
 
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """What a damaged log no longer knows.
+    """The data that a corrupt log has lost.
 
     Attributes:
-        unknown: Inclusive slot ranges whose contents are in doubt, in order, apart from each other.
-            A range may be long, or end at ``SLOT_UNBOUNDED``.
-        hides_promise: Whether a promise or accepted ballot may be lost: such a node never votes
-            again and must be replaced. Its log takes no more records.
-        findings: One line for a person per place: file, offset, what is wrong.
+        unknown: Inclusive ranges of slots whose contents may be lost, sorted and disjoint. A range
+            may be long, or end at ``SLOT_UNBOUNDED``.
+        hides_promise: Whether a promise or an accepted ballot may be lost. If so, the log rejects
+            further records, and the node must be replaced and never vote again.
+        findings: One human-readable line per corrupt location: file, offset and problem.
     """
 
     unknown: tuple[tuple[Slot, Slot], ...]
@@ -77,7 +80,7 @@ class Damage:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """What ``load`` read: all records in the order they were made durable, and any damage."""
+    """The result of ``load``: all records in the order they became durable, and any corruption."""
 
     records: Sequence[Record]
     damage: Damage | None
@@ -86,9 +89,9 @@ class Loaded:
 
 
 class SnapshotWriter(Protocol):
-    """A snapshot that is being written, beside everything that is durable.
+    """A snapshot that is being written. Existing durable data is untouched until ``finish``.
 
-    Used by one thread at a time, which may be another than the one that appends and syncs.
+    Only one thread may use it at a time. That need not be the thread that appends and syncs.
     """
 
     @property
@@ -97,36 +100,36 @@ class SnapshotWriter(Protocol):
 
     @property
     def digest(self) -> bytes:
-        """BLAKE2b of them, 16 bytes: what a fetched snapshot is compared with before ``finish``."""
+        """The data's 16-byte BLAKE2b digest, to verify a download before ``finish``."""
 
     def write(self, data: bytes) -> None:
-        """Write what comes next; makes it durable bit by bit, so that ``finish`` is short.
+        """Append data to the snapshot, syncing periodically so that ``finish`` is quick.
 
         Raises:
-            StorageFull: There is no room. Nothing is lost; abandon it.
+            StorageFull: The disk is full. No durable data is lost; call ``abandon``.
             StorageFailed: The disk failed. Fatal.
         """
 
     def finish(self) -> SnapshotName:
-        """Make it durable and the latest one: checksummed, synced, renamed, directory synced.
+        """Publish the snapshot as the latest: checksum, fsync, rename, then fsync the directory.
 
         Raises:
-            StorageFull: As ``write``.
-            StorageFailed: As ``write``.
+            StorageFull: As for ``write``.
+            StorageFailed: As for ``write``.
         """
 
     def abandon(self) -> None:
-        """Delete what was written."""
+        """Delete the unfinished snapshot."""
 
 
 class Storage(Protocol):
-    """One node's durable log, and its snapshots."""
+    """A node's write-ahead log and snapshots."""
 
     identity: Identity
 
     @property
     def sync_method(self) -> str:
-        """How a batch becomes durable, for the log: platforms differ in what they offer."""
+        """The mechanism that makes a batch durable, for logging. It depends on the platform."""
 
     @property
     def disk_bytes(self) -> int:
@@ -134,77 +137,76 @@ class Storage(Protocol):
 
     @property
     def room_bytes(self) -> int:
-        """Bytes that can still be appended without new space being reserved by ``reserve``.
+        """Bytes that can be appended before ``reserve`` must allocate more space.
 
-        The runtime stops handing out votes (``DiskFull``) while this is too small for a full
-        batch, so that a full disk is seen before a write, and in it only where a file system does
-        not keep the room that it gave. 0 from then on, until ``reserve`` has found room.
+        While this is too small for a full batch, the runtime stops voting (``DiskFull``), so a full
+        disk is detected before a write. A write can still fail on a file system that does not honor
+        preallocated space. The value is then 0 until ``reserve`` succeeds.
         """
 
     def load(self) -> Loaded:
-        """Read the whole log, once, before anything is appended. Cuts a torn last batch.
+        """Read the whole log and discard a torn last batch. Call once, before ``append``.
 
-        What it returns is durable, whether or not it was before: a process may have been killed
-        before it had synced what can be read now. A log whose damage may hide a promise is read,
-        and refuses every later ``append`` and ``sync``.
+        The returned records are durable, even if the previous process was killed between writing
+        and syncing them. If corruption may have destroyed a promise, the log is still read, but
+        every later ``append`` and ``sync`` raises.
 
         Raises:
-            StorageFull: There is no room to begin with.
-            DataDamaged: Nothing usable is left (for example no valid header at all).
+            StorageFull: There is not enough disk space to start writing.
+            DataDamaged: No usable data remains, for example no valid header.
         """
 
     def append(self, records: Sequence[Record]) -> None:
-        """Stage records for the next ``sync``, behind those already staged. Writes nothing."""
+        """Stage records for the next ``sync``, after those already staged. Performs no I/O."""
 
     def sync(self) -> None:
-        """Make everything staged durable as one batch; a no-op if nothing is.
+        """Make all staged records durable as one batch. Does nothing if none are staged.
 
         Raises:
-            StorageFailed: Fatal. The object accepts nothing afterwards.
-            StorageFull: There was no reserved room after all, and none to be had. What is staged
-                stays staged, and nothing of it may be acted on: sync again once ``room_bytes`` says
-                that there is some.
+            StorageFailed: A write or fsync failed. Fatal; all later writes are rejected.
+            StorageFull: The reserved space ran out and no more could be allocated. The records stay
+                staged and must not be acted on. Call ``sync`` again once ``room_bytes`` is
+                positive.
         """
 
     def reserve(self) -> None:
-        """Reserve more space ahead if less than a segment is left. Blocking.
+        """Preallocate disk space if less than one segment is left. Blocking.
 
-        Safe to run in a thread beside ``append`` and ``sync``, which themselves are called by one
-        thread at a time.
+        May run in a thread concurrently with ``append`` and ``sync``. Those two must be called by
+        one thread at a time.
 
         Raises:
-            StorageFull: No room; call again later.
+            StorageFull: The disk is full. Call again later.
             StorageFailed: The disk failed. Fatal.
         """
 
     @property
     def snapshots(self) -> tuple[SnapshotName, ...]:
-        """The durable snapshots, the oldest first. At most the latest two are kept."""
+        """The durable snapshots, oldest first. At most the latest two are kept."""
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
-        """Begin to write a snapshot that reflects ``through``. At most two writers at a time.
+        """Start a snapshot of the state at slot ``through``. At most two may be in progress.
 
         Raises:
-            StorageFull: There is no room.
+            StorageFull: The disk is full.
             StorageFailed: The disk failed. Fatal.
         """
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Return bytes of a durable snapshot; fewer than ``length`` only at its end.
-
-        May be called from any thread.
+        """Read ``length`` bytes of a durable snapshot, or fewer at its end. Thread-safe.
 
         Raises:
-            LookupError: It is not (or no longer) there.
-            DataDamaged: These bytes are not what was written.
+            LookupError: The snapshot does not exist or has been deleted.
+            DataDamaged: The requested bytes are corrupt.
         """
 
     def compact(self, through: Slot) -> None:
-        """Let go of what only says something of slots at or below ``through``.
+        """Allow the records of slots at or below ``through`` to be discarded.
 
-        A durable snapshot must cover them. Quick; called where ``append`` is. Segments are removed,
-        the oldest first, by a later ``reserve``, once a durable batch in a kept one says so.
+        A durable snapshot must cover those slots. The call is fast and runs on the same thread as
+        ``append``. A later ``reserve`` deletes the segments, oldest first, once a durable batch in
+        a retained segment has recorded the compaction.
         """
 
     def close(self) -> None:
-        """Release the directory. Staged records that were not synced are gone."""
+        """Unlock the data directory. Staged records that were not synced are discarded."""

@@ -1,7 +1,7 @@
-"""What stands in a batch: records, each wrapped in a msgpack ``bin``, one after another.
+"""The body of a batch: a sequence of records, each wrapped in a msgpack ``bin``.
 
-Shared by every back end that keeps bytes. Also owns the tally: the few numbers about a log that a
-batch's header repeats, so that they survive the loss of the batch they came from.
+All on-disk back ends share this encoding. The module also defines ``Tally``, the high-water marks
+that every batch header repeats so that they survive the loss of the batch that set them.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from paxos.core.records import (
 
 
 def frame_record(record: Record) -> bytes:
-    """Return a record as it stands in a batch."""
+    """Encode a record for a batch body."""
     return packer.pack(encode_record(record))
 
 
 def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
-    """Return the whole records of ``body``, and the bytes of a last one that is cut short.
+    """Return the complete records in ``body``, and the bytes of a trailing partial record.
 
     Raises:
-        ProtocolError: A record is not understood. As the bytes passed their checksum, another
+        ProtocolError: A record cannot be decoded. The bytes have passed their checksum, so another
             version wrote them.
     """
     unpacker = Unpacker(None, max_buffer_size=0)
@@ -46,16 +46,16 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
             if type(framed) is not bytes:
                 raise ProtocolError(f"a record is wrapped as bytes, not as {type(framed).__name__}")
             records.append(decode_record(framed))
-            read = unpacker.tell()  # behind the last it would count the start of one that is cut
+            read = unpacker.tell()  # after the loop, this would include part of a partial record
     except (ValueError, UnpackException) as error:
         raise ProtocolError(f"the batch is no sequence of records: {error}") from error
     return records, bytes(body[read:])
 
 
 def uncompacted(records: Iterable[Record], through: Slot) -> list[Record]:
-    """Return the records without those of slots at or below ``through``.
+    """Return the records, omitting those of slots at or below ``through``.
 
-    Whoever accepted has promised: the highest ballot of what is left out stays, as a promise.
+    Accepting a ballot implies promising it, so the highest omitted ballot is kept as a promise.
     """
     promised = BALLOT_ZERO
     kept: list[Record] = []
@@ -68,10 +68,10 @@ def uncompacted(records: Iterable[Record], through: Slot) -> list[Record]:
 
 
 def summarised(records: Iterable[Record], through: Slot) -> list[Record]:
-    """Return what is left of records once all up to ``through`` may be forgotten.
+    """Return the records that must remain after compaction through slot ``through``.
 
-    What was accepted and decided above it; the highest promise and the highest round; the
-    watermarks that may still mark one of what is left; and how far the logs of peers reached.
+    These are the accepted and decided records above that slot, the watermarks that may apply to
+    them, the highest promised and issued ballots, and the latest known log end of each peer.
     """
     tally = Tally()
     kept: list[Record] = []
@@ -86,11 +86,11 @@ def summarised(records: Iterable[Record], through: Slot) -> list[Record]:
 
 
 class Tally:
-    """The highest numbers that ever went into a log.
+    """The high-water marks of all records ever appended to a log.
 
     Attributes:
         promised: At or above every ballot promised or accepted.
-        issued: The highest ballot this node sent a Prepare at.
+        issued: The highest ballot for which this node sent a Prepare.
         highest: The highest slot ever accepted or decided.
     """
 
@@ -104,7 +104,7 @@ class Tally:
         self.highest = highest
 
     def records(self) -> list[Record]:
-        """Return what was promised and issued, as records."""
+        """Return the promised and issued ballots as records."""
         noted: list[Record] = []
         if self.promised > BALLOT_ZERO:
             noted.append(PromisedRecord(self.promised))
@@ -113,7 +113,7 @@ class Tally:
         return noted
 
     def note(self, record: Record) -> Slot:
-        """Take a record in; return the slot whose contents it carries, or 0."""
+        """Update the marks from a record. Return the slot whose value it carries, or 0."""
         if isinstance(record, AcceptedRecord):
             self.promised = max(self.promised, record.ballot)
         elif isinstance(record, PromisedRecord):

@@ -1,7 +1,7 @@
-"""Batches on their way into a segment: what is staged, what it becomes, and what room it needs.
+"""Staged and encoded batches of the segment log, and the calculation of remaining capacity.
 
-Owns what a batch's header says of the records in it. It must never know a file. It guards the bound
-that ``room_bytes`` rests on: a group of records that fits the room needs no new segment.
+This module does no I/O. ``room_bytes`` relies on one invariant: a group of records no larger than
+the result of ``room`` can be written without allocating another segment.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from paxos.storage.segment_format import BLOCK, SECTOR
 
 
 class Staged:
-    """Records that will stand in one batch, and what its header says of them."""
+    """The records staged for one batch, and the header fields derived from them."""
 
     __slots__ = ("flags", "highest", "issued", "parts", "peers", "promised", "size", "slots")
 
     def __init__(self, flags: int = 0) -> None:
         self.flags = flags
         self.parts: list[bytes] = []
-        self.peers: set[Voter] = set()  # of whose logs it says something
+        self.peers: set[Voter] = set()  # peers with a PeerLogRecord in this batch
         self.size = 0
         self.slots: tuple[Slot, Slot] = (0, 0)  # lowest and highest; zeros if there is none
-        # What the tally stood at behind the last of them.
+        # The tally after the last record.
         self.highest: Slot = 0
         self.promised = BALLOT_ZERO
         self.issued = BALLOT_ZERO
 
     def add(self, framed: bytes, slot: Slot, tally: Tally) -> None:
-        """Put a record, or a piece of one, behind those before it."""
+        """Append a record, or a fragment of one."""
         self.parts.append(framed)
         self.size += len(framed)
         if slot:
@@ -44,7 +44,7 @@ class Staged:
 
 
 class Encoded(NamedTuple):
-    """A batch as it is written, and what its header says may be gone."""
+    """A batch ready to be written, and the compaction point that its header records."""
 
     buffers: list[bytes]
     length: int
@@ -54,16 +54,17 @@ class Encoded(NamedTuple):
 
 
 def room(left: int, ahead: int, capacity: int) -> int:
-    """Return how many bytes of records fit, in one batch or in many.
+    """Return how many bytes of records are guaranteed to fit, in one batch or several.
 
     Args:
-        left: Bytes left in the segment that is written.
-        ahead: Bytes in the one that is reserved, or 0.
-        capacity: What one batch can hold.
+        left: Bytes left in the current segment.
+        ahead: Bytes in the reserved segment, or 0.
+        capacity: Maximum body size of one batch.
     """
     one = min(capacity, max(left, ahead) - SECTOR)
-    # Two batches that follow one another hold more than one batch can, so that n bytes make at most
-    # 2 n / capacity + 2 of them. None spans segments: the end of the first may stay unused.
+    # Any two consecutive batches hold more than `capacity` together, so n bytes need at most 2 n /
+    # capacity + 2 batches. A batch never spans segments, so the end of the current segment may stay
+    # unused.
     padding = SECTOR + BLOCK
     unused = capacity + padding if ahead else 0
     many = (left + ahead - unused - 2 * padding) * capacity // (capacity + 2 * padding)
@@ -71,10 +72,10 @@ def room(left: int, ahead: int, capacity: int) -> int:
 
 
 def slots_of(batch: Batch) -> tuple[Slot, Slot]:
-    """Return the lowest and highest slot of a batch that was read, or a range that holds them."""
+    """Return the lowest and highest slot of a loaded batch, or a range that contains them."""
     whole_range = (1, batch.header.highest)
     if batch.header.flags:
-        return whole_range  # a later piece of a record that spans batches
+        return whole_range  # a continuation of a record that spans batches
     records, rest = read_records(batch.body)
     if rest:
         return whole_range

@@ -1,8 +1,8 @@
-"""A node's data directory: whose it is, and that one process at a time uses it.
+"""The identity file (format 1) and exclusive ownership of a node's data directory.
 
-Owns the identity file (format 1). It must never know how the log beside it is kept. It guards the
-rule that a node's promises are relied on only together with the directory that holds them: a lost,
-copied or mixed-up directory is told apart, never silently taken for another.
+A node's promises are valid only together with the directory that stores them. The identity file
+lets a node detect a lost or mixed-up directory instead of silently using it. This module is
+independent of the log's back end.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from paxos.storage.disk import LOCK_NAME, Disk, Lock, ReadableDisk
 IDENTITY_NAME = "identity"
 IDENTITY_FORMAT = 1
 TEMPORARY_SUFFIX = ".tmp"
-"""Files named so are unfinished. They hold nothing durable and are deleted at start."""
+"""Suffix of unfinished files. They hold no durable data and are deleted at startup."""
 
 _IDENTITY = re.compile(
     rb"paxos identity format 1\ncluster ([0-9a-f]+)\nnode (\d{1,19})\nincarnation (\d{1,19})\n"
@@ -27,7 +27,7 @@ _FORMAT = re.compile(rb"paxos identity format (\d+)\n")
 
 
 def encode_identity(identity: Identity) -> bytes:
-    """Return the contents of an identity file: text, so that a person can read it."""
+    """Return the contents of an identity file, as human-readable text."""
     text = (
         f"paxos identity format {IDENTITY_FORMAT}\ncluster {identity.cluster}\n"
         f"node {identity.node}\nincarnation {identity.incarnation}\n"
@@ -36,15 +36,15 @@ def encode_identity(identity: Identity) -> bytes:
 
 
 def decode_identity(data: bytes, source: Path) -> Identity:
-    """Read the contents of an identity file.
+    """Parse the contents of an identity file.
 
     Args:
-        data: All of the file.
-        source: Its path, for the error.
+        data: The whole file.
+        source: The file's path, for error messages.
 
     Raises:
-        DataDamaged: Not one bit may be wrong, and one is.
-        StorageError: A later version of this program wrote it.
+        DataDamaged: The checksum does not match.
+        StorageError: A later version wrote the file.
     """
     whole = _CHECKSUM.fullmatch(data)
     if whole is None or int(whole[2], 16) != zlib.crc32(whole[1]):
@@ -64,11 +64,11 @@ def decode_identity(data: bytes, source: Path) -> Identity:
 
 
 def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
-    """Return whose data directory this is.
+    """Return the identity of a data directory.
 
     Raises:
-        WrongIdentity: It has no identity yet, or no more, or does not exist.
-        DataDamaged: The identity file is damaged.
+        WrongIdentity: The directory does not exist or has no identity file.
+        DataDamaged: The identity file is corrupt.
     """
     path = directory / IDENTITY_NAME
     try:
@@ -86,10 +86,10 @@ def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
 
 
 def check_identity(directory: Path, found: Identity, expected: Identity | None) -> None:
-    """Refuse a directory of somebody else.
+    """Check that a directory has the expected identity, if one is given.
 
     Raises:
-        WrongIdentity: It is not the expected one; the text says what is there.
+        WrongIdentity: The identities differ. The message lists the differing fields.
     """
     if expected is None or found == expected:
         return
@@ -105,14 +105,14 @@ def check_identity(directory: Path, found: Identity, expected: Identity | None) 
 
 
 def take_directory(disk: Disk, directory: Path, expected: Identity | None) -> tuple[Lock, Identity]:
-    """Hold a data directory for this process.
+    """Lock an existing data directory for this process.
 
-    The identity is looked at first, so that nothing is written into a stranger's directory.
+    The identity is checked first, so that nothing is written to another node's directory.
 
     Raises:
-        WrongIdentity: It belongs to another node, or to nobody.
-        DirectoryInUse: Another process holds it.
-        DataDamaged: The identity file is damaged.
+        WrongIdentity: The directory belongs to another node or has no identity.
+        DirectoryInUse: Another process has locked it.
+        DataDamaged: The identity file is corrupt.
     """
     identity = read_identity(disk, directory)
     check_identity(directory, identity, expected)
@@ -120,10 +120,10 @@ def take_directory(disk: Disk, directory: Path, expected: Identity | None) -> tu
 
 
 def start_directory(disk: Disk, directory: Path) -> Lock:
-    """Make an empty directory, or take one, and hold it.
+    """Create a directory, or use an existing empty one, and lock it.
 
     Raises:
-        StorageError: There is something in it.
+        StorageError: The directory is not empty.
     """
     try:
         disk.make_directory(directory)
@@ -146,7 +146,7 @@ def _locked(disk: Disk, directory: Path) -> Lock:
 
 
 def write_identity(disk: Disk, directory: Path, identity: Identity) -> None:
-    """Say durably whose directory this is. The last step of making one."""
+    """Write the identity file durably. This is the last step of creating a data directory."""
     path = directory / IDENTITY_NAME
     beside = path.with_suffix(TEMPORARY_SUFFIX)
     file = disk.create(beside)

@@ -1,9 +1,8 @@
-"""The directory port of the logs that are made of files, and the real disk behind it.
+"""The file system interface of the storage back ends, and its real implementation.
 
-Owns every system call of the default log. It must never know what the bytes mean. It exists so that
-tests can put a disk underneath that loses power, fails a sync or writes half
-(``paxos.testing.disk``). Errors of the operating system pass through as ``OSError``: who called
-knows whether they are fatal.
+The segment log makes all its system calls through ``Disk``, so tests can substitute a disk that
+loses power, fails an fsync or writes partially (``paxos.testing.disk``). Operating system errors
+propagate as ``OSError``; the caller decides whether they are fatal.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _LONG = struct.calcsize("l")
 _GET_FLAGS = 0x80006601 | _LONG << 16
 _SET_FLAGS = 0x40006602 | _LONG << 16
 _NO_COPY_ON_WRITE = 0x00800000
-"""Linux's ``FS_IOC_GETFLAGS``, ``FS_IOC_SETFLAGS`` and ``FS_NOCOW_FL``: it is ``chattr +C``."""
+"""Linux's ``FS_IOC_GETFLAGS``, ``FS_IOC_SETFLAGS`` and ``FS_NOCOW_FL``, as in ``chattr +C``."""
 
 _NO_SUCH_FLAG = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
 
@@ -46,78 +45,78 @@ class File(Protocol):
     """An open file of a log."""
 
     def write(self, buffers: Sequence[bytes], offset: int) -> int:
-        """Write ``buffers`` one after another at ``offset``; return how many bytes were taken."""
+        """Write ``buffers`` consecutively at ``offset``. Return the number of bytes written."""
 
     def write_durably(self, buffers: Sequence[bytes], offset: int) -> int:
-        """Like ``write``; what it took is durable when it returns."""
+        """Like ``write``, but the bytes written are durable on return."""
 
     def sync(self) -> None:
-        """Make the contents durable. Never to be called again after it has raised."""
+        """Make the contents durable (fsync). Must not be called again after it has raised."""
 
     def close(self) -> None:
-        """Close the file, without a sync."""
+        """Close the file without syncing it."""
 
 
 class ReadableDisk(Protocol):
-    """What is needed of a file system to look at a log, and not to change it."""
+    """The file system operations needed to read a log without modifying it."""
 
     def names(self, directory: Path) -> list[str]:
         """Return the names in a directory, sorted."""
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
-        """Return a file's bytes from ``offset`` on: ``length`` of them, or fewer at its end."""
+        """Read ``length`` bytes at ``offset``, or fewer at the end of the file."""
 
     def size(self, path: Path) -> int:
-        """Return how many bytes a file has."""
+        """Return a file's size in bytes."""
 
     def uncache(self, path: Path) -> None:
-        """Let the next read of a file come from the medium, as far as that can be asked for."""
+        """Evict a file from the page cache, if possible, so that the next read hits the disk."""
 
     def holder(self, directory: Path) -> int | None:
-        """Return the id of a living process that said it holds a directory. A hint, no more."""
+        """Return the ID of the live process named in a directory's lock file. Only a hint."""
 
 
 class Disk(ReadableDisk, Protocol):
-    """What the logs need of a file system."""
+    """The file system operations needed to write a log."""
 
     @property
     def sync_method(self) -> str:
-        """How ``write_durably`` makes bytes durable, for people: what was found on this machine."""
+        """A description of how ``write_durably`` makes bytes durable on this machine."""
 
     def random_bytes(self, size: int) -> bytes:
-        """Return bytes that were never drawn before, for ids."""
+        """Return random bytes for a unique ID."""
 
     def make_directory(self, path: Path) -> None:
-        """Make a directory and its missing parents, durably. One that exists is fine."""
+        """Durably create a directory and its missing parents, unless it already exists."""
 
     def create(self, path: Path) -> File:
         """Create a file that must not exist yet."""
 
     def rename(self, old: Path, new: Path) -> None:
-        """Give a file another name, in one step. Durable after ``sync_directory``."""
+        """Rename a file atomically. The new name is durable after ``sync_directory``."""
 
     def remove(self, path: Path) -> None:
         """Remove a file."""
 
     def truncate(self, path: Path, size: int) -> None:
-        """Give back what a file holds beyond ``size`` bytes, or let it end later, with zeros."""
+        """Set a file's size to ``size`` bytes, truncating it or extending it with zeros."""
 
     def sync_directory(self, directory: Path) -> None:
-        """Make the names in a directory durable."""
+        """Make a directory's entries durable."""
 
     def free_bytes(self, directory: Path) -> int:
-        """Return how much more this process could write to the file system of a directory."""
+        """Return the free space available to this process on a directory's file system."""
 
     def lock(self, directory: Path) -> Lock:
-        """Hold a directory until released, or until this process ends.
+        """Lock a directory until the lock is released or this process exits.
 
         Raises:
-            DirectoryInUse: Somebody else holds it.
+            DirectoryInUse: The directory is already locked.
         """
 
 
 def refuse_platform(platform: str) -> None:
-    """Say clearly that a platform cannot keep a log safe.
+    """Reject a platform on which the log cannot guarantee durability.
 
     Raises:
         StorageError: ``platform`` is Windows.
@@ -130,10 +129,11 @@ def refuse_platform(platform: str) -> None:
 
 
 class RealDisk:
-    """The file system of this machine.
+    """The local file system.
 
-    Linux syncs a write with one system call, ``pwritev`` with ``RWF_DSYNC``. Where that is missing
-    the write is followed by the platform's full sync, and ``sync_method`` says so.
+    On Linux, a durable write is one system call: ``pwritev`` with ``RWF_DSYNC``. Where that flag is
+    unavailable, the write is followed by the platform's full fsync. ``sync_method`` reports which
+    is in use.
     """
 
     def __init__(self) -> None:
@@ -142,7 +142,7 @@ class RealDisk:
 
     @property
     def sync_method(self) -> str:
-        """How a batch becomes durable on this machine."""
+        """The system calls that make a batch durable on this machine."""
         return "pwritev(RWF_DSYNC)" if self.flags is not None else f"pwritev + {_full_sync_name()}"
 
     def random_bytes(self, size: int) -> bytes:
@@ -150,7 +150,7 @@ class RealDisk:
         return os.urandom(size)
 
     def make_directory(self, path: Path) -> None:
-        """Make ``path``, then sync every directory in which a name was added."""
+        """Create ``path``, then fsync every directory that gained an entry."""
         missing = [path, *path.parents]
         missing = missing[: next(i for i, each in enumerate(missing) if each.is_dir())]
         path.mkdir(parents=True, exist_ok=True)
@@ -158,11 +158,11 @@ class RealDisk:
             self.sync_directory(each.parent)
 
     def names(self, directory: Path) -> list[str]:
-        """Return what ``os.listdir`` finds, sorted."""
+        """Return the directory's entries, sorted."""
         return sorted(os.listdir(directory))
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
-        """Return the file's bytes, or some of them."""
+        """Read all or part of a file."""
         with path.open("rb", buffering=0) as file:
             file.seek(offset)
             if length is None:
@@ -178,7 +178,7 @@ class RealDisk:
         return path.stat().st_size
 
     def uncache(self, path: Path) -> None:
-        """Ask the kernel to forget what it holds of the file and has written back."""
+        """Ask the kernel to evict the file's clean pages from the page cache."""
         if hasattr(os, "posix_fadvise"):
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             try:
@@ -200,25 +200,25 @@ class RealDisk:
         os.unlink(path)
 
     def truncate(self, path: Path, size: int) -> None:
-        """Shorten the file, or lengthen it by a hole."""
+        """Shorten the file, or extend it with a hole."""
         os.truncate(path, size)
 
     def sync_directory(self, directory: Path) -> None:
-        """Sync the directory itself."""
+        """Fsync the directory."""
         sync_names(directory)
 
     def free_bytes(self, directory: Path) -> int:
-        """Return what is free to others than root."""
+        """Return the free space available to unprivileged users."""
         return shutil.disk_usage(directory).free
 
     def lock(self, directory: Path) -> Lock:
-        """Hold the directory against this machine and others; let its new files keep their room."""
+        """Lock the directory against all machines, and disable copy-on-write for new files."""
         lock = hold(directory)
         write_in_place(directory)
         return lock
 
     def holder(self, directory: Path) -> int | None:
-        """Return the process that the lock file names, if it lives."""
+        """Return the process ID in the lock file, if that process is alive."""
         return holder(directory)
 
 
@@ -240,7 +240,8 @@ class _RealFile:
             except OSError as error:
                 if error.errno not in _NO_SUCH_FLAG:
                     raise
-                # A kernel or file system older than the flag took nothing: do it in two steps.
+                # The kernel or file system does not support the flag and wrote nothing. Fall back
+                # to a write followed by an fsync.
                 self._disk.flags = None
         written = os.pwritev(self._descriptor, buffers, offset)
         self.sync()
@@ -260,7 +261,7 @@ def _full_sync_name() -> str:
 
 
 def _full_sync(descriptor: int) -> None:
-    """Let a file's bytes survive a loss of power."""
+    """Flush a file's data so that it survives power loss."""
     if sys.platform != "darwin" and hasattr(os, "fdatasync"):
         os.fdatasync(descriptor)
     else:
@@ -268,10 +269,10 @@ def _full_sync(descriptor: int) -> None:
 
 
 def sync_whole(descriptor: int) -> None:
-    """Let all of a file survive a loss of power, or the names in a directory.
+    """Flush a file's data and metadata, or a directory's entries, to survive power loss.
 
-    On macOS ``fsync`` leaves both in the drive's cache: a batch in a new file would be durable, and
-    the file's name not.
+    On macOS this uses ``F_FULLFSYNC``, because ``fsync`` leaves data in the drive's cache.
+    Otherwise a batch in a new file could be durable while the file's name is not.
     """
     if sys.platform == "darwin":
         import fcntl
@@ -282,7 +283,7 @@ def sync_whole(descriptor: int) -> None:
 
 
 def sync_names(directory: Path) -> None:
-    """Let the names in a directory survive a loss of power."""
+    """Fsync a directory so that its entries survive power loss."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
         sync_whole(descriptor)
@@ -291,22 +292,23 @@ def sync_names(directory: Path) -> None:
 
 
 def sync_written(file: IO[Any]) -> None:
-    """Let all that was written to a file survive a loss of power."""
+    """Flush and fsync a file object so that its contents survive power loss."""
     file.flush()
     sync_whole(file.fileno())
 
 
 def rename_durably(beside: Path, path: Path) -> None:
-    """Put a file that is durable beside its place there, over another; durable when it returns."""
+    """Atomically and durably replace ``path`` with ``beside``, which must already be synced."""
     beside.replace(path)
     sync_names(path.parent)
 
 
 def write_in_place(directory: Path) -> None:
-    """Ask that what is written to new files of a directory is overwritten where it stands.
+    """Disable copy-on-write for new files in a directory, where possible.
 
-    On btrfs each write of a block goes elsewhere otherwise, and needs room that nobody reserved.
-    Other file systems do as asked without being asked, or cannot: then a write may find no room.
+    By default, btrfs writes each modified block to a new location, which needs unreserved space.
+    Other file systems either always overwrite in place or cannot. On the latter, a write to
+    preallocated space may fail because the disk is full.
     """
     if not sys.platform.startswith("linux"):
         return
@@ -319,6 +321,6 @@ def write_in_place(directory: Path) -> None:
         wanted = int.from_bytes(flags, sys.byteorder) | _NO_COPY_ON_WRITE
         fcntl.ioctl(descriptor, _SET_FLAGS, wanted.to_bytes(_LONG, sys.byteorder))
     except OSError:
-        pass  # it has no such flag, or gives it to nobody: the log copes with that
+        pass  # the flag is unsupported or not permitted; the log works without it
     finally:
         os.close(descriptor)

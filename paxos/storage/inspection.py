@@ -1,8 +1,8 @@
-"""What is in a log and whether it is sound, for people. Reads only; nothing is locked or changed.
+"""A read-only report on the contents and integrity of a data directory.
 
-Owns no judgement: it asks the same functions that recovery does, and must never be kinder than they
-are. A node may be running meanwhile; then its last batch may be seen half-written, which is told
-apart by ``in_use_by``.
+Inspection takes no lock and uses the same validation as recovery, so it reports the same
+corruption. If a node is running, its last batch may appear half-written; ``in_use_by`` indicates
+that case.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ from paxos.storage.snapshots import file_bytes
 
 @dataclass(frozen=True, slots=True)
 class SegmentReport:
-    """One segment file. The sequence numbers are of its sound batches, 0 if it has none."""
+    """One segment file.
+
+    The sequence numbers refer to its valid batches, and are 0 if it has none.
+    """
 
     name: str
     bytes: int
@@ -34,30 +37,31 @@ class SegmentReport:
 
 @dataclass(frozen=True, slots=True)
 class Inspection:
-    """What a data directory holds.
+    """A summary of a data directory.
 
     Attributes:
         storage: ``segments`` or ``sqlite``.
-        identity: Whose it is.
-        segments: Its segment files, in order; none for SQLite.
-        batches: Sound batches.
-        records: Records in them, by kind: ``accepted``, ``decided``, ``promised``, ``issued``,
+        identity: The directory's owner.
+        segments: The segment files, in order. Empty for SQLite.
+        batches: The number of valid batches.
+        records: The number of records by kind: ``accepted``, ``decided``, ``promised``, ``issued``,
             ``watermark``.
-        slots: The lowest and highest slot that is held, if any.
-        decided: How many of these slots recovery believes decided.
-        decided_through: The end of the decided slots that follow one another from 1, or from the
-            end of the snapshot.
+        slots: The lowest and highest stored slot, if any.
+        decided: How many of the stored slots recovery considers decided.
+        decided_through: The last slot of the contiguous decided prefix, which starts at slot 1 or
+            after the snapshot.
         promised: The highest ballot promised.
         issued: The highest ballot issued.
-        disk_bytes: Bytes of its files.
-        in_use_by: A living process that says it uses the directory: the last batch may be in
-            flight.
-        torn: One line per last batch that was never finished: recovery would cut it.
-        damage: What is lost, or None if log and snapshots are sound.
-        snapshot: The one that a start would go on from.
-        snapshots: All that are not spoilt, the oldest first. Only the latest was read to its end.
-        compacted_through: Up to here, records may have left the log.
-        oldest_segment: Segments before this one may be gone; 0 for SQLite.
+        disk_bytes: The total size of the log and snapshot files.
+        in_use_by: The ID of the live process named in the lock file. If set, the last batch may
+            still be in flight.
+        torn: One line per incomplete last batch that recovery would discard.
+        damage: The lost data, or None if the log and snapshots are intact.
+        snapshot: The snapshot that a restart would restore.
+        snapshots: The snapshots not known to be corrupt, oldest first. Only the latest was fully
+            verified.
+        compacted_through: Records at or below this slot may have been discarded.
+        oldest_segment: Segments before this one may have been deleted. 0 for SQLite.
     """
 
     storage: str
@@ -81,17 +85,17 @@ class Inspection:
 
     @property
     def sound(self) -> bool:
-        """Whether nothing that was durable is lost."""
+        """Whether all durable data is intact."""
         return self.damage is None
 
 
 def inspect(directory: Path, *, disk: Disk | None = None) -> Inspection:
-    """Look at a data directory of either kind, without changing it.
+    """Inspect a segment or SQLite data directory without modifying it.
 
     Raises:
-        WrongIdentity: It is no data directory.
-        DataDamaged: Its identity is damaged, or its database cannot be read at all.
-        StorageError: Another version of this program wrote it.
+        WrongIdentity: The path is not a data directory.
+        DataDamaged: The identity file is corrupt, or the database is unreadable.
+        StorageError: The data is in the format of another version.
     """
     stored = read_directory(directory, disk=RealDisk() if disk is None else disk)
     loaded = stored.loaded

@@ -1,12 +1,13 @@
-"""One process for each data directory, on this machine and on every other that reaches it.
+"""An exclusive lock on a data directory, effective across processes and machines.
 
-Owns the file named ``lock``. It must never know what else a directory holds. It guards the rule
-that no two processes ever write one log: each would promise what the other forgets.
+Two processes must never write the same log, because each would be unaware of the other's promises.
+Two locks are needed:
 
-Two locks are taken, since neither is enough. The directory's own, so that deleting no file gives it
-to two processes of one machine. And a record lock on the file, because a network file system keeps
-the first to the machine, and asks its server for the second. That one belongs to the open file, not
-to the process, as POSIX locks do: those vanish as soon as anything in the process closes the file.
+- A ``flock`` on the directory itself. It excludes local processes even if the lock file is deleted,
+  but a network file system does not propagate it to other machines.
+- A record lock on the file named ``lock``, which a network file system forwards to its server. It
+  is an open file description (OFD) lock, because a POSIX lock is released as soon as any code in
+  the process closes the file.
 """
 
 from __future__ import annotations
@@ -20,28 +21,28 @@ from typing import Protocol
 from paxos.storage.base import DirectoryInUse, StorageError
 
 LOCK_NAME = "lock"
-"""Names the process that holds a data directory, for people. Goes with it."""
+"""The lock file. It holds the owner's process ID for diagnostics, and is deleted on release."""
 
 _FLOCK = struct.Struct("hhqqi0q")
-"""``struct flock``: type, whence, start, length (0: to the end), process (0)."""
+"""``struct flock``: type, whence, start, length (0 means to the end), process ID (0)."""
 
 _HELD = frozenset({errno.EAGAIN, errno.EACCES})
 
 
 class Lock(Protocol):
-    """A data directory held by this process."""
+    """This process's lock on a data directory."""
 
     def release(self) -> None:
-        """Let others have it."""
+        """Release the lock."""
 
 
 def hold(directory: Path) -> Lock:
-    """Hold a directory until released, or until this process ends.
+    """Lock a directory until the lock is released or this process exits.
 
     Raises:
-        DirectoryInUse: Somebody else holds it.
-        StorageError: Its file system keeps no locks.
-        OSError: It is not there, or may not be written.
+        DirectoryInUse: The directory is already locked.
+        StorageError: The file system does not support locks.
+        OSError: The directory does not exist or is not writable.
     """
     import fcntl
 
@@ -59,12 +60,12 @@ def hold(directory: Path) -> Lock:
 
 
 def _hold_file(directory: Path) -> int:
-    """Make and lock the file; return its descriptor."""
+    """Create and lock the lock file. Return its descriptor."""
     import fcntl
 
     path = directory / LOCK_NAME
     while True:
-        # Not truncated: until it is locked, it is somebody else's.
+        # Do not truncate yet: the file may belong to another process until it is locked.
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:
             try:
@@ -78,11 +79,11 @@ def _hold_file(directory: Path) -> int:
         except BaseException:
             os.close(file)
             raise
-        os.close(file)  # another machine removed it when it let go: who comes next makes a new one
+        os.close(file)  # another machine released and deleted this file; create a new one
 
 
 def _is_named(file: int, path: Path) -> bool:
-    # Opened, since a file server is asked for that; for what a name stands for it may not be.
+    # Use open rather than stat: open always contacts the file server, while stat may be cached.
     try:
         with path.open("rb") as named:
             return os.path.sameopenfile(file, named.fileno())
@@ -91,7 +92,7 @@ def _is_named(file: int, path: Path) -> bool:
 
 
 def holder(directory: Path) -> int | None:
-    """Return the process of this machine that says it holds a directory, if it lives."""
+    """Return the process ID in a directory's lock file, if it is a live local process."""
     try:
         process = int((directory / LOCK_NAME).read_text(encoding="ascii"))
         os.kill(process, 0)
@@ -130,7 +131,7 @@ def _lock_file(descriptor: int, kind: int) -> None:
                 raise
         else:
             return
-    # macOS, and kernels without locks of open files: there this one goes to the server too.
+    # macOS and kernels without OFD locks. There, flock also reaches the file server.
     fcntl.flock(
         descriptor, fcntl.LOCK_UN if kind == fcntl.F_UNLCK else fcntl.LOCK_EX | fcntl.LOCK_NB
     )
@@ -145,7 +146,7 @@ class _HeldDirectory:
         self._path = path
 
     def release(self) -> None:
-        """Unlock both, then close them: a forked child has copies, which would keep the locks."""
+        """Unlock before closing: a forked child's descriptors would keep the locks alive."""
         import fcntl
 
         self._path.unlink(missing_ok=True)

@@ -1,8 +1,7 @@
-"""What the batches of a log say, taken in one at a time: records, and which slots are in doubt.
+"""An accumulator for the records and lost slot ranges found while reading a log.
 
-Owns the list of records and the ranges of slots whose records are lost. It must never know where a
-batch stood. It guards the rule that a slot whose record is lost is *unknown*, never empty, until a
-record that stands behind the loss, or a snapshot, says what to hold there.
+Invariant: a slot whose record is lost is *unknown*, never empty. It stays unknown until a later
+record or a snapshot supplies its value.
 """
 
 from __future__ import annotations
@@ -24,15 +23,15 @@ from paxos.storage.segment_format import CONTINUES, BatchHeader
 
 
 class Contents:
-    """The records of a log in order, while it is read.
+    """The records of a log, collected in order as its batches are read.
 
     Args:
-        node: Whose log it is.
-        keep: Whether to keep the records. Without them a log of any length takes little memory.
+        node: The node that owns the log.
+        keep: Whether to keep the records. If False, even a long log needs little memory.
 
     Attributes:
-        records: Of all sound batches so far; what a header says of batches that are lost or were
-            removed stands among them, as records.
+        records: The records of all valid batches so far. Ballots that a header preserves from lost
+            or compacted batches are included as records.
     """
 
     __slots__ = ("_after", "_doubts", "_keep", "_node", "_unfinished", "records")
@@ -41,23 +40,23 @@ class Contents:
         self.records: list[Record] = []
         self._node = node
         self._keep = keep
-        self._unfinished = b""  # of a record that goes on in the next batch
-        # What was lost: its lowest and highest slot, and how many of the slots below came before.
+        self._unfinished = b""  # start of a record that continues in the next batch
+        # For each loss: the length of _after at that point, and the lowest and highest lost slot.
         self._doubts: list[tuple[int, Slot, Slot]] = []
-        self._after: list[Slot] = []  # of what was accepted and decided after the first loss
+        self._after: list[Slot] = []  # slots accepted or decided after the first loss
 
     def take(self, header: BatchHeader, body: memoryview) -> set[Voter]:
-        """A sound batch stands next.
+        """Add the next valid batch.
 
         Returns:
-            Of whose logs it says something.
+            The peers that have a ``PeerLogRecord`` in the batch.
 
         Raises:
-            ProtocolError: A record is not understood.
+            ProtocolError: A record cannot be decoded.
         """
         if header.flags & CONTINUES:
             if not self._unfinished:
-                return set()  # its beginning is lost, and its slot among the unknown
+                return set()  # the record's start is lost, so its slot is already unknown
             whole, self._unfinished = read_records(self._unfinished + body)
         else:
             whole, self._unfinished = read_records(body)
@@ -72,22 +71,22 @@ class Contents:
         return {record.peer for record in whole if type(record) is PeerLogRecord}
 
     def lose(self, lowest: Slot, highest: Slot) -> None:
-        """What stood here of these slots is lost."""
+        """Note that records for this slot range were lost at the current position."""
         self._doubts.append((len(self._after), lowest, highest))
         self._unfinished = b""
 
     def restate(self, header: BatchHeader) -> None:
-        """Take in what a header says of all batches before it, as records."""
+        """Add the promised and issued ballots from a batch header as records."""
         if header.promised > BALLOT_ZERO:
             self.records.append(PromisedRecord(header.promised))
         if header.issued_round:
             self.records.append(IssuedRecord(Ballot(header.issued_round, self._node)))
 
     def unknown(self, covered_through: Slot) -> tuple[tuple[Slot, Slot], ...]:
-        """Return the slots whose records are lost, without those that something says all of.
+        """Return the ranges of lost slots that no later record or snapshot has restored.
 
         Args:
-            covered_through: Up to here all is decided and may be gone.
+            covered_through: Slots at or below this one are decided and may have been compacted.
         """
         parts = [
             part
@@ -102,7 +101,7 @@ class Contents:
 def _still_unknown(
     after: Sequence[Slot], lowest: Slot, highest: Slot
 ) -> Iterator[tuple[Slot, Slot]]:
-    """Yield the parts of a range that no record after the loss mends."""
+    """Yield the parts of a range that no record after the loss restores."""
     if not highest:
         return
     for slot in sorted({slot for slot in after if lowest <= slot <= highest}):

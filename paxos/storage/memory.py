@@ -1,8 +1,7 @@
-"""A log in memory, for tests and for clusters inside one process.
+"""An in-memory log for tests and in-process clusters.
 
-Owns what would have survived a crash: everything ends with the process, so a crash is something one
-calls. It must never be kinder than a disk: what was not synced is gone after ``power_cut``, and
-after ``kill`` it can be read although it is not durable.
+Crashes are simulated by method calls, with the same consequences as on a real disk. After
+``power_cut``, unsynced records are lost. After ``kill``, they are readable but not yet durable.
 """
 
 from __future__ import annotations
@@ -30,14 +29,14 @@ from paxos.storage.batch_body import summarised
 from paxos.storage.rollback_detection import Past, Place
 
 CAPACITY = 2**40
-"""Default bytes that fit: more than a test writes."""
+"""The default capacity in bytes, effectively unlimited."""
 
 _RECORD_BYTES = 64
 _ID_BYTES = 16
 
 
 class _Medium:
-    """What outlives a process."""
+    """The simulated disk: the state that survives a restart."""
 
     def __init__(self, identity: Identity, capacity: int) -> None:
         self.identity = identity
@@ -46,10 +45,10 @@ class _Medium:
         self.durable: list[Record] = []
         self.unsynced: list[Record] = []
         self.compacted_through = 0
-        self.snapshots: dict[SnapshotName, bytes] = {}  # the oldest first
+        self.snapshots: dict[SnapshotName, bytes] = {}  # oldest first
         self.spoilt: set[SnapshotName] = set()
         self.user: MemoryStorage | None = None
-        self.batches = 0  # that became durable
+        self.batches = 0  # number of durable batches
         self.past = Past()
 
 
@@ -57,26 +56,26 @@ class MemoryStorage:
     """One node's log in memory.
 
     Args:
-        identity: Whose log it is.
-        capacity: Bytes that fit, counted roughly.
+        identity: The log's owner.
+        capacity: The approximate capacity in bytes.
 
     Attributes:
-        identity: Whose log it is.
-        fails_next_sync: Set it to let the next ``sync`` fail as a broken disk would.
+        identity: The log's owner.
+        fails_next_sync: Set to True to make the next ``sync`` fail like a broken disk.
     """
 
     def __init__(self, identity: Identity, *, capacity: int = CAPACITY) -> None:
         self.identity = identity
         self.fails_next_sync = False
         self._staged: list[Record] = []
-        self._compacting: Slot = 0  # asked for, and not yet durable
+        self._compacting: Slot = 0  # requested, but not yet durable
         self._refusal: StorageError | None = StorageError("load the log before appending to it")
         self._medium = _Medium(identity, capacity)
         self._medium.user = self
 
     @property
     def capacity(self) -> int:
-        """Bytes that fit. May be changed at any time."""
+        """The capacity in bytes. May be changed at any time."""
         return self._medium.capacity
 
     @capacity.setter
@@ -85,42 +84,42 @@ class MemoryStorage:
 
     @property
     def disk_bytes(self) -> int:
-        """Bytes in use, counted roughly."""
+        """The approximate number of bytes in use."""
         return self._medium.used + sum(map(len, self._medium.snapshots.values()))
 
     @property
     def sync_method(self) -> str:
-        """How a batch becomes durable: for as long as the process lives."""
+        """Always ``memory``: data lasts only as long as the process."""
         return "memory"
 
     @property
     def room_bytes(self) -> int:
-        """Bytes that still fit."""
+        """The remaining capacity in bytes."""
         if self._refusal is not None:
             return 0
         return max(0, self._medium.capacity - self.disk_bytes)
 
     @property
     def reserve_due(self) -> bool:
-        """Whether ``reserve`` has something to do: only to say that there is no room."""
+        """Whether the log is full, in which case ``reserve`` raises ``StorageFull``."""
         return self._refusal is None and self.room_bytes == 0
 
     @property
     def snapshots(self) -> tuple[SnapshotName, ...]:
-        """The snapshots that were finished and not spoilt, the oldest first."""
+        """The finished snapshots that are not corrupt, oldest first."""
         return tuple(name for name in self._medium.snapshots if name not in self._medium.spoilt)
 
     @property
     def log_end(self) -> LogEnd:
-        """The last durable batch, and the random id of the run that wrote it."""
+        """The last durable batch, and the random ID of the run that wrote it."""
         return self._medium.past.end(self._medium.batches)
 
     def lacks(self, end: LogEnd) -> bool:
-        """Whether a batch that this log once held durably is not in it."""
+        """Return whether a batch that was once durable in this log is missing."""
         return self._medium.past.lacks(end)
 
     def load(self) -> Loaded:
-        """Return all records. What was written but not synced is durable from here on."""
+        """Return all records. Records that were written but not synced become durable."""
         if self._medium.user is not self:
             self._require_usable()
         medium = self._medium
@@ -134,7 +133,7 @@ class MemoryStorage:
         if medium.spoilt:
             lines = [f"snapshot {name}: spoilt" for name in sorted(medium.spoilt)]
             damage = Damage((), False, tuple(lines))
-        # Nothing of an older snapshot can be gone on from: the records in between are gone.
+        # A snapshot older than the compaction point is unusable: the records after it are gone.
         usable = [each for each in self.snapshots if each.through >= medium.compacted_through]
         snapshot = usable[-1] if usable else None
         return Loaded(tuple(medium.durable), damage, snapshot, medium.compacted_through)
@@ -145,10 +144,10 @@ class MemoryStorage:
         self._staged += records
 
     def write(self) -> None:
-        """Write what is staged without a sync: what a process leaves that dies in between.
+        """Write the staged records without syncing, to simulate a crash between the two steps.
 
         Raises:
-            StorageFull: It does not fit. It stays staged.
+            StorageFull: The records do not fit. They stay staged.
         """
         self._require_usable()
         size = sum(map(_size, self._staged))
@@ -164,7 +163,7 @@ class MemoryStorage:
         medium = self._medium
         batches = medium.batches + bool(medium.unsynced)
         if self.fails_next_sync:
-            # As on a real disk, it can still be read, and nobody knows whether it will stay.
+            # As on a real disk, the records stay readable but may not be durable.
             self._refusal = StorageFailed("the sync of the memory log failed; the node must stop")
             self._require_usable()
         medium.durable += medium.unsynced
@@ -180,26 +179,26 @@ class MemoryStorage:
         medium.used = sum(map(_size, medium.durable))
 
     def reserve(self) -> None:
-        """Say so if there is no room.
+        """Check that the log is not full.
 
         Raises:
-            StorageFull: There is none.
+            StorageFull: The log is full.
         """
         self._require_usable()
         if self.room_bytes == 0:
             raise StorageFull("the memory log is full; raise its capacity")
 
     def begin_snapshot(self, through: Slot) -> MemorySnapshot:
-        """Begin to write a snapshot. It is there when it is finished, and durable then."""
+        """Start a snapshot. It becomes visible and durable when it is finished."""
         self._require_usable()
         return MemorySnapshot(through, self._room_left, self._keep)
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Return bytes of a finished snapshot.
+        """Read part of a finished snapshot.
 
         Raises:
-            LookupError: It is not there, or not any more.
-            DataDamaged: It was spoilt.
+            LookupError: The snapshot does not exist or has been deleted.
+            DataDamaged: The snapshot was corrupted by ``spoil_snapshot``.
         """
         data = self._medium.snapshots.get(name)
         if data is None:
@@ -209,33 +208,33 @@ class MemoryStorage:
         return data[offset : offset + length]
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
-        """Damage a snapshot as a bad disk would."""
+        """Mark a snapshot as corrupt, to simulate a faulty disk."""
         self._medium.spoilt.add(name)
 
     def compact(self, through: Slot) -> None:
-        """Let the next ``sync`` drop what stands at or below ``through``."""
+        """Make the next ``sync`` discard the records of slots at or below ``through``."""
         self._require_usable()
         self._compacting = max(self._compacting, through)
 
     def close(self) -> None:
-        """End the use of this object; ``reopen`` gives another. What is staged is gone."""
+        """Close the log and discard staged records. Use ``reopen`` to open it again."""
         self._end("this log is closed")
 
     def kill(self) -> None:
-        """End as by SIGKILL: staged records are gone, unsynced ones stay readable."""
+        """Simulate SIGKILL: staged records are lost, and unsynced records stay readable."""
         self._end("the process that used this log was killed")
 
     def power_cut(self) -> None:
-        """End as by loss of power: unsynced records are gone."""
+        """Simulate power loss: staged and unsynced records are lost."""
         self._end("the machine that used this log lost power")
         self._medium.unsynced.clear()
 
     def reopen(self, expected: Identity | None = None) -> MemoryStorage:
-        """Open the same log as a new process would.
+        """Open the same log again, as a restarted process would.
 
         Raises:
-            DirectoryInUse: This or another object still uses it.
-            WrongIdentity: It is not ``expected``'s.
+            DirectoryInUse: The log is still open.
+            WrongIdentity: The log's identity is not ``expected``.
         """
         if expected is not None and expected != self.identity:
             raise WrongIdentity(f"the memory log belongs to {self.identity}, not to {expected}")
@@ -272,7 +271,7 @@ class MemoryStorage:
 
 
 class MemorySnapshot:
-    """A snapshot on its way into a log in memory."""
+    """A snapshot that is being written to an in-memory log."""
 
     def __init__(
         self,
@@ -288,19 +287,19 @@ class MemorySnapshot:
 
     @property
     def size(self) -> int:
-        """Bytes taken so far."""
+        """Bytes written so far."""
         return self._size
 
     @property
     def digest(self) -> bytes:
-        """BLAKE2b of them, 16 bytes."""
+        """The 16-byte BLAKE2b digest of the data written so far."""
         return hashlib.blake2b(self._taken(), digest_size=16).digest()
 
     def write(self, data: bytes) -> None:
-        """Take what comes next.
+        """Append data to the snapshot.
 
         Raises:
-            StorageFull: It does not fit.
+            StorageFull: The data does not fit.
         """
         taken = self._taken()
         if len(taken) + len(data) > self._room():
@@ -309,7 +308,7 @@ class MemorySnapshot:
         self._size = len(taken)
 
     def finish(self) -> SnapshotName:
-        """Make it the latest."""
+        """Publish the snapshot."""
         data = bytes(self._taken())
         name = SnapshotName(self._through, len(data), self.digest)
         self._keep(name, data)
@@ -317,7 +316,7 @@ class MemorySnapshot:
         return name
 
     def abandon(self) -> None:
-        """Forget it."""
+        """Discard the unfinished snapshot."""
         self._data = None
 
     def _taken(self) -> bytearray:

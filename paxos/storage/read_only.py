@@ -1,8 +1,8 @@
-"""A data directory of either kind as it stands, read without a lock and without a change.
+"""Lock-free, read-only access to a segment or SQLite data directory.
 
-Owns the order in which files are read that a running node may be removing. It must never judge: the
-functions that recovery asks do. A node that runs on the directory may be seen in the middle of a
-write; whoever reads tells that apart by ``in_use_by`` and by reading again.
+Validation is delegated to the functions that recovery uses. A running node may delete files during
+the read, so the order of reads matters and the read is retried. A write in progress may look like
+corruption; callers can check ``in_use_by`` and read again.
 """
 
 from __future__ import annotations
@@ -26,30 +26,30 @@ from paxos.storage.snapshots import find_snapshots, read_pieces, snapshot_name
 
 DATABASE_NAME = "log.sqlite3"
 LOG_NAME = DATABASE_NAME + "-wal"
-"""SQLite's own log, which holds what it has not yet moved into the database."""
+"""SQLite's write-ahead log, which holds the transactions that are not yet checkpointed."""
 
 TRIES = 8
-"""So often reading begins anew because a node that runs has removed what was just found."""
+"""Maximum number of read attempts when a running node deletes a file during the read."""
 
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What a data directory holds.
+    """The contents of a data directory.
 
     Attributes:
         storage: ``segments`` or ``sqlite``.
-        identity: Whose it is.
-        loaded: What a start would load.
-        segments: Its segment files that are kept, in order; none for SQLite.
-        batches: Sound batches.
-        torn: One line per last batch that was never finished: recovery would cut it.
-        oldest_segment: What is older than this one may be gone; 0 for SQLite.
-        log_bytes: Bytes of the log's files.
-        snapshots: The snapshots that are not spoilt, the oldest first. Of any but the latest only
-            the header was looked at.
-        in_use_by: A living process that says it uses the directory.
+        identity: The directory's owner.
+        loaded: What ``load`` would return at startup.
+        segments: The retained segment files, in order. Empty for SQLite.
+        batches: The number of valid batches.
+        torn: One line per incomplete last batch that recovery would discard.
+        oldest_segment: Segments before this one may have been deleted. 0 for SQLite.
+        log_bytes: The total size of the log files.
+        snapshots: The snapshots not known to be corrupt, oldest first. For all but the latest, only
+            the header was verified.
+        in_use_by: The ID of the live process named in the lock file, if any.
     """
 
     storage: str
@@ -67,18 +67,18 @@ class Stored:
 def read_directory(
     directory: Path, *, disk: ReadableDisk | None = None, keep: bool = True
 ) -> Stored:
-    """Read a data directory of either kind as a start would, without changing it.
+    """Read a segment or SQLite data directory as startup would, without modifying it.
 
     Args:
-        directory: Of a node that is stopped, dead, or runs.
-        disk: Where; the file system of this machine by default.
-        keep: Whether to keep the records in memory. If not, the snapshots are not read either, only
-            their headers: for somebody who reads all of them anyway.
+        directory: The data directory. Its node may be stopped, crashed or running.
+        disk: The file system. Defaults to the local one.
+        keep: Whether to keep the records in memory. If False, only the headers of snapshots are
+            verified, which suits a caller that reads the snapshots itself.
 
     Raises:
-        WrongIdentity: It is no data directory.
-        DataDamaged: Its identity is damaged, or its database cannot be read at all.
-        StorageError: Another version of this program wrote it.
+        WrongIdentity: The path is not a data directory.
+        DataDamaged: The identity file is corrupt, or the database is unreadable.
+        StorageError: The data is in the format of another version.
     """
     disk = RealDisk() if disk is None else disk
     identity = read_identity(disk, directory)
@@ -89,12 +89,12 @@ def read_directory(
 def read_snapshot_file(
     directory: Path, name: SnapshotName, *, disk: ReadableDisk | None = None
 ) -> Iterator[bytes]:
-    """Yield the bytes of a snapshot in a data directory, verified from end to end, read only.
+    """Yield the contents of a snapshot in a data directory, verifying all of it.
 
     Raises:
-        SnapshotSpoilt: Something is not what was written.
-        DataDamaged: The identity of the node is, without which no snapshot can be checked.
-        LookupError: It is not there.
+        SnapshotSpoilt: The snapshot is corrupt.
+        DataDamaged: The identity file, which is needed to verify a snapshot, is corrupt.
+        LookupError: The snapshot does not exist.
     """
     disk = RealDisk() if disk is None else disk
     owner = owner_digest(read_identity(disk, directory))
@@ -105,7 +105,7 @@ def read_snapshot_file(
 
 
 def snapshot_names(disk: ReadableDisk, directory: Path) -> list[SnapshotName]:
-    """Return which snapshots have a file in a directory, the oldest first, sound or not."""
+    """Return the names of all snapshots in a directory, oldest first, including corrupt ones."""
     found = map(snapshot_name, disk.names(directory))
     return sorted(name for name in found if name is not None)
 
@@ -115,12 +115,12 @@ def _while_files_go(read: Callable[[], _T]) -> _T:
         try:
             return read()
         except FileNotFoundError:
-            continue  # a running node has removed it, and says so in what is read next
+            continue  # a running node compacted the file away; the next read will reflect that
     return read()
 
 
 def _read_segments(disk: ReadableDisk, directory: Path, identity: Identity, keep: bool) -> Stored:
-    # The snapshots first: what is compacted later than they were read only makes them too old.
+    # Read the snapshots first. A compaction after this point can only make them too old.
     owner = owner_digest(identity)
     found_snapshots = find_snapshots(disk, directory, owner, verify=keep)
     snapshots = tuple(each.name for each in found_snapshots.sound)
@@ -165,10 +165,10 @@ def _loaded(
 def _read_sqlite(disk: ReadableDisk, directory: Path, identity: Identity, keep: bool) -> Stored:
     from paxos.storage.sqlite import SqliteStorage
 
-    # SQLite changes files even when it only reads: give it copies.
+    # SQLite modifies its files even when only reading, so work on copies.
     with tempfile.TemporaryDirectory() as copies:
         size = 0
-        # One that is gone a moment later was deleted by a node that has ended: read anew.
+        # If the node exits and deletes a file before it is copied, the caller retries.
         names = [name for name in (DATABASE_NAME, LOG_NAME) if (directory / name).exists()]
         for name in names:
             shutil.copyfile(directory / name, Path(copies) / name)
@@ -178,7 +178,7 @@ def _read_sqlite(disk: ReadableDisk, directory: Path, identity: Identity, keep: 
             found = log.load()
             batches, snapshots = log.batches, log.snapshots
         except StorageError as error:
-            # Of the directory that was asked about; nobody knows the copies.
+            # Report the original path instead of the temporary copy.
             raise type(error)(str(error).replace(copies, str(directory))) from None
         finally:
             log.close()

@@ -1,22 +1,21 @@
-"""What a log still knows: the judgement over the bytes of its segments. Pure.
+"""Crash recovery for the segment log: validation of batches and detection of corruption.
 
-Owns the difference between a torn last batch, which is cut, and damage, which is told. It must
-never open a file: it asks for the contents of one segment at a time, so that a log of any length is
-read in the memory of one segment and its records. It guards the rule that a slot whose record is
-lost is *unknown*, never empty:
+Recovery distinguishes a torn last batch, which is discarded, from corruption, which is reported. It
+opens no files and requests one segment at a time, so it needs memory only for one segment and the
+records. Invariant: a slot whose record is lost is *unknown*, never empty.
 
-- The last sound header names the oldest segment kept. What is older is neither read nor judged, and
-  need not be there; any other segment that is missing is damage.
-- Every block is looked at, up to the end that the next segment names; past it, none.
-- A bad batch with a valid one after it is damage: its slots are unknown. The next header names
-  them; where more than one batch is lost it cannot, and every slot up to its highest is unknown.
-- A bad last batch is torn only if its header sector is all zero, or its header is valid and a
-  sector marked as not zero is all zero: that is what a write leaves that was cut short. No other
-  bad last batch can be explained so; it is damage that may hide a promise.
-- A run begins with the last batch of the one before, once more. If that is bad and the first of the
-  two is sound, nothing is lost.
-- A slot that is unknown is mended by what stands for it after the loss: a decided value, or one
-  that was accepted anew.
+- The last valid header names the oldest retained segment. Older segments are ignored and may be
+  absent. Any other missing segment is corruption.
+- Every block of a segment is checked, up to the end offset recorded in the next segment's header.
+- An invalid batch followed by a valid one is corruption, and its slots become unknown. The next
+  header records their range. If several batches are lost, every slot up to that header's highest
+  slot becomes unknown.
+- An invalid last batch is torn only if it looks like an interrupted write: either its header sector
+  is all zeros, or its header is valid and a sector marked as nonzero is all zeros. Any other
+  invalid last batch is corruption that may have destroyed a promise.
+- Each run of the process starts by rewriting the previous run's last batch. If that copy is invalid
+  but the original is valid, nothing is lost.
+- An unknown slot is restored by a later record for it, either decided or accepted again.
 """
 
 from __future__ import annotations
@@ -47,14 +46,14 @@ from paxos.storage.segment_format import (
 
 
 class Segment(NamedTuple):
-    """A segment file, before all of it is read.
+    """A segment file whose contents are read on demand.
 
     Attributes:
-        name: The file's.
-        number: From its name.
-        size: The file's bytes.
-        head: Its first block, or what there is of it.
-        read: Returns all of it.
+        name: The file name.
+        number: The segment number, parsed from the name.
+        size: The file size in bytes.
+        head: The first block, or less if the file is shorter.
+        read: Returns the whole file.
     """
 
     name: str
@@ -65,7 +64,7 @@ class Segment(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """A sound batch, and where it stands. ``body`` looks into the bytes of the whole segment."""
+    """A valid batch and its location. ``body`` is a view into the segment's bytes."""
 
     segment: str
     number: int
@@ -75,15 +74,15 @@ class Batch(NamedTuple):
 
 
 class Bad(NamedTuple):
-    """A place where a batch should stand and none does.
+    """A location where a valid batch was expected but not found.
 
     Attributes:
-        segment: The file's name.
-        offset: Where in it.
-        what: What is wrong there.
-        header: The batch's header, if that much is sound.
-        torn: Whether a write that was cut short explains it.
-        blocks: From here to where something sound stands, or 0 if nobody knows.
+        segment: The file name.
+        offset: The offset in the file.
+        what: A description of the problem.
+        header: The batch header, if it is valid.
+        torn: Whether an interrupted write explains the problem.
+        blocks: The number of blocks up to the next valid data, or 0 if unknown.
     """
 
     segment: str
@@ -99,17 +98,17 @@ class Bad(NamedTuple):
 
 @dataclass(slots=True)
 class SegmentVerdict:
-    """What one segment amounts to.
+    """The result of scanning one segment.
 
     Attributes:
-        name: The file's.
-        number: From its name.
-        bytes: The file's.
-        batches: How many are sound.
-        first_sequence: Of the first sound one, or 0.
-        last_sequence: Of the last sound one, or 0.
-        highest: Neither in it nor in any segment before it stands a slot above this one.
-        peers: Of whose logs something is said in it.
+        name: The file name.
+        number: The segment number, parsed from the name.
+        bytes: The file size.
+        batches: The number of valid batches.
+        first_sequence: The sequence number of the first valid batch, or 0.
+        last_sequence: The sequence number of the last valid batch, or 0.
+        highest: An upper bound on the slots in this segment and all earlier ones.
+        peers: The peers that have a ``PeerLogRecord`` in this segment.
     """
 
     name: str
@@ -124,23 +123,23 @@ class SegmentVerdict:
 
 @dataclass(slots=True)
 class Verdict:
-    """What the bytes of a log amount to.
+    """The result of scanning a log.
 
     Attributes:
-        contents: The records, and what is in doubt.
-        segments: Each segment that is kept, in order.
-        left_over: Segments that are there and may be removed.
-        batches: How many batches are sound.
-        last: The last sound one, and where it stands last: that place may be damaged.
-        last_header: The header of the newest segment, if that is sound.
-        torn: One line per batch that was cut.
-        findings: One line per place that is damaged.
-        end_lost: The bad last batch was not torn: what it held, a promise too, is lost.
-        oldest_segment: What is older than this one may be gone.
-        compacted_through: What stood at or below may be gone, as the last header says.
-        complete_above: Of no slot above this one has anything been removed.
-        past: Where the batches stand; empty if something is damaged.
-        headers: Of the segments, by their numbers; likewise.
+        contents: The records and the lost slots.
+        segments: The retained segments, in order.
+        left_over: Compacted segments that still exist and can be deleted.
+        batches: The number of valid batches.
+        last: The last valid batch, at the location of its latest copy. That copy may be corrupt.
+        last_header: The header of the newest segment, if it is valid.
+        torn: One line per discarded torn batch.
+        findings: One line per corrupt location.
+        end_lost: Whether the last batch is corrupt rather than torn, so a promise may be lost.
+        oldest_segment: Segments before this one may have been deleted.
+        compacted_through: The compaction point recorded in the last header.
+        complete_above: No record of a slot above this one has been deleted.
+        past: The batch locations, for rollback detection. Empty if the log is corrupt.
+        headers: The segment headers by number. Empty if the log is corrupt.
     """
 
     contents: Contents
@@ -160,15 +159,15 @@ class Verdict:
 
 
 def judge(segments: Sequence[Segment], identity: Identity, *, keep: bool = True) -> Verdict:
-    """Look at every block of a log.
+    """Scan and validate every block of a log.
 
     Args:
-        segments: All of them, in the order of their numbers.
-        identity: Whose log it is.
+        segments: All segments, sorted by number.
+        identity: The log's owner.
         keep: Whether to keep the records in memory.
 
     Raises:
-        StorageError: Another version of this program wrote it.
+        StorageError: The log is in the format of another version.
     """
     verdict = Verdict(Contents(identity.node, keep=keep))
     headers, damaged = _headers(segments, owner_digest(identity))
@@ -217,10 +216,11 @@ def judge(segments: Sequence[Segment], identity: Identity, *, keep: bool = True)
 
 
 def place_of(header: SegmentHeader, first: int, older: Mapping[int, SegmentHeader]) -> Place:
-    """Return a segment as a place of batches, ``first`` the first of them.
+    """Return the ``Place`` of a segment whose first batch has sequence number ``first``.
 
-    A run begins with the last batch of the one before, so that may have stood in the segment before
-    as well; and before that, if it was the only one there too.
+    A run starts by rewriting the previous run's last batch, so the first batch may also have been
+    stored in the previous segment. If it was the only batch there, the same applies to the segment
+    before that.
     """
     also = {header.previous_id}
     before = header
@@ -236,11 +236,11 @@ def place_of(header: SegmentHeader, first: int, older: Mapping[int, SegmentHeade
 def _headers(
     segments: Sequence[Segment], owner: bytes
 ) -> tuple[list[SegmentHeader | None], set[str]]:
-    """Return each segment's header, and which files have a damaged one.
+    """Return each segment's header, and the names of the files whose header is corrupt.
 
-    In place of a damaged header stands what the next segment says of its own predecessor. For the
-    newest segment there is no next: its first batch says its id, and its size must be that of the
-    one before, or its end may have been cut off. Where it begins to follow is for others to see.
+    A corrupt header is reconstructed from the next segment's reference to it. The newest segment
+    has no successor, so its ID comes from its first batch. Its size must then equal the previous
+    segment's, or it may have been truncated. The caller checks that it continues the log.
     """
     headers: list[SegmentHeader | None] = []
     damaged: set[str] = set()
@@ -284,7 +284,7 @@ def _header_by_first_batch(segment: Segment, owner: bytes) -> SegmentHeader | No
 def _read_last_word(
     segments: Sequence[Segment], headers: Sequence[SegmentHeader | None], verdict: Verdict
 ) -> None:
-    """Find the last sound batch, and what its header says of the log as a whole."""
+    """Read the compaction point and oldest segment from the last valid batch header."""
     for index in range(len(segments) - 1, -1, -1):
         segment, header = segments[index], headers[index]
         if header is None:
@@ -304,21 +304,22 @@ def _follow(
     chain: _Chain, segment: Segment, header: SegmentHeader, end: int | None, is_last: bool
 ) -> None:
     if end is None and not is_last and segment.size <= BLOCK:
-        return  # the next one begins with all that stood here, and cannot say so
+        return  # the next segment repeats this one's only batch, but cannot record that
     for found in _scan(segment, header, end):
         if isinstance(found, Batch):
             chain.take(found)
         else:
-            # A segment gets its name only when its first batch is durable.
+            # The first batch cannot be torn: a segment is published only once it is durable.
             torn = found.torn and found.offset != BLOCK
             chain.miss(found._replace(torn=torn))
 
 
 def _repeats(segment: Segment, header: SegmentHeader | None, missing: int) -> bool:
-    """Whether a segment begins with all that one missing segment before it ever held.
+    """Return whether a segment starts with the only batch of a missing predecessor.
 
-    That one's name was not durable when its run ended: a failed sync of the directory, and later a
-    loss of power, can take it back after the next run has read it, and repeated its only batch.
+    This can happen if the predecessor's name was not durable when its run ended. After a failed
+    directory fsync, the next run reads the segment and rewrites its only batch. A later power loss
+    can then remove the name.
     """
     if header is None or segment.number != missing + 1 or missing == 1:
         return False
@@ -328,16 +329,16 @@ def _repeats(segment: Segment, header: SegmentHeader | None, missing: int) -> bo
 def _named_end(
     segment: Segment, header: SegmentHeader, following: SegmentHeader | None
 ) -> int | None:
-    """Return where the segment ends, if the next one is there to say so."""
+    """Return the segment's end offset as recorded by the next segment, if there is one."""
     if following is None or following.previous_number != segment.number:
         return None
     return following.previous_end if following.previous_id == header.id else None
 
 
 def _scan(segment: Segment, header: SegmentHeader, end: int | None) -> Iterator[Batch | Bad]:
-    """Yield what stands in a segment before its end: sound batches, and what is wrong."""
+    """Yield the valid batches and invalid locations of a segment, up to its end."""
     data = segment.read()
-    # Every segment began with a batch.
+    # Every segment has at least one batch.
     stop = max(_used(data), BLOCK + 1) if end is None else end
     view = memoryview(data)[:end]
     offset = BLOCK
@@ -363,7 +364,7 @@ def _scan(segment: Segment, header: SegmentHeader, end: int | None) -> Iterator[
 
 
 def _used(data: bytes) -> int:
-    """Return where the zeros begin that a segment ends with, or a little after that."""
+    """Return the offset where a segment's trailing zeros start, give or take one block."""
     end = len(data)
     while end and data.endswith(ZEROS[: min(end, BLOCK)], 0, end):
         end -= min(end, BLOCK)
@@ -378,7 +379,7 @@ def _batch_header(sector: bytes, segment_id: bytes, name: str, offset: int) -> B
 
 
 def _next_header(view: memoryview, start: int, segment_id: bytes, name: str) -> int | None:
-    """Return where the next sound header stands; None if there is none in what the file has."""
+    """Return the offset of the next valid batch header, or None if the file has no more."""
     for offset in range(start, len(view), BLOCK):
         sector = bytes(view[offset : offset + SECTOR])
         if _batch_header(sector, segment_id, name, offset) is not None:
@@ -387,31 +388,31 @@ def _next_header(view: memoryview, start: int, segment_id: bytes, name: str) -> 
 
 
 class _Chain:
-    """Follows the batches from the first on, and notes where the chain is broken."""
+    """Follows the chain of batch sequence numbers and checksums, and records every break."""
 
     def __init__(self, verdict: Verdict) -> None:
         self._verdict = verdict
-        # After the last sound header, whatever became of its body. None: nothing was found yet,
-        # and what stood before the oldest segment was removed.
+        # The sequence number after the last valid header, even if its body is invalid. None until
+        # the first header of a compacted log is found.
         self._next_sequence = 1 if verdict.oldest_segment == 1 else None
-        self._start_lost = False  # the segment is missing that should be the oldest
-        self._checksum = 0  # of that header
-        self._bad: list[Bad] = []  # since the last sound header, that one's body included
-        self._unsure: list[SegmentVerdict] = []  # whose highest slot the next header tells
-        self._least = SLOT_UNBOUNDED  # compacted through, when the oldest segment was named
+        self._start_lost = False  # whether the oldest retained segment is missing
+        self._checksum = 0  # of the last valid header
+        self._bad: list[Bad] = []  # problems since the last valid header, including its body
+        self._unsure: list[SegmentVerdict] = []  # their highest slot comes from the next header
+        self._least = SLOT_UNBOUNDED  # compaction point when the oldest segment was set
 
     def enter(self, segment: Segment) -> None:
-        """What comes next stands in this segment."""
+        """Start processing the next segment."""
         of = SegmentVerdict(segment.name, segment.number, segment.size)
         self._verdict.segments.append(of)
         self._unsure.append(of)
 
     def lose_start(self) -> None:
-        """A segment is missing."""
+        """Note that a segment is missing."""
         self._start_lost = True
 
     def continues(self, segment: Segment, header: SegmentHeader) -> bool:
-        """Whether a segment begins where what was found so far ends."""
+        """Return whether a segment's first batch continues the chain."""
         first = next(_scan(segment, header, None))
         if not isinstance(first, Batch):
             return False
@@ -422,7 +423,7 @@ class _Chain:
         return follows or self._again(first.header, first.offset)
 
     def _again(self, mine: BatchHeader, offset: int) -> bool:
-        """Whether a run begins here with the batch that was the last one before."""
+        """Return whether this batch is a new run's copy of the previous batch."""
         last = self._verdict.last
         if last is None or offset != BLOCK:
             return False
@@ -435,7 +436,7 @@ class _Chain:
         )
 
     def take(self, batch: Batch) -> None:
-        """A sound batch stands next."""
+        """Process the next valid batch."""
         verdict = self._verdict
         if self._again(batch.header, batch.offset):
             self._take_again(batch)
@@ -456,7 +457,8 @@ class _Chain:
         of.last_sequence = batch.header.sequence
 
     def _take_again(self, batch: Batch) -> None:
-        # The end of the segment before, which nobody names any more, was where it stood first.
+        # Earlier problems are irrelevant: they are in the abandoned tail of the previous segment,
+        # where the original of this batch was stored.
         self._bad.clear()
         self._next_sequence = batch.header.sequence + 1
         self._checksum = batch.header.checksum
@@ -465,7 +467,7 @@ class _Chain:
         of.first_sequence = of.last_sequence = batch.header.sequence
 
     def miss(self, bad: Bad) -> None:
-        """Something else stands where a batch should."""
+        """Process a location where a valid batch was expected."""
         last, of = self._verdict.last, self._verdict.segments[-1]
         if last is not None and bad.header is not None and self._again(bad.header, bad.offset):
             self._verdict.findings.append(str(bad))
@@ -479,7 +481,7 @@ class _Chain:
             self._unsure.append(of)
 
     def finish(self) -> None:
-        """There is nothing more. Tell a torn end from a damaged one."""
+        """Finish the scan, and classify an invalid end of the log as torn or corrupt."""
         bad, verdict = self._bad, self._verdict
         if len(bad) == 1 and bad[0].torn:
             verdict.torn.append(f"{bad[0]}: never finished, and cut")
@@ -487,17 +489,17 @@ class _Chain:
             verdict.findings += map(str, bad)
             verdict.end_lost = True
             header = bad[-1].header
-            # No slot above this one can have been lost with it.
+            # The lost batch cannot contain a slot above its header's highest slot.
             verdict.contents.lose(1, SLOT_UNBOUNDED if header is None else header.highest)
         elif verdict.last is not None and verdict.last.number != verdict.segments[-1].number:
-            # What it began with is not what the log ended with, and that was told.
+            # The newest segment does not continue the log. That finding is already recorded.
             verdict.end_lost = True
             verdict.contents.lose(1, SLOT_UNBOUNDED)
         if verdict.oldest_segment > 1:
             verdict.complete_above = min(self._least, verdict.compacted_through)
 
     def _header_found(self, header: BatchHeader, segment: str, offset: int) -> bool:
-        """Judge what is missing before a sound header; whether the header is to be believed."""
+        """Record any gap before a valid header. Return False if the header must be ignored."""
         verdict = self._verdict
         place = f"{segment}: offset {offset}"
         if self._next_sequence is None:
@@ -522,7 +524,7 @@ class _Chain:
         return True
 
     def _begin(self, header: BatchHeader) -> None:
-        """The first sound header behind what was removed: nobody knows how many came before."""
+        """Process the first valid header of a compacted log, whose sequence number is arbitrary."""
         self._verdict.contents.restate(header)
         bad = self._bad
         if len(bad) == 1 and bad[0].blocks == 1 and not self._start_lost:

@@ -1,8 +1,8 @@
-"""Where each batch of a log stands, so that a log can be told from an older copy of itself.
+"""Detection of a data directory that was rolled back to an older copy.
 
-Owns one question: was this batch, which the log once held durably, lost? Batches are numbered, and
-each stands in a place with a random id. A copy that is put back goes on with the same numbers, in
-another place. It must never know a file, or a peer: whoever asks was told by one.
+Each batch has a sequence number and the random ID of the location it was written to. A restored
+copy reuses sequence numbers under a new ID. If a peer remembers a pair that this log does not
+contain, the log has lost durable writes.
 """
 
 from __future__ import annotations
@@ -14,37 +14,37 @@ from paxos.core.messages import NO_LOG_END, LogEnd
 from paxos.storage.base import DataDamaged
 
 PLACES_MAX = 10_000
-"""Places that are known: those of 160 GB of segments."""
+"""Maximum number of locations remembered. This covers 160 GB of default-size segments."""
 
 
 class WentBack(DataDamaged):
-    """The log lacks what it once held durably: it is an older copy, or its disk lost writes."""
+    """The log lacks data that was once durable: it is an older copy, or the disk lost writes."""
 
 
 @runtime_checkable
 class DetectsRollback(Protocol):
-    """A storage that can tell an older copy of itself. One that cannot is served as well."""
+    """An optional interface for storage back ends that can detect a rollback."""
 
     @property
     def log_end(self) -> LogEnd:
-        """The last durable batch. Asked while no sync is under way."""
+        """The last durable batch. Read only while no sync is in flight."""
 
     def lacks(self, end: LogEnd) -> bool:
-        """Whether a batch that this very log once held durably is not in it.
+        """Return whether a batch that was once durable in this log is missing.
 
-        What had left the log when it was opened, or is damaged, says nothing. Safe to call at any
-        time, beside writes too.
+        Batches that were compacted before the log was opened, or that are corrupt, are not reported
+        as missing. Safe to call at any time, including concurrently with writes.
         """
 
 
 class Place(NamedTuple):
-    """What batches stand in, one after another, until the next place begins.
+    """A location that stores consecutive batches, up to the first batch of the next location.
 
     Attributes:
-        first: The number of the first batch in it.
-        id: Drawn at random when it was made.
-        also: Ids of earlier places that held the first batch too: a run may begin by repeating it.
-            None if nobody can say any more.
+        first: The sequence number of its first batch.
+        id: A random ID, generated when the location was created.
+        also: IDs of earlier locations that also stored the first batch, since a run may start by
+            rewriting it. None if they can no longer be determined.
     """
 
     first: int
@@ -53,9 +53,9 @@ class Place(NamedTuple):
 
 
 class Past:
-    """The places of a log, the oldest first. The last one is being written.
+    """The locations of a log's batches, oldest first. The last one is being written.
 
-    One thread may change it while others ask.
+    One thread may modify it while others read it.
     """
 
     __slots__ = ("places",)
@@ -64,10 +64,10 @@ class Past:
         self.places = tuple(places)
 
     def enter(self, place: Place) -> None:
-        """Batches stand in this place from now on.
+        """Record that new batches are written to this location.
 
-        Places whose batches have left the log stay known for as long as a run lasts: a copy that
-        has written much since it was put back is told from the original all the same.
+        Compacted locations are remembered until the process exits, so a restored copy is detected
+        even after it has written many new batches.
         """
         older = [each for each in self.places if each.first < place.first]
         self.places = (*older[1 - PLACES_MAX :], place)
@@ -89,7 +89,7 @@ class Past:
 
 def _place_of(places: tuple[Place, ...], batch: int) -> Place | None:
     if places and places[-1].first <= batch:
-        return places[-1]  # asked with every write
+        return places[-1]  # fast path: called for every write
     return next((place for place in reversed(places) if place.first <= batch), None)
 
 

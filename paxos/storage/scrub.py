@@ -1,9 +1,9 @@
-"""Reading and verifying all that a node keeps, before somebody needs it.
+"""Scrubbing: verification of every checksum in a data directory, to find corruption early.
 
-Owns no judgement: what recovery would call damage is damage here, and nothing else is. It may run
-beside the node, in bounded memory, at the pace that its caller sets; what a write in flight looks
-like is read again before it is called bad. On Linux it asks for what the disk holds, not for what
-the kernel remembers of it.
+A scrub applies the same validation as recovery. It uses bounded memory and can run while the node
+is running, at a rate that the caller controls. A write in flight can look like corruption, so a
+directory in use is read again before corruption is reported. On Linux, files are evicted from the
+page cache first so that reads come from the disk.
 """
 
 from __future__ import annotations
@@ -23,28 +23,28 @@ from paxos.storage.segment_format import owner_digest
 from paxos.storage.snapshots import SnapshotSpoilt, read_pieces
 
 READ_AGAIN = 3
-"""So often a directory in use is read before what looks bad is called so."""
+"""How many times a directory in use is read before corruption is reported."""
 
 Progress = Callable[[int, int], None]
-"""Called with the bytes read so far, and those there are to read. May sleep, to set the pace."""
+"""A callback that receives the bytes read so far and the total. It may sleep to limit the rate."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubReport:
-    """What was read, and what is wrong with it.
+    """The result of a scrub.
 
     Attributes:
-        identity: Whose it is.
+        identity: The directory's owner.
         storage: ``segments`` or ``sqlite``.
-        files: How many were read.
-        bytes_read: Of them.
-        batches: Sound batches in the log.
-        snapshots: The sound snapshots, the oldest first, each read from end to end.
-        spoilt: The others that have a file.
-        compacted_through: Up to here, records may have left the log.
-        damage: What is lost, slots and promises too, or None.
-        torn: One line per last batch that was never finished. It is no damage.
-        in_use_by: A living process that says it uses the directory.
+        files: The number of files read.
+        bytes_read: The number of bytes read.
+        batches: The number of valid batches in the log.
+        snapshots: The intact snapshots, oldest first. Each was fully verified.
+        spoilt: The corrupt snapshots.
+        compacted_through: Records at or below this slot may have been discarded.
+        damage: The lost data, including slots and promises, or None.
+        torn: One line per incomplete last batch. A torn batch is not corruption.
+        in_use_by: The ID of the live process named in the lock file, if any.
     """
 
     identity: Identity
@@ -61,12 +61,12 @@ class ScrubReport:
 
     @property
     def sound(self) -> bool:
-        """Whether nothing that was durable is lost."""
+        """Whether all durable data is intact."""
         return self.damage is None
 
     @property
     def findings(self) -> tuple[str, ...]:
-        """One line per place that is damaged."""
+        """One line per corrupt location."""
         return () if self.damage is None else self.damage.findings
 
     def __bool__(self) -> bool:
@@ -77,17 +77,17 @@ class ScrubReport:
 def scrub(
     directory: Path, *, disk: ReadableDisk | None = None, progress: Progress | None = None
 ) -> ScrubReport:
-    """Read and verify everything in a data directory, also while its node runs on it.
+    """Read and verify a whole data directory. Its node may be running.
 
     Args:
-        directory: Of either kind of storage.
-        disk: Where; the file system of this machine by default.
-        progress: Is told how far it got, after a segment or a piece of a snapshot.
+        directory: A segment or SQLite data directory.
+        disk: The file system. Defaults to the local one.
+        progress: Called after each segment and each chunk of a snapshot.
 
     Raises:
-        WrongIdentity: It is no data directory.
-        DataDamaged: Its identity is damaged, or its database cannot be read at all.
-        StorageError: Another version of this program wrote it.
+        WrongIdentity: The path is not a data directory.
+        DataDamaged: The identity file is corrupt, or the database is unreadable.
+        StorageError: The data is in the format of another version.
     """
     disk = RealDisk() if disk is None else disk
     report = _scrub_once(disk, directory, progress)
@@ -113,7 +113,7 @@ def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) 
             findings.append(str(error))
             spoilt.append(name)
         except FileNotFoundError:
-            continue  # the node has replaced it meanwhile
+            continue  # the node has since replaced this snapshot
         else:
             sound.append(name)
     damage = stored.loaded.damage
@@ -139,7 +139,7 @@ def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) 
 
 
 class _WatchedDisk:
-    """Reads from the medium, and counts."""
+    """A disk wrapper that bypasses the page cache and reports progress."""
 
     def __init__(self, below: ReadableDisk, directory: Path, progress: Progress | None) -> None:
         self._below = below
@@ -149,23 +149,23 @@ class _WatchedDisk:
         self.files: set[Path] = set()
 
     def names(self, directory: Path) -> list[str]:
-        """See the port."""
+        """See ``ReadableDisk``."""
         return self._below.names(directory)
 
     def size(self, path: Path) -> int:
-        """See the port."""
+        """See ``ReadableDisk``."""
         return self._below.size(path)
 
     def holder(self, directory: Path) -> int | None:
-        """See the port."""
+        """See ``ReadableDisk``."""
         return self._below.holder(directory)
 
     def uncache(self, path: Path) -> None:
-        """See the port."""
+        """See ``ReadableDisk``."""
         self._below.uncache(path)
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
-        """See the port."""
+        """See ``ReadableDisk``."""
         if path not in self.files:
             self._below.uncache(path)
             self.files.add(path)
@@ -174,7 +174,7 @@ class _WatchedDisk:
         return data
 
     def count(self, read: int) -> None:
-        """Note bytes that were read."""
+        """Add to the count of bytes read, and report progress."""
         self.bytes_read += read
         if self._progress is not None:
             self._progress(self.bytes_read, max(self._total, self.bytes_read))
@@ -183,7 +183,7 @@ class _WatchedDisk:
 def _total_bytes(disk: ReadableDisk, directory: Path) -> int:
     total = 0
     for name in disk.names(directory):
-        # A running node renames and removes files between the listing and the look.
+        # A running node may rename or delete a file after it was listed.
         with suppress(FileNotFoundError):
             total += disk.size(directory / name)
     return total

@@ -1,8 +1,9 @@
-"""One segment file while it is written: zeros first, then a header, then batch after batch.
+"""Listing, preallocation and durable writing of segment files.
 
-Owns the single write. It must never know what a batch holds. It guards two rules: a file gets its
-final name only when what it holds is durable, and a write that came up short is completed and
-synced, or leaves no sector half old and half new.
+A segment is filled with zeros, then receives a header and a sequence of batches. Invariants:
+
+- A file gets its final name only after its contents are durable.
+- A short write is completed and synced. If that fails, the partially written sector is zeroed.
 """
 
 from __future__ import annotations
@@ -31,10 +32,10 @@ def segment_name(number: int) -> str:
 
 
 def find_segments(disk: ReadableDisk, directory: Path) -> list[Segment]:
-    """Return all segments of a log, in the order of their numbers, of each its first block.
+    """Return all segments of a log, sorted by number, with the first block of each.
 
-    A node may be running on it. The size of a segment changes when another follows: so the names
-    are looked at again, and all of it is done again while they change.
+    A running node changes a segment's size when it starts the next one. The listing is therefore
+    repeated until the set of names is stable.
     """
     names = _segment_names(disk, directory)
     for _ in range(_LISTINGS_MAX):
@@ -60,19 +61,19 @@ def _segment_names(disk: ReadableDisk, directory: Path) -> list[tuple[str, int]]
 
 
 class SegmentFile:
-    """A segment that this process made. ``OSError`` passes through.
+    """A segment file created by this process. Methods propagate ``OSError``.
 
     Attributes:
-        number: Its place among the segments.
-        id: Drawn at random; every batch in it repeats it.
-        size: Bytes that were zero-written.
-        is_named: Whether it counts: it has its name, durably or not.
+        number: The segment number.
+        id: A random ID that every batch in the segment repeats.
+        size: The preallocated size in bytes.
+        is_named: Whether the file has its final name, which may not be durable yet.
     """
 
     __slots__ = ("_beside", "_directory", "_disk", "_file", "id", "is_named", "number", "size")
 
     def __init__(self, disk: Disk, directory: Path, number: int, size: int) -> None:
-        """Zero-write a new file under a temporary name. On failure nothing of it is left."""
+        """Create a zero-filled file under a temporary name. On failure, delete it."""
         self.number = number
         self.id = disk.random_bytes(ID_BYTES)
         self.size = size
@@ -82,7 +83,7 @@ class SegmentFile:
         self.is_named = False
         try:
             self._file = disk.create(self._beside)
-        except FileExistsError:  # one that could not be removed when there was no room
+        except FileExistsError:  # left over from a failed deletion while the disk was full
             disk.remove(self._beside)
             self._file = disk.create(self._beside)
         try:
@@ -93,14 +94,14 @@ class SegmentFile:
             raise
 
     def _fill(self) -> None:
-        # In pieces, so that a batch that is synced meanwhile does not wait behind all of it.
+        # Write in chunks, so that a concurrent batch sync does not wait for the whole file.
         offset = 0
         while offset < self.size:
             piece = _ZERO_PIECE[: self.size - offset]
             offset += self._file.write((piece,), offset)
 
     def publish(self) -> None:
-        """Give the file its name, durably. What was put into it so far must be durable."""
+        """Durably rename the file to its final name. Its contents must already be durable."""
         self._disk.rename(self._beside, self._directory / segment_name(self.number))
         self.is_named = True
         self._disk.sync_directory(self._directory)
@@ -116,12 +117,12 @@ class SegmentFile:
         self._file.close()
 
     def discard(self) -> None:
-        """Delete a file that has no name yet."""
+        """Delete a file that has not been published."""
         self._file.close()
         try:
             self._disk.remove(self._beside)
         except OSError:
-            pass  # it holds nothing that counts, whether it is there or not
+            pass  # harmless: a temporary file is ignored and deleted at startup
 
     def _complete(self, data: bytes, offset: int, written: int) -> None:
         try:
@@ -136,9 +137,9 @@ class SegmentFile:
             raise
 
     def _blank(self, end: int) -> None:
-        """Overwrite with zeros the sector in which a write ended that goes no further."""
+        """Zero the sector in which a failed write ended."""
         if end % SECTOR:
             try:
                 self._file.write_durably((_ZERO_SECTOR,), end - end % SECTOR)
             except OSError:
-                pass  # the write before it failed, and that is what will be told
+                pass  # the caller reports the original write error

@@ -1,24 +1,24 @@
-"""The formats of a segment file: its header, and the header of a batch. Pure functions over bytes.
+"""The on-disk format of segment and batch headers, as pure functions over bytes.
 
-Owns every offset on disk. It must never know a file or a record. A segment is a 4 KiB block with
-its header, then batches, each on a fresh block: a header of one 512-byte sector, then the body.
-A sector is what a disk writes whole or not at all, so a header is there or it is not.
+A segment starts with a 4 KiB block that holds its header. Each batch starts on a block boundary and
+has a one-sector (512-byte) header followed by the body. Disks write a sector atomically, so a
+header is never torn. The fields are::
 
-    segment header   magic, checksum, format, number, random id, size, the previous segment's
-                     number, random id and end, and a digest of the identity that owns the log
-    batch header     magic, checksum, format, flags, body length, the segment's random id, sequence
+    segment header   magic, checksum, format, number, random ID, size, the previous segment's
+                     number, random ID and end, and a digest of the identity that owns the log
+    batch header     magic, checksum, format, flags, body length, the segment's random ID, sequence
                      number, the body's checksum, the previous batch's checksum, the lowest and
                      highest slot of the previous batch, the highest slot ever, the promised ballot,
                      the last issued round, compacted_through, the oldest segment kept, and one bit
                      per sector of the body that is not all zero
 
-A header's checksum covers the rest of its sector, the body's checksum too: it is the one that the
-next batch repeats as a field. The random id tells a batch of this segment from bytes that only look
-like one. Integers are big-endian; bit i of the bitmap is bit i % 8 of byte i // 8.
+A header's checksum covers the rest of its sector, including the body's checksum. The next batch
+repeats it, forming a chain. The random ID distinguishes this segment's batches from bytes that only
+look like one. Integers are big-endian; bit i of the bitmap is bit i % 8 of byte i // 8.
 
-Both are of format 1, but for batches of a log that has been compacted: those are of format 2, whose
-bytes mean the same. A program that knows nothing of compaction would take what is gone for damage,
-and begins each run by writing: it must refuse first.
+Headers use format 1, except that the batches of a compacted log use format 2, with the same layout.
+A version without compaction would mistake the deleted segments for corruption and then write to the
+log. The new format number makes it refuse to start instead.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from paxos.storage.base import Identity
 
 FORMAT = 1
 FORMAT_COMPACTED = 2
-"""Of a batch that says of something that it may be gone."""
+"""The format of a batch whose header records a compaction."""
 
 SECTOR = 512
 BLOCK = 4096
@@ -43,10 +43,10 @@ ID_BYTES = 16
 
 BITMAP_BYTES = 400
 BODY_BYTES_MAX = BITMAP_BYTES * 8 * SECTOR
-"""What one batch can hold: the bitmap must fit the header's sector. 1.6 MB."""
+"""Maximum body size of a batch (1.6 MB), set by the bitmap that must fit in the header."""
 
 CONTINUES = 1
-"""Flag: the body goes on with the record that the previous batch began, and holds no other."""
+"""Flag: the body contains only the continuation of the previous batch's record."""
 
 ZEROS = bytes(BLOCK)
 _ZERO_SECTOR = bytes(SECTOR)
@@ -57,14 +57,14 @@ _CHECKSUM = struct.Struct(">I")
 _SEGMENT = struct.Struct(">HQ16sQQ16sQ16s")
 _BATCH = struct.Struct(">HHI16sQIIQQQQQQQQ400s")
 PREFIX = len(_BATCH_MAGIC) + _CHECKSUM.size
-"""Where the fields of a header begin."""
+"""The offset of a header's fields, after the magic and the checksum."""
 
 _FORMAT = struct.Struct(">H")
 _BATCH_FORMATS = (FORMAT, FORMAT_COMPACTED)
 
 
 class FormatUnknown(ValueError):
-    """A sound header of a format that this program does not read."""
+    """A header is valid, but this version does not support its format."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,13 +72,13 @@ class SegmentHeader:
     """The first sector of a segment.
 
     Attributes:
-        number: From 1, without gaps.
-        id: Drawn at random when the segment was reserved.
-        size: Bytes that were zero-written.
-        previous_number: The segment before this one, or 0.
-        previous_id: Its random id.
-        previous_end: Where it ends. Nothing at or past this offset is read or judged.
-        owner: Digest of the identity whose log this is.
+        number: The segment number. Numbers start at 1 and have no gaps.
+        id: A random ID, generated when the segment was reserved.
+        size: The preallocated size in bytes.
+        previous_number: The number of the previous segment, or 0.
+        previous_id: The previous segment's ID.
+        previous_end: The previous segment's end offset. Data at or after it is ignored.
+        owner: The digest of the identity that owns the log.
     """
 
     number: int
@@ -91,7 +91,7 @@ class SegmentHeader:
 
 
 class BatchHeader(NamedTuple):
-    """The first sector of a batch. ``checksum`` is the header's own, over all other fields."""
+    """The first sector of a batch. ``checksum`` covers all other fields of the header."""
 
     checksum: int
     flags: int
@@ -115,42 +115,42 @@ class BatchHeader(NamedTuple):
         return batch_span(self.length)
 
     def matches(self, body: bytes | memoryview) -> bool:
-        """Whether ``body`` is what this header was written for."""
+        """Return whether ``body`` has the length and checksum recorded in this header."""
         return len(body) == self.length and zlib.crc32(body) == self.body_checksum
 
 
 def owner_digest(identity: Identity) -> bytes:
-    """Return the digest of an identity as segment headers repeat it."""
+    """Return the digest of an identity, as stored in segment and snapshot headers."""
     text = f"{identity.cluster}/{identity.node}/{identity.incarnation}".encode("ascii")
     return hashlib.blake2b(text, digest_size=ID_BYTES).digest()
 
 
 def batch_span(length: int) -> int:
-    """Return the bytes that a batch with a body of ``length`` takes, in whole blocks."""
+    """Return the on-disk size of a batch with a ``length``-byte body, in bytes, with padding."""
     return -(-(SECTOR + length) // BLOCK) * BLOCK
 
 
 def seal(magic: bytes, fields: bytes) -> bytes:
-    """Return a block that begins with a header of one sector: ``fields`` under a checksum.
+    """Return a block that starts with a checksummed one-sector header.
 
     Args:
-        magic: Four bytes that tell what it is the header of.
-        fields: Begin with the number of the format.
+        magic: Four bytes that identify the type of header.
+        fields: The header fields, starting with the format number.
     """
     fields = fields.ljust(SECTOR - PREFIX, b"\0")
     return (magic + _CHECKSUM.pack(zlib.crc32(fields)) + fields).ljust(BLOCK, b"\0")
 
 
 def unseal(magic: bytes, formats: tuple[int, ...], block: bytes) -> int | None:
-    """Return the checksum of a header's sector, or None unless it is sound.
+    """Validate a header sector and return its checksum, or None if it is invalid.
 
     Args:
-        magic: What it begins with.
-        formats: Those that can be read.
-        block: What was read; only its first sector matters.
+        magic: The expected first four bytes.
+        formats: The supported format numbers.
+        block: The bytes read. Only the first sector is used.
 
     Raises:
-        FormatUnknown: It is, and another version wrote it.
+        FormatUnknown: The header is valid, but its format is unsupported.
     """
     sector = block[:SECTOR]
     if len(sector) != SECTOR or not sector.startswith(magic):
@@ -184,10 +184,10 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
 
 
 def decode_segment_header(data: bytes) -> SegmentHeader | None:
-    """Read the header of a segment file; None if it is damaged.
+    """Decode a segment header. Return None if it is corrupt.
 
     Raises:
-        FormatUnknown: Another version wrote it.
+        FormatUnknown: The header's format is unsupported.
     """
     if unseal(_SEGMENT_MAGIC, (FORMAT,), data) is None:
         return None
@@ -232,10 +232,10 @@ def encode_batch_header(
 
 
 def decode_batch_header(sector: bytes, segment_id: bytes) -> BatchHeader | None:
-    """Read the header of a batch of one segment; None if there is none.
+    """Decode a batch header. Return None if it is invalid or belongs to another segment.
 
     Raises:
-        FormatUnknown: Another version wrote it.
+        FormatUnknown: The header's format is unsupported.
     """
     checksum = unseal(_BATCH_MAGIC, _BATCH_FORMATS, sector)
     if checksum is None:
@@ -248,10 +248,10 @@ def decode_batch_header(sector: bytes, segment_id: bytes) -> BatchHeader | None:
 
 
 def batch_segment_id(sector: bytes) -> bytes | None:
-    """Return the id of the segment that a batch says it stands in; None if there is no header.
+    """Return the segment ID in a batch header, or None if the header is invalid.
 
     Raises:
-        FormatUnknown: Another version wrote it.
+        FormatUnknown: The header's format is unsupported.
     """
     if unseal(_BATCH_MAGIC, _BATCH_FORMATS, sector) is None:
         return None
@@ -262,8 +262,8 @@ def nonzero_sectors(body: bytes) -> bytes:
     """Return the bitmap of the sectors of ``body`` that are not all zero."""
     sectors = -(-len(body) // SECTOR)
     bits = (1 << sectors) - 1
-    # Records hardly ever hold a whole sector of zeros: look for that first, then at the last one,
-    # which is shorter.
+    # Records rarely contain a whole sector of zeros, so test for that before checking each sector.
+    # The last sector may be shorter and needs a separate test.
     if sectors and (_ZERO_SECTOR in body or not any(body[(sectors - 1) * SECTOR :])):
         for index in range(sectors):
             if is_zero(body[index * SECTOR : (index + 1) * SECTOR]):
@@ -272,7 +272,7 @@ def nonzero_sectors(body: bytes) -> bytes:
 
 
 def lost_sectors(header: BatchHeader, stored: bytes) -> list[int]:
-    """Return which sectors of a stored body are all zero although the header says they are not."""
+    """Return the sectors of a stored body that are all zeros but are marked as nonzero."""
     bits = int.from_bytes(header.bitmap, "little")
     return [
         index

@@ -1,28 +1,27 @@
-"""The default log: segment files, zero-written ahead, one durable write per batch.
+"""The default write-ahead log (WAL): preallocated segment files with group commit.
 
-Owns the files of a data directory and the order in which they change. It must never know trio, or
-what a record asks of the protocol. It guards the law of the port: when ``sync`` returns, everything
-before it survives SIGKILL and loss of power.
+Each batch of records takes one durable write. When ``sync`` returns, every record appended before
+it survives SIGKILL and power loss.
 
-Why it is shaped so:
+Design:
 
-- A segment is a new file, written full of zeros and synced under a temporary name before it is
-  used, and never used again. So a sync is one system call that changes no metadata, a full disk is
-  seen before a write, and a sector that never arrived reads as zeros.
-- Each start begins a new segment, with the last batch that was found, again. So what a killed
-  process left in the page cache only is durable before this process says anything, without asking
-  for a second sync of pages whose first may have failed.
-- A segment gets its name only when its header and first batch are durable, and the batch counts
-  only when the name is.
-- A segment is removed, the oldest first, only once a durable batch in a later one says that it may
-  be gone. Each batch repeats the highest promise and the last issued round, so they stay. What is
-  known of the logs of peers stays where it is, until it was written again.
-- A write that finds no room (some file systems put what is overwritten elsewhere) is not fatal, and
-  not tried again: once there is room its batch goes to a new segment, which says that this one ends
-  before it. So it does not matter what the write has left there, nor whether a second sync of it
-  would tell the truth. A restart before that cuts it, or finds it whole: a batch like any whose
-  process died before it answered. It stands behind all that was durable, and nothing that was said
-  depends on it.
+- Each segment is a new file that is filled with zeros and synced under a temporary name. Segments
+  are never reused. As a result, a sync is one system call that changes no metadata, a full disk is
+  detected before a write, and an unwritten sector reads as zeros.
+- At startup, the last batch is rewritten to a new segment. Data that a killed process left only in
+  the page cache thus becomes durable before the node sends any message. This avoids retrying an
+  fsync that may have failed.
+- A segment gets its final name only after its header and first batch are durable. That batch is
+  complete only when the name is durable too.
+- Segments are deleted oldest first, and only after a durable batch in a later segment has recorded
+  the compaction. Every batch header repeats the highest promise and the last issued round, so they
+  survive. A segment that holds a peer's latest ``PeerLogRecord`` is kept until a newer one is
+  written.
+- On a copy-on-write file system, a write to preallocated space can fail because the disk is full.
+  This is not fatal, and the write is not retried in place. Once space is available, the batch goes
+  to a new segment whose header ends the old segment before the failed write. Any partial data there
+  is therefore ignored. If the node restarts first, recovery either discards the batch as torn or
+  finds it complete. Both are safe, because it is the last batch and no message depended on it.
 """
 
 from __future__ import annotations
@@ -88,28 +87,29 @@ __all__ = [
 ]
 
 SEGMENT_BYTES = 16 * 1024 * 1024
-"""Default size of a segment: zero-written within a few hundredths of a second, rarely full."""
+"""The default segment size: quick to preallocate, yet large enough that rollover is rare."""
 
 SEGMENT_BYTES_MIN = 4 * BLOCK
 
 SPARE_BYTES = 64 * 1024 * 1024
-"""Once a write has found no room in space that was reserved, less free space than this counts as
-full."""
+"""Free space that must remain once a write to preallocated space has hit a full disk."""
 
 _FIRST_SEGMENT_BYTES = 2 * BLOCK
-"""Size of the segment that ``create`` makes: it never holds more than batch 1."""
+"""The size of the segment that ``create`` writes. It holds only batch 1."""
 
 
 def create(directory: Path, identity: Identity, *, disk: Disk | None = None) -> None:
-    """Make a node's data directory: batch 1, then the identity. Once in the life of a node.
+    """Create a node's data directory by writing batch 1 and then the identity file.
+
+    Call this only once in a node's lifetime.
 
     Args:
-        directory: Is made if it does not exist; must be empty if it does.
-        identity: Whose it will be, for ever. Its incarnation is drawn by the caller, at random.
-        disk: Where; the file system of this machine by default.
+        directory: Created if it does not exist. Otherwise it must be empty.
+        identity: The permanent owner. The caller generates its incarnation at random.
+        disk: The file system. Defaults to the local one.
 
     Raises:
-        StorageError: The directory is not empty, or could not be made.
+        StorageError: The directory is not empty or could not be created.
     """
     disk = RealDisk() if disk is None else disk
     lock = start_directory(disk, directory)
@@ -130,19 +130,19 @@ def open_segments(
     segment_bytes: int = SEGMENT_BYTES,
     disk: Disk | None = None,
 ) -> SegmentStorage:
-    """Open a node's log and hold its directory. Call ``load`` next.
+    """Open a node's log and lock its directory. Call ``load`` next.
 
     Args:
-        directory: Made by ``create``.
-        expected: Whose log it must be, or None to take it as it is.
-        segment_bytes: Size of the segments that are made from now on.
-        disk: Where; the file system of this machine by default.
+        directory: A directory initialized by ``create``.
+        expected: The required identity, or None to accept any.
+        segment_bytes: The size of new segments.
+        disk: The file system. Defaults to the local one.
 
     Raises:
-        WrongIdentity: It belongs to another node, cluster or incarnation, or to nobody.
-        DirectoryInUse: Another process holds it.
-        DataDamaged: The identity file is damaged.
-        StorageError: This platform cannot keep a log safe.
+        WrongIdentity: The directory has no identity, or not the expected one.
+        DirectoryInUse: Another process has locked the directory.
+        DataDamaged: The identity file is corrupt.
+        StorageError: The platform is not supported.
     """
     if segment_bytes < SEGMENT_BYTES_MIN or segment_bytes % BLOCK:
         raise ValueError(f"segment_bytes must be a multiple of {BLOCK}, from {SEGMENT_BYTES_MIN}")
@@ -152,7 +152,7 @@ def open_segments(
 
 
 class _Closed(NamedTuple):
-    """A segment that is not written any more. No slot above ``highest`` stands in it or before."""
+    """A closed segment. ``highest`` is an upper bound on the slots in it and all earlier ones."""
 
     number: int
     bytes: int
@@ -160,7 +160,7 @@ class _Closed(NamedTuple):
 
 
 class _Previous(NamedTuple):
-    """What a new segment says of the one before it."""
+    """The reference to the previous segment that a segment header stores."""
 
     number: int
     id: bytes
@@ -168,13 +168,14 @@ class _Previous(NamedTuple):
 
 
 class SegmentStorage:
-    """One node's log in segment files. Made by ``open_segments``.
+    """One node's log in segment files. Use ``open_segments`` to get an instance.
 
-    ``append`` and ``sync`` are called by one thread at a time; ``reserve`` may run beside them.
+    ``append`` and ``sync`` must be called by one thread at a time. ``reserve`` may run concurrently
+    with them.
 
     Attributes:
-        identity: Whose log it is.
-        torn: After ``load``: one line per last batch that was never finished and has been cut.
+        identity: The log's owner.
+        torn: One line per incomplete last batch that ``load`` discarded.
     """
 
     def __init__(
@@ -186,44 +187,44 @@ class SegmentStorage:
         self._directory = directory
         self._lock: Lock | None = lock
         self._segment_bytes = segment_bytes
-        # What one batch can hold: it never spans two segments.
+        # Maximum body size of a batch, which never spans two segments.
         self._capacity = min(BODY_BYTES_MAX, segment_bytes - BLOCK - SECTOR)
-        # Why nothing may be written, as an error to raise; None while all is well.
+        # The error that writes raise, or None while the log is writable.
         self._refusal: StorageError | None = StorageError("load the log before appending to it")
-        self._reserving = threading.Lock()  # guards the next two
+        self._reserving = threading.Lock()  # guards the next two fields
         self._reserved: SegmentFile | None = None
-        self._number = 0  # of the newest segment that has its name
-        self._segment: SegmentFile | None = None  # the one that is written
-        self._offset = BLOCK  # in it, where the next batch goes
-        self._ended = False  # whether it takes no more: a write to it found no room
-        self._spare_bytes = 0  # to be left free when a segment is reserved
-        # Before it, the oldest first. What a durable batch has said may be gone moves to the other
-        # list, and is gone from disk when ``reserve`` has taken it from there.
+        self._number = 0  # of the newest published segment
+        self._segment: SegmentFile | None = None  # the current segment
+        self._offset = BLOCK  # of the next batch in the current segment
+        self._ended = False  # whether a write to the current segment hit a full disk
+        self._spare_bytes = 0  # free space that must remain after reserving a segment
+        # Earlier segments, oldest first. A segment moves to _removable once a durable batch has
+        # recorded its compaction, and reserve() then deletes it.
         self._closed: deque[_Closed] = deque()
         self._removable: deque[_Closed] = deque()
-        self._compacted: Slot = 0  # asked for
+        self._compacted: Slot = 0  # the requested compaction point
         self._compacted_durably: Slot = 0
-        self._oldest = 1  # segment that may not be gone, as the last durable batch says
+        self._oldest = 1  # oldest retained segment, according to the last durable batch
         self._snapshots = SnapshotFiles(disk, directory, owner_digest(identity), self._fail)
-        self._tally = Tally()  # behind everything staged
+        self._tally = Tally()  # includes the staged records
         self._staged: deque[Staged] = deque()
-        # Of the last durable batch: what the next header repeats.
+        # Fields of the last durable batch that the next header repeats.
         self._sequence = 0
         self._checksum = 0
         self._slots: tuple[Slot, Slot] = (0, 0)
         self._highest: Slot = 0
         self._past = Past()
-        self._headers: Mapping[int, SegmentHeader] = {}  # of what was there at the start
-        self._peers_in: dict[Voter, int] = {}  # the segment with the latest record of each's log
+        self._headers: Mapping[int, SegmentHeader] = {}  # of the segments found at startup
+        self._peers_in: dict[Voter, int] = {}  # segment of each peer's latest PeerLogRecord
 
     @property
     def sync_method(self) -> str:
-        """How a batch becomes durable on this machine."""
+        """The system calls that make a batch durable on this machine."""
         return self._disk.sync_method
 
     @property
     def disk_bytes(self) -> int:
-        """Bytes of all segments, the reserved one included, and of all snapshots."""
+        """The total size of all segments, including the reserved one, and all snapshots."""
         ahead = (self._segment, self._reserved)
         older = (*self._removable.copy(), *self._closed.copy())
         return (
@@ -234,7 +235,7 @@ class SegmentStorage:
 
     @property
     def room_bytes(self) -> int:
-        """Bytes of records that fit for sure, in one group: no new segment is needed for them."""
+        """Bytes of records that are guaranteed to fit in one sync without a new allocation."""
         current, reserved = self._segment, self._reserved
         if current is None or self._refusal is not None:
             return 0
@@ -245,33 +246,33 @@ class SegmentStorage:
 
     @property
     def reserve_due(self) -> bool:
-        """Whether ``reserve`` has something to do."""
+        """Whether ``reserve`` has a segment to preallocate or delete."""
         return self._refusal is None and (self._reserved is None or bool(self._removable))
 
     @property
     def log_end(self) -> LogEnd:
-        """The last durable batch, and the random id of its segment."""
+        """The last durable batch, and the random ID of its segment."""
         return self._past.end(self._sequence)
 
     def lacks(self, end: LogEnd) -> bool:
-        """Whether a batch that this log once held durably is not in it."""
+        """Return whether a batch that was once durable in this log is missing."""
         return self._past.lacks(end)
 
     @property
     def snapshots(self) -> tuple[SnapshotName, ...]:
-        """The durable snapshots that are not known to be spoilt, the oldest first."""
+        """The durable snapshots that are not known to be corrupt, oldest first."""
         return self._snapshots.names
 
     def load(self) -> Loaded:
-        """Read and judge snapshots and log, cut a torn last batch, and begin a new segment.
+        """Validate the snapshots and the log, discard a torn last batch, and start a new segment.
 
-        A log with damage that may hide a promise is read, and takes no more records.
+        If corruption may have destroyed a promise, the log is read but rejects further records.
 
         Raises:
-            DataDamaged: There is an identity but not one sound batch.
-            StorageFull: There is no room for a new segment.
-            StorageFailed: It could not be written.
-            StorageError: It cannot be read, or another version of this program wrote it.
+            DataDamaged: The directory has an identity but no valid batch.
+            StorageFull: There is not enough disk space for a new segment.
+            StorageFailed: The new segment could not be written.
+            StorageError: The log is unreadable, or in the format of another version.
         """
         if self._sequence:
             raise StorageError(f"{self._directory}: load was called before")
@@ -304,7 +305,7 @@ class SegmentStorage:
         return found
 
     def begin(self) -> None:
-        """Make batch 1, in segment 1. Only ``create`` does this."""
+        """Write batch 1 to segment 1. Called only by ``create``."""
         self._refusal = None
         self._roll(Staged(), _Previous(0, bytes(ID_BYTES), 0))
 
@@ -328,18 +329,18 @@ class SegmentStorage:
                 batch.peers.add(record.peer)
 
     def _stage_pieces(self, framed: bytes, slot: Slot) -> None:
-        """Stage a record that is larger than a batch: in batches that hold nothing else."""
+        """Split a record that exceeds the batch capacity across dedicated batches."""
         for start in range(0, len(framed), self._capacity):
             piece = Staged(CONTINUES if start else 0)
             piece.add(framed[start : start + self._capacity], slot, self._tally)
             self._staged.append(piece)
 
     def sync(self) -> None:
-        """Make everything staged durable, in one write unless it is more than a batch can hold.
+        """Make the staged records durable, in one write unless they exceed the batch capacity.
 
         Raises:
-            StorageFailed: A write or sync failed. This object is dead, and so must be the process.
-            StorageFull: There is no room, reserved or not. What is staged stays staged.
+            StorageFailed: A write or fsync failed. The log is unusable and the process must exit.
+            StorageFull: The disk is full. The records stay staged.
         """
         self._require_usable()
         staged = self._staged
@@ -350,17 +351,17 @@ class SegmentStorage:
             staged.popleft()
 
     def _empty(self) -> Staged:
-        """Return a batch without records: its header is what is to be said."""
+        """Return a batch without records, whose only purpose is to write a header."""
         batch = Staged()
         tally = self._tally
         batch.highest, batch.promised, batch.issued = tally.highest, tally.promised, tally.issued
         return batch
 
     def reserve(self) -> None:
-        """Remove segments that may be gone; zero-write the next one, unless one is ready.
+        """Delete compacted segments, and preallocate the next segment unless one is ready.
 
         Raises:
-            StorageFull: There is no room. Nothing was lost; call again later.
+            StorageFull: The disk is full. Nothing was lost; call again later.
             StorageFailed: The disk failed. Fatal.
         """
         with self._reserving:
@@ -375,41 +376,42 @@ class SegmentStorage:
             try:
                 self._disk.remove(self._directory / name)
             except FileNotFoundError:
-                pass  # it was named as one that may be gone
+                pass  # already deleted, which is allowed for a compacted segment
             except OSError as error:
                 self._fail(f"removing {name}", error)
             self._removable.popleft()
 
     def begin_snapshot(self, through: Slot) -> SnapshotFile:
-        """Begin to write a snapshot, in a file beside the log.
+        """Start a snapshot file in the data directory.
 
         Raises:
-            StorageFull: There is no room.
+            StorageFull: The disk is full.
             StorageFailed: The disk failed. Fatal.
         """
         self._require_usable()
         return self._snapshots.begin(through)
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Return bytes of a durable snapshot, verified.
+        """Read and verify part of a durable snapshot.
 
         Raises:
-            LookupError: It is not there, or not any more.
-            DataDamaged: These bytes are not what was written. It is in ``snapshots`` no more.
+            LookupError: The snapshot does not exist or has been deleted.
+            DataDamaged: The requested bytes are corrupt. The snapshot is dropped from
+                ``snapshots``.
         """
         return self._snapshots.read(name, offset, length)
 
     def compact(self, through: Slot) -> None:
-        """Let the next batch say that what stands at or below ``through`` may be gone.
+        """Make the next batch record that slots at or below ``through`` are compacted.
 
-        ``sync`` writes one for it even if nothing else is staged. The segments that hold nothing
-        else are removed by the ``reserve`` after that.
+        ``sync`` writes that batch even if no records are staged. The following ``reserve`` deletes
+        the segments that hold only compacted slots.
         """
         self._require_usable()
         self._compacted = max(self._compacted, through)
 
     def close(self) -> None:
-        """Let go of the directory. A reserved segment is deleted at the next start."""
+        """Unlock the directory. A reserved segment is deleted at the next startup."""
         with self._reserving:
             self._refusal = StorageError(f"{self._directory}: this log is closed")
             for segment in (self._segment, self._reserved):
@@ -433,7 +435,7 @@ class SegmentStorage:
         self._refusal = StorageFailed(text)
         raise StorageFailed(text) from error
 
-    # --- reading and beginning again ------------------------------------------------------------
+    # --- recovery -------------------------------------------------------------------------------
 
     def _read(self) -> tuple[Verdict, list[str]]:
         try:
@@ -463,9 +465,9 @@ class SegmentStorage:
         return verdict, spoilt
 
     def _begin_again(self, verdict: Verdict) -> None:
-        """Begin this run's first segment with the last batch that was kept."""
+        """Start this run's first segment with a copy of the last valid batch."""
         last, written = verdict.last, verdict.last_header
-        # The first batch of the newest segment is sound, or the end would be lost.
+        # The newest segment's first batch is valid; otherwise end_lost would be set.
         ensure(last is not None and written is not None, "the log has no last batch")
         assert last is not None
         assert written is not None
@@ -482,7 +484,7 @@ class SegmentStorage:
         self._sequence = header.sequence - 1
         self._checksum = header.previous_checksum
         self._slots = (header.previous_lowest, header.previous_highest)
-        # The last batch may be larger than a segment of today's size.
+        # The last batch may exceed the currently configured segment size.
         size = max(self._segment_bytes, BLOCK + header.span)
         self._refusal = None
         self._reserved = self._zero_written(size)
@@ -490,13 +492,13 @@ class SegmentStorage:
         self._give_back(last)
 
     def _give_back(self, last: Batch) -> None:
-        """Return to the file system what nothing will read again of the segment before."""
+        """Truncate the unused tail of the previous segment to free disk space."""
         path = self._directory / segment_name(last.number)
         try:
             self._disk.truncate(path, last.offset)
         except OSError as error:
             if error.errno in NO_ROOM:
-                return  # it stays as large as it is
+                return  # the file keeps its size
             self._fail("giving back the unused end of the last run's segment", error)
         for closed in (self._closed, self._removable):
             if closed and closed[-1].number == last.number:
@@ -526,7 +528,7 @@ class SegmentStorage:
 
     def _write(self, batch: Staged) -> None:
         segment, offset = self._segment, self._offset
-        assert segment is not None  # usable
+        assert segment is not None  # the log is loaded
         if not self._ended and offset + batch_span(batch.size) <= segment.size:
             encoded = self._encode(batch, segment)
             try:
@@ -544,7 +546,7 @@ class SegmentStorage:
         compacted = self._compacted
         oldest = self._oldest
         if compacted:
-            # Among the older ones the first that may still be needed; else the one it goes to.
+            # The oldest closed segment that may still be needed, or else the current one.
             needed = (each.number for each in self._closed if each.highest > compacted)
             current = segment if self._segment is None else self._segment
             oldest = min([next(needed, current.number), *self._peers_in.values()])
@@ -567,7 +569,7 @@ class SegmentStorage:
         return Encoded(buffers, length, checksum, compacted, oldest)
 
     def _advance(self, batch: Staged, encoded: Encoded) -> None:
-        """The batch is durable."""
+        """Update the log's state after a batch has become durable."""
         self._offset += encoded.length
         self._sequence += 1
         self._checksum = encoded.checksum
@@ -576,13 +578,13 @@ class SegmentStorage:
         self._compacted_durably = encoded.compacted_through
         self._oldest = encoded.oldest_segment
         if batch.peers:
-            assert self._segment is not None  # the batch stands in it
+            assert self._segment is not None  # the batch was just written to it
             self._peers_in |= dict.fromkeys(batch.peers, self._segment.number)
         while self._closed and self._closed[0].number < encoded.oldest_segment:
             self._removable.append(self._closed.popleft())
 
     def _roll(self, batch: Staged, previous: _Previous) -> None:
-        """Go on in a new segment that begins with ``batch``."""
+        """Roll over to a new segment that starts with ``batch``."""
         segment = self._take_reserved()
         header = SegmentHeader(
             segment.number, segment.id, segment.size, *previous, owner_digest(self.identity)
@@ -591,7 +593,7 @@ class SegmentStorage:
         buffers, length = encoded.buffers, encoded.length
         try:
             segment.put([encode_segment_header(header), *buffers], BLOCK + length, 0)
-            # Only now may the name be there: a name whose first batch is missing is damage.
+            # Publish last: recovery treats a named segment without a first batch as corrupt.
             segment.publish()
         except OSError as error:
             if error.errno in NO_ROOM and not segment.is_named:
@@ -610,7 +612,7 @@ class SegmentStorage:
         self._advance(batch, encoded)
 
     def _give_up(self, segment: SegmentFile) -> None:
-        """Delete a segment that had no room for what it was to begin with, and any ahead of it."""
+        """Delete a segment whose first write hit a full disk, and any segment reserved after it."""
         self._spare_bytes = SPARE_BYTES
         with self._reserving:
             segment.discard()
@@ -620,17 +622,17 @@ class SegmentStorage:
             self._number = segment.number - 1
 
     def _mark_end(self, done: SegmentFile) -> int:
-        """Give a segment that is done another size than it was made with; return that.
+        """Mark a segment as closed by changing its size. Return the new size.
 
-        The next one has its name now. Should that file ever be lost, this one would else look like
-        the end of the log.
+        The next segment is already published. If that file is ever lost, the changed size shows
+        recovery that this segment is not the end of the log.
         """
         size = self._offset if self._offset < done.size else done.size + 1
         try:
             self._disk.truncate(self._directory / segment_name(done.number), size)
         except OSError as error:
             if error.errno in NO_ROOM:
-                return done.size  # only should the next one be lost, nothing tells of it
+                return done.size  # only the detection of a lost next segment is affected
             self._fail(f"ending {segment_name(done.number)}", error)
         return size
 

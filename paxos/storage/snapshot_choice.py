@@ -1,8 +1,8 @@
-"""From which snapshot a log goes on, once both have been read. Pure.
+"""Selection of the snapshot to restore at startup, shared by the on-disk back ends.
 
-Owns the choice, for every back end that keeps both. It must never know how either is stored. It
-guards the rule that state and log join without a gap: a snapshot is used only if the log, above it,
-lacks nothing that was ever in it; else the state is lost, though no vote is.
+Invariant: the snapshot and the log join without a gap. A snapshot is used only if no record after
+it has been compacted. If no snapshot qualifies, the application state is lost, but the node's votes
+are not.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ def resume(
     compacted_through: Slot,
     complete_above: Slot,
 ) -> tuple[SnapshotName | None, Slot]:
-    """Choose the snapshot to start from, and say up to where records are to be taken as gone.
+    """Return the snapshot to restore and the effective compaction point.
 
-    The latest sound one, as a rule. If that was spoilt, an older one will do, or none at all, as
-    long as the log still holds every slot from there to where it was compacted, as decided: then
-    nothing is lost. Otherwise the state is: no snapshot is returned, and a peer has to give one.
+    Normally this is the latest valid snapshot. If the latest is corrupt, an older snapshot, or
+    none, is enough as long as the log still has every later slot up to the compaction point as
+    decided. Otherwise no snapshot is returned, and the node must fetch one from a peer.
 
     Args:
-        records: All that the log still holds.
-        snapshots: The sound ones, the oldest first.
-        spoilt: What is wrong with others.
-        compacted_through: Up to here the log was compacted.
-        complete_above: Of no slot above this one anything was removed yet.
+        records: All records that remain in the log.
+        snapshots: The valid snapshots, oldest first.
+        spoilt: The findings for corrupt snapshots.
+        compacted_through: The log's recorded compaction point.
+        complete_above: No record of a slot above this one has been deleted yet.
     """
     if snapshots and snapshots[-1].through >= compacted_through:
         return snapshots[-1], compacted_through
@@ -58,17 +58,17 @@ def loaded(
     unknown: Callable[[Slot], tuple[tuple[Slot, Slot], ...]],
     hides_promise: bool,
 ) -> Loaded:
-    """Put together what ``load`` returns.
+    """Build the result of ``load``.
 
-    A slot that the log has lost and the snapshot covers is decided, but its value cannot be told
-    any more: it counts as compacted, with all below the snapshot, since it must never look empty.
+    A lost slot that the snapshot covers is decided, but its value is unavailable. Such a slot must
+    never look empty, so the log is then treated as compacted up to the snapshot.
 
     Args:
-        records: All that the log still holds.
-        snapshot: As chosen by ``resume``.
-        compacted_through: Likewise.
-        findings: What is wrong, if anything is.
-        unknown: Returns the slots in doubt above the one that it is given.
+        records: All records that remain in the log.
+        snapshot: The snapshot chosen by ``resume``.
+        compacted_through: The compaction point chosen by ``resume``.
+        findings: Descriptions of any corruption.
+        unknown: Returns the ranges of lost slots above a given slot.
         hides_promise: Whether a promise may be lost.
     """
     damage = None

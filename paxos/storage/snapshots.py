@@ -1,15 +1,14 @@
-"""Snapshot files beside a log: written, found again, read in pieces, and verified. Format 1.
+"""Checksummed snapshot files (``snapshot-...``, format 1) in a data directory.
 
-Owns the files named ``snapshot-...`` of a data directory. It must never know what a snapshot says.
-It guards two rules: a file bears the name of a snapshot only when all of it is durable, and no
-byte is handed out that is not what was written.
+The contents are opaque to this module. A file gets its final name only after all of it is durable,
+and every read is verified against a checksum. The layout is::
 
-    header   one 4 KiB block: magic, checksum, format, random id, through, size, the BLAKE2b of the
+    header   one 4 KiB block: magic, checksum, format, random ID, through, size, the BLAKE2b of the
              contents, and a digest of the identity that owns the directory
-    blocks   of 64 KiB: a checksum over the random id, the block's number and its bytes; then the
-             bytes. So any range can be verified alone. The last block is shorter.
+    blocks   64 KiB each, except the last: a checksum over the random ID, the block number and the
+             payload, followed by the payload. Any range can be verified independently.
 
-The header is written last. Whoever may be reading while a file is removed gets a ``LookupError``.
+The header is written last. A reader gets ``LookupError`` if the file is deleted concurrently.
 """
 
 from __future__ import annotations
@@ -34,13 +33,13 @@ from paxos.storage.segment_format import BLOCK, ID_BYTES, PREFIX, FormatUnknown,
 
 SNAPSHOT_BLOCK = 64 * 1024
 PAYLOAD_BYTES = SNAPSHOT_BLOCK - 4
-"""Bytes of a snapshot in one block of its file."""
+"""Bytes of snapshot data in one block."""
 
 PIECE_BYTES = 16 * PAYLOAD_BYTES
-"""Written, or verified, at a time."""
+"""Bytes written or verified at a time."""
 
 SYNC_BYTES = 8 * PIECE_BYTES
-"""Written between two syncs. Short enough that a batch of the log waits little behind one."""
+"""Bytes written between fsyncs. Kept small so that an fsync does not delay the log for long."""
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT})
 
@@ -53,23 +52,23 @@ _NAME = re.compile(r"snapshot-(\d{19})-(\d{1,19})-([0-9a-f]{32})\.snap")
 
 
 class SnapshotSpoilt(Exception):
-    """What stands in a snapshot's file is not what was written. The text says where."""
+    """A snapshot file is corrupt. The message gives the location."""
 
 
 class FoundSnapshot(NamedTuple):
-    """A snapshot file whose header is sound."""
+    """A snapshot file with a valid header."""
 
     name: SnapshotName
     id: bytes
 
 
 def snapshot_file_name(name: SnapshotName) -> str:
-    """Return the name of a snapshot's file: it says what the header says."""
+    """Return a snapshot's file name, which repeats the slot, size and digest in its header."""
     return f"snapshot-{name.through:019d}-{name.size}-{name.digest.hex()}.snap"
 
 
 def snapshot_name(file_name: str) -> SnapshotName | None:
-    """Return which snapshot a file holds, by its name; None if it is no snapshot's."""
+    """Parse a snapshot file name. Return None for any other name."""
     found = _NAME.fullmatch(file_name)
     if found is None:
         return None
@@ -77,7 +76,7 @@ def snapshot_name(file_name: str) -> SnapshotName | None:
 
 
 def file_bytes(size: int) -> int:
-    """Return how many bytes the file of a snapshot of ``size`` bytes has."""
+    """Return the file size of a snapshot with ``size`` bytes of data."""
     return BLOCK + size + _CHECKSUM.size * -(-size // PAYLOAD_BYTES)
 
 
@@ -86,12 +85,12 @@ def _checksum(id_: bytes, number: int, payload: bytes | memoryview) -> int:
 
 
 def read_header(disk: ReadableDisk, directory: Path, name: SnapshotName, owner: bytes) -> bytes:
-    """Return the random id of a snapshot's file, whose header and length are as they must be.
+    """Validate a snapshot file's header and length, and return its random ID.
 
     Raises:
-        SnapshotSpoilt: They are not.
-        StorageError: Another version of this program wrote it.
-        FileNotFoundError: There is no such file.
+        SnapshotSpoilt: The header or the length is wrong.
+        StorageError: The file is in the format of another version.
+        FileNotFoundError: The file does not exist.
     """
     file_name = snapshot_file_name(name)
     path = directory / file_name
@@ -116,11 +115,11 @@ def read_header(disk: ReadableDisk, directory: Path, name: SnapshotName, owner: 
 def read_range(
     disk: ReadableDisk, directory: Path, name: SnapshotName, id_: bytes, offset: int, length: int
 ) -> bytes:
-    """Return bytes of a snapshot, each block they stand in verified.
+    """Read part of a snapshot, verifying every block that it overlaps.
 
     Raises:
-        SnapshotSpoilt: A block is not what was written.
-        FileNotFoundError: There is no such file.
+        SnapshotSpoilt: A block is corrupt.
+        FileNotFoundError: The file does not exist.
     """
     end = min(offset + length, name.size)
     if offset < 0 or offset >= end:
@@ -150,12 +149,12 @@ def read_range(
 def read_pieces(
     disk: ReadableDisk, directory: Path, name: SnapshotName, owner: bytes
 ) -> Iterator[bytes]:
-    """Yield all bytes of a snapshot in order, verified, and its digest at the end.
+    """Yield a snapshot's data in verified chunks, then verify its overall digest.
 
     Raises:
-        SnapshotSpoilt: Something is not what was written.
-        StorageError: Another version of this program wrote it.
-        FileNotFoundError: There is no such file.
+        SnapshotSpoilt: The snapshot is corrupt.
+        StorageError: The file is in the format of another version.
+        FileNotFoundError: The file does not exist.
     """
     id_ = read_header(disk, directory, name, owner)
     digest = hashlib.blake2b(digest_size=16)
@@ -173,10 +172,10 @@ class FoundSnapshots(NamedTuple):
     """The snapshot files of a directory.
 
     Attributes:
-        sound: Those to keep, the oldest first.
-        useless: Names of files that are spoilt, or too old.
-        findings: What is wrong with those that are spoilt.
-        bytes: Of all files.
+        sound: The valid snapshots to keep, oldest first.
+        useless: The names of corrupt or obsolete files.
+        findings: One line per corrupt file.
+        bytes: The total size of all files.
     """
 
     sound: list[FoundSnapshot]
@@ -188,19 +187,19 @@ class FoundSnapshots(NamedTuple):
 def find_snapshots(
     disk: ReadableDisk, directory: Path, owner: bytes, *, verify: bool = True
 ) -> FoundSnapshots:
-    """Look for the snapshot files of a directory.
+    """Find and validate the snapshot files of a directory.
 
-    The latest is verified from end to end, and each older one only if all after it are spoilt. What
-    is older than those that are kept is not looked at.
+    The latest snapshot is fully verified. An older one is fully verified only if all newer ones are
+    corrupt. Files older than the retained snapshots are not read.
 
     Args:
-        disk: Where.
-        directory: Whose.
-        owner: Digest of the identity that owns the directory.
-        verify: False to look at the headers only.
+        disk: The file system.
+        directory: The data directory.
+        owner: The digest of the identity that owns the directory.
+        verify: If False, verify only the headers.
 
     Raises:
-        StorageError: Another version of this program wrote one.
+        StorageError: A file is in the format of another version.
     """
     found: list[FoundSnapshot] = []
     useless: set[str] = set()
@@ -226,13 +225,14 @@ def find_snapshots(
 
 
 class SnapshotFiles:
-    """The snapshots of one data directory. All methods may be called from any thread.
+    """The snapshots of one data directory. All methods are thread-safe.
 
     Args:
-        disk: Where.
-        directory: Whose.
-        owner: Digest of the identity that owns the directory.
-        fail: Called with what was being done when the disk failed; raises what is to be raised.
+        disk: The file system.
+        directory: The data directory.
+        owner: The digest of the identity that owns the directory.
+        fail: Called on a disk failure with a description of the operation and the error. It must
+            raise.
     """
 
     def __init__(
@@ -247,28 +247,28 @@ class SnapshotFiles:
         self._directory = directory
         self._owner = owner
         self._fail = fail
-        self._lock = threading.Lock()  # guards the rest
-        self._sound: list[FoundSnapshot] = []  # the oldest first
-        self._useless: set[str] = set()  # names of files that are spoilt, or too old
+        self._lock = threading.Lock()  # guards the fields below
+        self._sound: list[FoundSnapshot] = []  # oldest first
+        self._useless: set[str] = set()  # names of corrupt or obsolete files
         self._begun = 0
-        self._bytes = 0  # of all files, those being written too
+        self._bytes = 0  # total size, including unfinished files
 
     @property
     def names(self) -> tuple[SnapshotName, ...]:
-        """The durable snapshots that are not known to be spoilt, the oldest first."""
+        """The durable snapshots that are not known to be corrupt, oldest first."""
         with self._lock:
             return tuple(each.name for each in self._sound)
 
     @property
     def disk_bytes(self) -> int:
-        """Bytes of all files, those being written included."""
+        """The total size of all snapshot files, including unfinished ones."""
         return self._bytes
 
     def find(self) -> list[str]:
-        """Look for the files of a directory, at start; return what is wrong with them.
+        """Scan the directory at startup. Return one line per corrupt snapshot.
 
         Raises:
-            StorageError: One cannot be read, or another version of this program wrote it.
+            StorageError: A file is in the format of another version.
         """
         found = find_snapshots(self._disk, self._directory, self._owner)
         self._sound = found.sound
@@ -277,11 +277,11 @@ class SnapshotFiles:
         return found.findings
 
     def read(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Return bytes of a durable snapshot. One that turns out spoilt is known so from then on.
+        """Read part of a durable snapshot. If it is corrupt, drop it from ``names``.
 
         Raises:
-            LookupError: It is not there.
-            DataDamaged: These bytes are not what was written.
+            LookupError: The snapshot does not exist.
+            DataDamaged: The requested bytes are corrupt.
         """
         with self._lock:
             found = next((each for each in self._sound if each.name == name), None)
@@ -298,17 +298,17 @@ class SnapshotFiles:
             ) from None
 
     def spoil(self, name: SnapshotName) -> None:
-        """Note that a snapshot is damaged: it is offered no more, and removed by the next one."""
+        """Mark a snapshot as corrupt. Its file is deleted when the next snapshot is published."""
         with self._lock:
             if any(each.name == name for each in self._sound):
                 self._sound = [each for each in self._sound if each.name != name]
                 self._useless.add(snapshot_file_name(name))
 
     def begin(self, through: Slot) -> SnapshotFile:
-        """Begin to write a snapshot.
+        """Start writing a snapshot.
 
         Raises:
-            StorageFull: There is no room.
+            StorageFull: The disk is full.
             StorageFailed: The disk failed.
         """
         if through < 1:
@@ -324,33 +324,33 @@ class SnapshotFiles:
         return SnapshotFile(self, file, beside, through)
 
     def raise_for(self, doing: str, error: OSError) -> NoReturn:
-        """Raise what an error of the operating system means while a snapshot is written."""
+        """Raise the storage error that corresponds to an ``OSError`` from writing a snapshot."""
         if error.errno in NO_ROOM:
             raise StorageFull(
                 f"{self._directory}: no room for a snapshot; make room on this disk"
             ) from error
         self._fail(doing, error)
 
-    # --- for the file that is written -----------------------------------------------------------
+    # --- used by SnapshotFile -------------------------------------------------------------------
 
     def grown(self, by: int) -> None:
-        """Count bytes of a file that is being written, or that is gone."""
+        """Adjust the total size when an unfinished file grows or is deleted."""
         with self._lock:
             self._bytes += by
 
     def remove_beside(self, beside: Path) -> None:
-        """Delete an unfinished file. What cannot be deleted now is deleted at the next start."""
+        """Delete an unfinished file. If that fails, it is deleted at the next startup."""
         try:
             self._disk.remove(beside)
         except OSError:
-            pass  # it holds nothing, whether it is there or not
+            pass  # harmless: a temporary file is ignored
 
     def header(self, name: SnapshotName, id_: bytes) -> bytes:
         """Return the first block of a file."""
         return seal(_MAGIC, _HEADER.pack(_FORMAT, id_, *name, self._owner))
 
     def publish(self, beside: Path, name: SnapshotName, id_: bytes) -> None:
-        """Give a file that is durable its name, durably; only then remove what is too old."""
+        """Durably rename a synced file to its final name, then delete obsolete snapshots."""
         path = self._directory / snapshot_file_name(name)
         with self._lock:
             known = path.name in self._useless or any(each.name == name for each in self._sound)
@@ -390,26 +390,26 @@ class SnapshotFile:
         self._id = files.random_bytes(ID_BYTES)
         self._digest = hashlib.blake2b(digest_size=16)
         self._size = 0
-        self._waiting = bytearray()  # taken and not yet written
-        self._blocks = 0  # written
-        self._offset = BLOCK  # where the next goes
+        self._waiting = bytearray()  # buffered data that is not yet written
+        self._blocks = 0  # number of blocks written
+        self._offset = BLOCK  # of the next block
         self._unsynced = 0
 
     @property
     def size(self) -> int:
-        """Bytes taken so far."""
+        """Bytes passed to ``write`` so far."""
         return self._size
 
     @property
     def digest(self) -> bytes:
-        """BLAKE2b of them, 16 bytes."""
+        """The 16-byte BLAKE2b digest of the data so far."""
         return self._digest.digest()
 
     def write(self, data: bytes) -> None:
-        """Take what comes next.
+        """Append data to the snapshot.
 
         Raises:
-            StorageFull: There is no room.
+            StorageFull: The disk is full.
             StorageFailed: The disk failed.
         """
         file = self._open_file()
@@ -426,10 +426,10 @@ class SnapshotFile:
             self._files.raise_for("writing a snapshot", error)
 
     def finish(self) -> SnapshotName:
-        """Make it durable, and the latest one unless a later one is there.
+        """Make the snapshot durable and publish it.
 
         Raises:
-            StorageFull: There is no room.
+            StorageFull: The disk is full.
             StorageFailed: The disk failed.
         """
         file = self._open_file()
@@ -447,7 +447,7 @@ class SnapshotFile:
         return name
 
     def abandon(self) -> None:
-        """Delete what was written. Harmless when it is finished, or abandoned, already."""
+        """Delete the unfinished file. Does nothing if it is already finished or abandoned."""
         if self._file is not None:
             self._file.close()
             self._file = None

@@ -1,17 +1,21 @@
-"""The second log: an SQLite database in WAL mode with ``synchronous=FULL``.
+"""A log stored in an SQLite database, in WAL mode with ``synchronous=FULL``.
 
-Owns one table, a row per batch, each with a checksum that goes on from the row before; and once the
-log was compacted another one, of one row, that says what came before the first batch that is left.
-Snapshots are files beside the database, as with the default log. It must never know how that one
-works: it is what that one is compared with, and the choice for who would rather trust an old
-database than our files. It costs about twice as much per sync. It guards the same law of the port.
+The ``batches`` table has one row per batch, with a checksum chained from the previous row. After a
+compaction, the one-row ``removed`` table summarizes the deleted batches. Snapshots are separate
+files, as with the segment log.
 
-What it cannot do, and the default can: SQLite takes a damaged end of its write-ahead log for a
-transaction that was never finished, and drops it and what follows. Until a checkpoint has moved
-them into the database (at each start and close, and every few thousand pages), batches are
-therefore safe from a crash and from loss of power, but not from a disk that changes bits. If all of
-that log is gone (deleted, or left out of a copy), the database says so, from ``FEATURE_COPIES`` on:
-its format has one number while a node runs and until it has ended, and another one after that.
+This back end meets the same durability contract as the segment log, at about twice the cost per
+sync. It is an independent implementation to compare that log against, and an option for users who
+prefer a mature database.
+
+Limitation: SQLite treats corruption in its write-ahead log as an unfinished transaction, and
+silently drops it and everything after it. Batches are therefore safe from crashes and power loss,
+but not from bit rot, until a checkpoint moves them into the database. Checkpoints run at startup,
+at close, and every few thousand pages.
+
+From feature level ``FEATURE_COPIES`` on, a missing write-ahead log (deleted, or omitted from a
+copy) is detected. The database's format number is ``FORMAT_RUNNING`` from startup until a clean
+shutdown, and ``FORMAT_ENDED`` afterwards.
 """
 
 from __future__ import annotations
@@ -59,24 +63,28 @@ from paxos.storage.snapshots import SnapshotFile, SnapshotFiles
 __all__ = ["DATABASE_NAME", "SPARE_BYTES", "SqliteStorage", "create", "open_sqlite"]
 
 FORMAT = 1
-"""Kept in the database's ``user_version``, as long as there is nothing in it that is new since."""
+"""The initial format, stored in ``user_version``. Used until the log needs a newer feature."""
 
 FORMAT_REMOVED = 2
-"""With the table that says what came before, and with records that hold changes of membership."""
+"""Adds the ``removed`` table and records that contain membership changes."""
 
 FORMAT_ENDED = 4
-"""Likewise; and no write-ahead log belongs to it, as the node that wrote it has ended. (Nothing has
-the number 3: it stands for what no release knows.)"""
+"""Like ``FORMAT_REMOVED``, after a clean shutdown: no write-ahead log is expected.
+
+Format 3 is reserved to represent a format that no release supports.
+"""
 
 FORMAT_RUNNING = 5
-"""Likewise, but a write-ahead log does belong to it."""
+"""Like ``FORMAT_ENDED``, but a write-ahead log must exist."""
 
 REMOVED_ROWS_MAX = 256
-"""Batches that one sync removes at most, so that none takes long."""
+"""Maximum number of batches deleted per sync, to keep each sync short."""
 
 SPARE_BYTES = 64 * 1024 * 1024
-"""Less free space than this on the file system counts as full: SQLite cannot reserve any, and needs
-some for its checkpoints."""
+"""The disk is treated as full when less than this is free.
+
+SQLite cannot preallocate space, and needs some for checkpoints.
+"""
 
 _FORMATS = (FORMAT, FORMAT_REMOVED, FORMAT_ENDED, FORMAT_RUNNING)
 _APPLICATION_ID = 0x4D50584C
@@ -87,9 +95,9 @@ _REMOVED = struct.Struct(">QIQQQQQQ")
 
 
 class _Row(NamedTuple):
-    """A batch that is there, or the last one that was removed: what must be known once it is gone.
+    """The metadata of a stored batch, or of the last deleted batch.
 
-    ``highest`` is the highest slot in it or in any batch before it.
+    ``highest`` is the highest slot in this batch or any earlier one.
     """
 
     sequence: int
@@ -100,15 +108,17 @@ class _Row(NamedTuple):
 
 
 def create(directory: Path, identity: Identity, *, feature: int = FEATURE_FIRST) -> None:
-    """Make a node's data directory: batch 1, then the identity. Once in the life of a node.
+    """Create a node's data directory by writing batch 1 and then the identity file.
+
+    Call this only once in a node's lifetime.
 
     Args:
-        directory: Is made if it does not exist; must be empty if it does.
-        identity: Whose it will be, for ever.
-        feature: What every member of the cluster understands.
+        directory: Created if it does not exist. Otherwise it must be empty.
+        identity: The permanent owner.
+        feature: The feature level that every member of the cluster supports.
 
     Raises:
-        StorageError: The directory is not empty, or could not be made.
+        StorageError: The directory is not empty or could not be created.
     """
     disk = RealDisk()
     lock = start_directory(disk, directory)
@@ -130,18 +140,18 @@ def open_sqlite(
     free_bytes: Callable[[Path], int] | None = None,
     disk: Disk | None = None,
 ) -> SqliteStorage:
-    """Open a node's log and hold its directory. Call ``load`` next.
+    """Open a node's log and lock its directory. Call ``load`` next.
 
     Args:
-        directory: Made by ``create`` of this module.
-        expected: Whose log it must be, or None to take it as it is.
-        free_bytes: Tells the free space of the file system at a directory.
-        disk: Where the snapshots are; the file system of this machine by default.
+        directory: A directory initialized by this module's ``create``.
+        expected: The required identity, or None to accept any.
+        free_bytes: Returns the free space on a directory's file system.
+        disk: The file system for snapshots. Defaults to the local one.
 
     Raises:
-        WrongIdentity: It belongs to another node, cluster or incarnation, or to nobody.
-        DirectoryInUse: Another process holds it.
-        DataDamaged: The identity file is damaged, or the database is gone.
+        WrongIdentity: The directory has no identity, or not the expected one.
+        DirectoryInUse: Another process has locked the directory.
+        DataDamaged: The identity file is corrupt, or the database is missing.
     """
     lock, identity = take_directory(RealDisk(), directory, expected)
     if not (directory / DATABASE_NAME).exists():
@@ -162,7 +172,7 @@ def _is_full(error: Exception) -> bool:
 
 
 def _format_of(record: Record) -> int:
-    """Return the first format in which a log may hold a record."""
+    """Return the lowest format that can store a record."""
     if isinstance(record, PeerLogRecord):
         return FORMAT_ENDED
     if isinstance(record, AcceptedRecord | DecidedRecord) and record.value.change:
@@ -171,12 +181,12 @@ def _format_of(record: Record) -> int:
 
 
 class SqliteStorage:
-    """One node's log in SQLite. Made by ``open_sqlite``.
+    """One node's log in SQLite. Use ``open_sqlite`` to get an instance.
 
-    ``snapshots`` is where its snapshots are, if not beside the database.
+    The ``snapshots`` argument is the snapshot directory, if it is not the database's directory.
 
     Attributes:
-        identity: Whose log it is.
+        identity: The log's owner.
     """
 
     def __init__(
@@ -198,18 +208,18 @@ class SqliteStorage:
         self._refusal: StorageError | None = StorageError("load the log before appending to it")
         self._connection: sqlite3.Connection | None = None
         self._staged: list[bytes] = []
-        self._peers_in: dict[Voter, int] = {}  # the batch with the latest record of each's log
+        self._peers_in: dict[Voter, int] = {}  # batch of each peer's latest PeerLogRecord
         self._sequence = 0  # of the last durable batch
         self._checksum = 0
         self._room = 0
-        self._tally = Tally()  # behind everything staged
-        self._rows: deque[_Row] = deque()  # the batches that are there, the oldest first
-        self._removed = _Row(0, 0, BALLOT_ZERO, BALLOT_ZERO, 0)  # the last one that is not
-        self._compacted: Slot = 0  # asked for
+        self._tally = Tally()  # includes the staged records
+        self._rows: deque[_Row] = deque()  # the stored batches, oldest first
+        self._removed = _Row(0, 0, BALLOT_ZERO, BALLOT_ZERO, 0)  # the last deleted batch
+        self._compacted: Slot = 0  # the requested compaction point
         self._compacted_durably: Slot = 0
-        self._format = FORMAT  # FORMAT_ENDED stands for both that say whether a log belongs to it
-        self._format_due = FORMAT  # of what is staged
-        self._says_running = False  # the database does, or what SQLite's log has for it
+        self._format = FORMAT  # FORMAT_ENDED also represents FORMAT_RUNNING here
+        self._format_due = FORMAT  # the format that the staged records need
+        self._says_running = False  # whether user_version is FORMAT_RUNNING
         self._disk = RealDisk() if disk is None else disk
         self._snapshots = SnapshotFiles(
             self._disk,
@@ -220,29 +230,29 @@ class SqliteStorage:
 
     @property
     def sync_method(self) -> str:
-        """How a batch becomes durable."""
+        """The mechanism that makes a batch durable."""
         return "SQLite WAL, synchronous=FULL"
 
     @property
     def batches(self) -> int:
-        """How many batches are there."""
+        """The number of stored batches."""
         return len(self._rows)
 
     @property
     def disk_bytes(self) -> int:
-        """Bytes of the database and its write-ahead log, and of all snapshots."""
+        """The total size of the database, its write-ahead log and all snapshots."""
         files = (self._path, self._log_path)
         log = sum(file.stat().st_size for file in files if file.exists())
         return log + self._snapshots.disk_bytes
 
     @property
     def log_end(self) -> LogEnd:
-        """The last durable batch, and its checksum: that goes on from all batches before."""
+        """The last durable batch and its checksum, which is chained over all earlier batches."""
         return LogEnd(self._sequence, self._checksum.to_bytes(_PLACE_BYTES, "big"))
 
     def lacks(self, end: LogEnd) -> bool:
-        """Whether the log lacks a batch that it once held: none stands there, or another one."""
-        rows = self._rows.copy()  # a thread may write beside this
+        """Return whether a batch that was once durable is missing or has been replaced."""
+        rows = self._rows.copy()  # another thread may be writing
         place = end.batch - rows[0].sequence
         if place < 0:
             return False
@@ -250,32 +260,33 @@ class SqliteStorage:
 
     @property
     def snapshots(self) -> tuple[SnapshotName, ...]:
-        """The durable snapshots that are not known to be spoilt, the oldest first."""
+        """The durable snapshots that are not known to be corrupt, oldest first."""
         return self._snapshots.names
 
     @property
     def room_bytes(self) -> int:
-        """Free space when it was last looked at, less what went into the log since.
+        """The usable free space at the last check, minus the bytes written since.
 
-        Others may use it up too: SQLite reserves nothing. A write that then fails is fatal.
+        SQLite reserves no space, so other processes may use it up. ``sync`` then raises
+        ``StorageFull`` if SQLite reports a full disk; any other write error is fatal.
         """
         return max(0, self._room) if self._refusal is None else 0
 
     @property
     def reserve_due(self) -> bool:
-        """Whether the free space should be looked at again."""
+        """Whether ``reserve`` should check the free space again."""
         return self._refusal is None and self._room < SPARE_BYTES
 
     def load(self) -> Loaded:
-        """Read all batches, and make durable what a killed process may have left unsynced.
+        """Read all batches, and make durable any that a killed process left unsynced.
 
         Raises:
-            DataDamaged: The database cannot be read.
-            StorageError: Another version wrote it.
+            DataDamaged: The database is unreadable.
+            StorageError: The database is in the format of another version.
         """
         if self._connection is not None:
             raise StorageError(f"{self._directory}: load was called before")
-        has_log = self._has_log()  # SQLite makes one
+        has_log = self._has_log()  # check first, because connecting creates the file
         try:
             spoilt = self._find_snapshots()
             connection = self._connect()
@@ -298,8 +309,8 @@ class SqliteStorage:
                 self._damaged("it holds no batch")
             if not self._sequence:
                 self._damaged(finding or "it holds no batch")
-            # SQLite recovers its log from the page cache and would not sync what it found there.
-            # Once that is done nothing needs the log, until this run begins.
+            # SQLite recovers its write-ahead log from the page cache without syncing it, so force a
+            # checkpoint. The log is then not needed until this run starts writing.
             if self._says_running:
                 self._say(connection, FORMAT_ENDED)
             (busy, _, _) = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
@@ -320,7 +331,8 @@ class SqliteStorage:
             findings = (f"{DATABASE_NAME}: {finding}", *spoilt)
             return loaded(records, None, 0, findings, lambda _: ((1, SLOT_UNBOUNDED),), True)
         self._refusal = None
-        self._disk.sync_directory(self._directory)  # the name of the log: SQLite's sync is too weak
+        # SQLite's own sync of the WAL's name is too weak
+        self._disk.sync_directory(self._directory)
         self._look_at_room()
         snapshot, self._compacted = resume(
             records, self.snapshots, spoilt, self._compacted_durably, self._removed.highest
@@ -334,14 +346,14 @@ class SqliteStorage:
                 if name.endswith(TEMPORARY_SUFFIX):
                     disk.remove(self._directory / name)
             spoilt = self._snapshots.find()
-            # The name of one that a killed process has just finished may not be durable yet.
+            # A killed process may have renamed a snapshot without syncing the directory.
             disk.sync_directory(self._directory)
         except OSError as error:
             raise StorageError(f"{self._directory}: cannot be read: {error}") from error
         return spoilt
 
     def begin(self, feature: int) -> None:
-        """Make the table, and batch 1. Only ``create`` does this."""
+        """Create the table and write batch 1. Called only by ``create``."""
         connection = self._connect()
         connection.execute(f"PRAGMA application_id={_APPLICATION_ID}")
         connection.execute(f"PRAGMA user_version={FORMAT}")
@@ -364,11 +376,11 @@ class SqliteStorage:
             self._format_due = max(self._format_due, _format_of(record))
 
     def sync(self) -> None:
-        """Make everything staged durable as one row, and remove some that may be gone.
+        """Make the staged records durable as one row, and delete some compacted rows.
 
         Raises:
-            StorageFailed: Fatal.
-            StorageFull: There is no room. What is staged stays staged.
+            StorageFailed: The write failed. Fatal.
+            StorageFull: The disk is full. The records stay staged.
         """
         self._require_usable()
         last = self._removable()
@@ -380,9 +392,9 @@ class SqliteStorage:
         self._staged.clear()
 
     def _removable(self) -> _Row | None:
-        """Return the last of the oldest rows that may be gone, if any; the newest always stays.
+        """Return the last row of the prefix that can be deleted, if any.
 
-        So does what is known of the log of each peer, until it was written again.
+        The newest row is always kept, as is each peer's latest ``PeerLogRecord``.
         """
         last = None
         needed = min(self._peers_in.values(), default=self._sequence + 1)
@@ -393,7 +405,7 @@ class SqliteStorage:
         return last if self._compacted else None
 
     def _write_and_remove(self, last: _Row) -> None:
-        """Do both in one step, and say what was before that which stays."""
+        """In one transaction: delete rows through ``last``, summarize them, and write the batch."""
         connection = self._connected()
         compacted = self._compacted
         said = _REMOVED.pack(
@@ -430,34 +442,35 @@ class SqliteStorage:
             self._rows.popleft()
 
     def begin_snapshot(self, through: Slot) -> SnapshotFile:
-        """Begin to write a snapshot, in a file beside the database.
+        """Start a snapshot file in the data directory.
 
         Raises:
-            StorageFull: There is no room.
+            StorageFull: The disk is full.
             StorageFailed: The disk failed. Fatal.
         """
         self._require_usable()
         return self._snapshots.begin(through)
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Return bytes of a durable snapshot, verified.
+        """Read and verify part of a durable snapshot.
 
         Raises:
-            LookupError: It is not there, or not any more.
-            DataDamaged: These bytes are not what was written. It is in ``snapshots`` no more.
+            LookupError: The snapshot does not exist or has been deleted.
+            DataDamaged: The requested bytes are corrupt. The snapshot is dropped from
+                ``snapshots``.
         """
         return self._snapshots.read(name, offset, length)
 
     def compact(self, through: Slot) -> None:
-        """Let the next syncs remove the batches that hold nothing above ``through``."""
+        """Make the following syncs delete the batches with no slot above ``through``."""
         self._require_usable()
         self._compacted = max(self._compacted, through)
 
     def reserve(self) -> None:
-        """Look at the free space: there is nothing else to reserve here.
+        """Check the free space. SQLite cannot preallocate any.
 
         Raises:
-            StorageFull: There is too little.
+            StorageFull: Too little space is free.
         """
         self._require_usable()
         self._look_at_room()
@@ -467,13 +480,13 @@ class SqliteStorage:
             )
 
     def close(self) -> None:
-        """Let go of the directory. What was staged is gone."""
+        """Close the database and unlock the directory. Staged records are discarded."""
         is_well = self._refusal is None
         self._refusal = StorageError(f"{self._directory}: this log is closed")
         connection, self._connection = self._connection, None
         if connection is not None:
             if is_well and self._says_running:
-                with suppress(sqlite3.Error):  # then it is closed as if it had been killed
+                with suppress(sqlite3.Error):  # on failure, this looks like a crash
                     self._say(connection, FORMAT_ENDED)
             if self._says_running:
                 self._close_and_keep_log(connection)
@@ -484,9 +497,10 @@ class SqliteStorage:
             self._lock = None
 
     def _close_and_keep_log(self, connection: sqlite3.Connection) -> None:
-        """Close a database that says that a log belongs to it.
+        """Close a database marked ``FORMAT_RUNNING`` without losing its write-ahead log file.
 
-        SQLite deletes that when it has moved all of it: nothing is lost, and nobody could tell.
+        SQLite deletes the file after its final checkpoint. No data is lost, but the next startup
+        could not distinguish that from a lost file.
         """
         kept = self._log_path.with_suffix(self._log_path.suffix + "-kept")
         with suppress(OSError):
@@ -505,21 +519,24 @@ class SqliteStorage:
             return False
 
     def _say(self, connection: sqlite3.Connection, format_: int) -> None:
-        """Say durably whether a log belongs to the database: in that log, for now."""
+        """Durably set the format number. It stays in the write-ahead log until a checkpoint."""
         connection.execute(f"PRAGMA user_version={format_}")
         self._says_running = format_ == FORMAT_RUNNING
 
     def _move_log(self, connection: sqlite3.Connection) -> None:
-        """Let the database itself say it, should the log be lost. That stays, and is not empty."""
+        """Checkpoint the format number into the database, so that a lost WAL can be detected.
+
+        The write-ahead log file remains and is not emptied.
+        """
         try:
             connection.execute("PRAGMA wal_checkpoint(FULL)").fetchone()
         except sqlite3.Error as error:
             if not _is_full(error):
                 self._fail("moving the write-ahead log", error)
-            # A later checkpoint does it: there is one every few thousand pages.
+            # The disk is full. An automatic checkpoint follows within a few thousand pages.
 
     def _connect(self) -> sqlite3.Connection:
-        # The runtime may sync on a thread of its own, one call at a time.
+        # The runtime may call sync from a worker thread, one call at a time.
         connection = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
         self._connection = connection
         connection.execute("PRAGMA locking_mode=EXCLUSIVE")
@@ -534,7 +551,7 @@ class SqliteStorage:
         return connection
 
     def _connected(self) -> sqlite3.Connection:
-        assert self._connection is not None  # usable
+        assert self._connection is not None  # the log is loaded
         return self._connection
 
     def _check_format(self, connection: sqlite3.Connection) -> int:
@@ -551,7 +568,7 @@ class SqliteStorage:
         return int(number)
 
     def _read_removed(self, connection: sqlite3.Connection) -> str | None:
-        """Take in what is said of the batches that were removed; return what is wrong with it."""
+        """Load the summary of the deleted batches. Return a finding if it is missing or corrupt."""
         row = connection.execute("SELECT said, checksum FROM removed").fetchone()
         if row is None or not isinstance(row[0], bytes) or len(row[0]) != _REMOVED.size:
             return "what was removed is not said"
@@ -566,7 +583,7 @@ class SqliteStorage:
         return None
 
     def _read(self, rows: sqlite3.Cursor) -> tuple[list[Record], str | None]:
-        """Return the records up to the first row that is not what was written, and its finding."""
+        """Return the records before the first corrupt row, and the finding for that row, if any."""
         records: list[Record] = self._tally.records()
         for sequence, body, checksum in rows:
             if sequence != self._sequence + 1:
@@ -603,14 +620,14 @@ class SqliteStorage:
         )
 
     def _advance(self, body: bytes) -> None:
-        """The row is durable."""
+        """Update the log's state after a row has become durable."""
         self._checksum = self._link(body)
         self._sequence += 1
         self._room -= len(body)
         self._note_row()
 
     def _note(self, record: Record, sequence: int) -> None:
-        """Take in a record that stands in a batch, or is going to."""
+        """Update the tally and the peer index from a stored or staged record."""
         self._tally.note(record)
         if type(record) is PeerLogRecord:
             self._peers_in[record.peer] = sequence
@@ -628,10 +645,10 @@ class SqliteStorage:
         )
 
     def _fail(self, doing: str, error: Exception) -> NoReturn:
-        """Say that a write failed.
+        """Raise ``StorageFailed`` for a failed write, or ``StorageFull`` if the disk is full.
 
-        Not so if SQLite says that the disk is full: it has taken the step back before any sync, and
-        is sure of it. An error of a sync is another one, whatever its reason.
+        ``SQLITE_FULL`` is not fatal, because SQLite rolls the statement back before any fsync. A
+        failed fsync has a different error code, whatever its cause.
         """
         if _is_full(error):
             connection = self._connected()
@@ -646,7 +663,7 @@ class SqliteStorage:
         raise StorageFailed(text) from error
 
     def _look_at_room(self) -> None:
-        # A batch is written twice: into the write-ahead log, and at a checkpoint.
+        # Each batch is written twice: to the write-ahead log, and again at a checkpoint.
         self._room = (self._free_bytes(self._directory) - SPARE_BYTES) // 2
 
     def _damaged(self, what: str) -> NoReturn:
