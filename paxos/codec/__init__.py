@@ -1,23 +1,25 @@
-"""Bytes to messages and records, and back. The one place that knows how either looks on the wire.
+"""Serialization of network messages and write-ahead log records.
 
-Owns two formats, each with a number: messages (``PROTOCOL_VERSION``) and records
-(``RECORD_VERSION``, the upper half of a record's first byte). Must never know where bytes come
-from or go to, nor who understands them. Guards the gate: what leaves ``decode`` has exactly the
-types and ranges that its class promises, whatever came in; anything else is ``ProtocolError``, and
-costs no more memory than a small multiple of the bytes that were really there (no container is
-sized by its header alone; maps, extensions and deep nesting are not read; nothing is ever
-unpickled).
+There are two versioned formats: messages (``PROTOCOL_VERSION``) and records (``RECORD_VERSION``,
+stored in the upper four bits of a record's first byte).
 
-Format: one tag byte, then msgpack. A message is an array of its fields in the order of its class;
-a ballot is [round, node], a value [stamp or nil, bytes]. Where a message has a list, the list's
-items follow that array one by one to the end, so that no header announces how many there are.
-What a later feature added (``paxos.core.config``) stands at the end of an array, and only where it
-says something: a cluster that has not raised its feature sends and writes the very bytes of the
-release before. A change of the configuration is such a value, [nil, changer, bytes], in a record
-of format 2; state digests, slots in doubt (16 bytes for each range), and how far a log reaches, are
-such fields. What a node keeps of the others' logs is a record of format 3.
-Submissions, which a leader passes on unread, have a fixed header instead: ``submission_header``. In
-front of one, as a text of its own, a batch may name who sent it.
+Decoding validates untrusted input. The result has exactly the types and ranges that its class
+declares; any other input raises ``ProtocolError``. Memory use is at most a small multiple of the
+input size: no container is sized from its header alone, and maps, extensions and deep nesting are
+rejected. Pickle is never used.
+
+The encoding is one tag byte followed by msgpack. A message is an array of its fields in declaration
+order. A ballot is ``[round, node]`` and a value is ``[stamp or nil, bytes]``. If a message contains
+a list, its items follow the array one by one, without a count.
+
+Fields added by a later feature level (``paxos.core.config``) go at the end of an array and are
+omitted when empty. A cluster that has not raised its feature level therefore produces the same
+bytes as the previous release. Such fields include state digests, ranges of unknown slots (16 bytes
+each) and the log end. A membership change is the value ``[nil, requester, bytes]`` and needs record
+format 2, or 3 if it names its requester. A ``PeerLogRecord`` needs format 3.
+
+Submissions, which the leader forwards without decoding, have a fixed header instead; see
+``submission_header``. In a batch, a submission may be preceded by a string that names its sender.
 """
 
 from paxos.codec.fields import (

@@ -1,14 +1,13 @@
-"""A configuration as bytes, and back: how a change stands in the log, in messages and in snapshots.
+"""The binary format of a membership configuration in the log, messages and snapshots.
 
-Owns that one format. It has no number: what a later release adds goes behind a higher ``feature``.
-A configuration has exactly one form, and nothing else is taken: equal configurations are equal
-bytes, so that equal snapshots are. Whatever bytes come, ``unpack`` raises ``ConfigurationInvalid``
-only, and builds nothing large.
+The format has no version number; later releases extend it under a higher feature level. The
+encoding is canonical and no other encoding is accepted, so equal configurations give equal
+snapshots. For any input, ``unpack`` uses bounded memory and raises only ``ConfigurationInvalid``.
 
-Format: msgpack objects, one behind another. First [version, feature, next_node, number of members,
-phase1, phase2], then each member as [node, incarnation, part, url, priority]. A phase is the size
-of its quorums; or bytes that name them: for each quorum how many it has, then the place of each in
-the row of members.
+The encoding is a sequence of msgpack objects. The first is ``[version, feature, next_node, number
+of members, phase1, phase2]``. Each member follows as ``[node, incarnation, part, url, priority]``.
+A phase is either a quorum size, or bytes that list its quorums: for each one, its size and then the
+index of each of its members.
 """
 
 from __future__ import annotations
@@ -25,23 +24,26 @@ from paxos.core.ids import Voter
 from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 CONFIGURATION_BYTES_MAX = 96 * 1024
-"""As many members as there may be, with the longest urls, and as many named quorums."""
+"""Enough for the maximum number of members and explicit quorums, with the longest URLs."""
 
 URL_BYTES_MAX = 512
-"""The longest url of a member, in UTF-8."""
+"""Maximum length of a member's URL in UTF-8."""
 
 QUORUM_SETS_MAX = 256
-"""Named quorums of one phase: all halves of ten voters. Checking that they meet is quadratic."""
+"""Maximum number of explicit quorums per phase; enough for every five of ten voters.
+
+The limit exists because the intersection check is quadratic.
+"""
 
 _NUMBER_MAX = 2**63 - 1
 _FIELDS_MAX = 6
 
 
 def pack(configuration: Configuration) -> bytes:
-    """Return the one form of ``configuration``.
+    """Return the canonical encoding of ``configuration``.
 
     Raises:
-        ValueError: It is over a bound of the format (our own mistake).
+        ValueError: The configuration exceeds a limit of the format. This is a bug in the caller.
     """
     try:
         packed = _packed(configuration)
@@ -52,11 +54,11 @@ def pack(configuration: Configuration) -> bytes:
 
 
 def unpack(packed: bytes) -> Configuration:
-    """Return the configuration that ``packed`` holds.
+    """Decode a membership configuration.
 
     Raises:
-        ConfigurationInvalid: It holds none, or one that breaks the law of configurations, or not
-            in the one form. Nothing else is ever raised, whatever the bytes.
+        ConfigurationInvalid: The bytes are malformed, not canonical, or describe an invalid
+            configuration. No other exception is raised for any input.
     """
     if len(packed) > CONFIGURATION_BYTES_MAX:
         raise ConfigurationInvalid(f"{len(packed)} bytes are too many for a configuration")
@@ -155,7 +157,7 @@ def _sets(named: bytes, members: Sequence[Member]) -> frozenset[frozenset[Voter]
 
 
 def _number(found: object) -> int:
-    # bool is an int to isinstance, and must not pass for one here.
+    # isinstance would also accept bool.
     if type(found) is not int or not 0 <= found <= _NUMBER_MAX:
         raise ValueError(f"expected a number from 0 to 2**63-1, found {found!r:.40}")
     return found

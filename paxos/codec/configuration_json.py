@@ -1,7 +1,7 @@
-"""A configuration as fields of JSON and back: how a node shows its members and tools read them.
+"""The JSON representation of a membership configuration, used in node status documents.
 
-Owns the names of the fields, which scripts rely on: they are only ever added. What comes back is
-checked by ``Configuration`` itself, so that a tool never holds one that could not govern.
+Scripts depend on the field names, so fields may be added but never renamed or removed.
+``Configuration`` validates the decoded result.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 
 def configuration_fields(governing: Governing) -> dict[str, Any]:
-    """Return a configuration, with the first slot it governs, as fields."""
+    """Return the JSON fields of a configuration and of the first slot in which it is active."""
     configuration = governing.configuration
     return {
         "version": configuration.version,
@@ -48,10 +48,10 @@ def _sets(sets: frozenset[frozenset[Voter]]) -> list[list[int]]:
 
 
 def governing_from(fields: Mapping[str, Any]) -> Governing:
-    """Return the configuration that ``fields`` say, and the first slot it governs.
+    """Decode a configuration, and the first slot in which it is active, from JSON fields.
 
     Raises:
-        ConfigurationInvalid: They say none.
+        ConfigurationInvalid: The fields do not describe a valid configuration.
     """
     try:
         members = tuple(

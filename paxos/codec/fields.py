@@ -26,44 +26,46 @@ from paxos.core.messages import (
 from paxos.core.value import NOOP, Value
 
 INTEGER_MAX = 2**63 - 1
-"""Every number on the wire lies between 0 and this, both included."""
+"""The largest integer on the wire. The smallest is 0."""
 
 
 TEXT_BYTES_MAX = 1024
-"""The longest text in UTF-8: a state machine's name, or a reason."""
+"""Maximum UTF-8 length of a string, such as a state machine name or a reason."""
 
 
 DIGEST_BYTES = 16
-"""A snapshot's digest, always."""
+"""The exact length of a snapshot digest."""
 
 
 STATE_DIGEST_BYTES_MAX = 64
-"""The longest digest of a state; none is empty."""
+"""Maximum length of a state digest. The minimum is 1."""
 
 
 PLACE_BYTES_MAX = 16
-"""The longest id of a place in a log; none is empty."""
+"""Maximum length of a log location ID. The minimum is 1."""
 
 
 SNAPSHOT_CHUNK_BYTES_MAX = 4 * 1024 * 1024
-"""The largest piece of a snapshot in one frame."""
+"""Maximum size of the snapshot chunk in one frame."""
 
 
 _M = TypeVar("_M")
 
 Wire: TypeAlias = Any
-"""What msgpack made of bytes that nobody has checked yet."""
+"""An object decoded by msgpack that has not been validated yet."""
 
 
 class ProtocolError(PaxosError):
-    """Bytes that are no message or record of this format; the text says what is wrong with them."""
+    """The bytes are not a valid message or record. The error message gives the reason."""
 
 
-# --- parts: each checks what came, and says what it wanted --------------------------------------
+# --- field validators ---------------------------------------------------------------------------
 
 _ARRAY_MAX = 8
-"""The longest array: the fields of a HeartbeatAnswer or Promise, with room. A header may claim no
-more, so that nested headers cannot reserve room for elements that never come."""
+"""Maximum array length, set by the fields of a HeartbeatAnswer or Promise.
+
+The limit stops nested array headers from allocating memory for elements that never arrive.
+"""
 
 
 NIL = b"\xc0"
@@ -72,11 +74,11 @@ BYTES_ONLY = {bytes}
 
 
 _READ_BYTES = 64 * 1024
-"""An Unpacker's first buffer; it grows with what is fed."""
+"""The initial buffer size of an Unpacker. The buffer grows with its input."""
 
 
 NONSENSE = (ProtocolError, ConfigurationInvalid, ValueError, UnpackException)
-"""What we and configurations raise, Python at a wrong number of fields, msgpack at other bytes."""
+"""The exceptions that malformed input can raise. A wrong field count raises ``ValueError``."""
 
 
 STATUS_MAX = int(max(Status))
@@ -124,7 +126,7 @@ def check_bytes(found: Wire) -> bytes:
 
 
 def check_text(found: Wire) -> str:
-    """Validate a text of at most ``TEXT_BYTES_MAX`` bytes."""
+    """Validate a string. The unpacker has already limited it to ``TEXT_BYTES_MAX`` bytes."""
     if type(found) is not str:
         raise wrong_field("a text", found)
     return found
@@ -180,7 +182,7 @@ def _extended(found: tuple[Wire, Wire, Wire]) -> Value:
 
 
 def pack_items(items: Sequence[object]) -> bytes:
-    """Return the items one behind another: as an array, but for the header with their number."""
+    """Encode the items consecutively, like an array without its length header."""
     header = 1 if len(items) < 2**4 else 3 if len(items) < 2**16 else 5
     return packer.pack(items)[header:]
 
@@ -215,8 +217,9 @@ def check_log_end(found: Wire) -> LogEnd:
 
 
 def read_fields(payload: bytes) -> Wire:
-    """Return the array of fields behind the tag byte; its length is the caller's to check."""
-    # The limits stand here and in _unpacker as literal arguments: a dictionary costs 0.2 us.
+    """Return the array of fields after the tag byte. The caller checks its length."""
+    # The limits are repeated here and in new_unpacker because unpacking a dict of keyword arguments
+    # is slower.
     fields = unpackb(
         memoryview(payload)[1:],
         use_list=False,
@@ -231,7 +234,7 @@ def read_fields(payload: bytes) -> Wire:
 
 
 def new_unpacker(size: int) -> Unpacker:
-    """Return an empty Unpacker for ``size`` bytes at once, and a nil behind them."""
+    """Return an empty Unpacker with capacity for ``size`` bytes and a trailing nil."""
     room = size + len(NIL)
     return Unpacker(
         None,
@@ -246,10 +249,10 @@ def new_unpacker(size: int) -> Unpacker:
 
 
 def read_objects(unpacker: Unpacker, body: memoryview) -> list[Wire]:
-    """Return all msgpack objects of ``body``. Once this has raised, the Unpacker is spoilt."""
+    """Return all msgpack objects in ``body``. After an error, the Unpacker is unusable."""
     unpacker.feed(body)
-    # Shows whether the last object was whole: one that was cut short swallows the nil, or is
-    # incomplete even so.
+    # A trailing nil detects truncation: a truncated object either consumes the nil or stays
+    # incomplete.
     unpacker.feed(NIL)
     objects = list(unpacker)
     if not objects or objects.pop() is not None:
@@ -258,7 +261,7 @@ def read_objects(unpacker: Unpacker, body: memoryview) -> list[Wire]:
 
 
 def read_fields_and_items(payload: bytes) -> tuple[Wire, list[Wire]]:
-    """Return the array of fields behind the tag byte, and the items that follow it."""
+    """Return the array of fields after the tag byte, and the items that follow it."""
     fields, *items = read_objects(new_unpacker(len(payload)), memoryview(payload)[1:])
     if type(fields) is not tuple:
         raise wrong_field("an array of fields", fields)
@@ -270,7 +273,7 @@ def read_fields_and_items(payload: bytes) -> tuple[Wire, list[Wire]]:
 _Check: TypeAlias = Callable[[Wire], Any]
 
 Row: TypeAlias = tuple[type[Any], tuple[_Check, ...]]
-"""A class whose fields stand in one array, and what makes each field of what came for it."""
+"""A class whose fields are encoded as one array, and a validator for each field."""
 
 
 def check_configuration(found: Wire) -> Configuration:
@@ -287,7 +290,7 @@ def check_peer(found: Wire) -> Voter:
 
 
 def truncate_text(text: str) -> str:
-    """Truncate a text so that ``check_text`` accepts it."""
+    """Return ``text`` unchanged, or raise ``ValueError`` if it exceeds ``TEXT_BYTES_MAX``."""
     if len(text.encode()) > TEXT_BYTES_MAX:
         raise ValueError(f"a text of at most {TEXT_BYTES_MAX} bytes was expected: {text:.40}...")
     return text
@@ -297,7 +300,7 @@ _WRITE: dict[_Check, Callable[[Any], object]] = {
     check_configuration: configuration_codec.pack,
     check_text: truncate_text,
 }
-"""How a field is written that msgpack cannot take as it is, or that has a bound of its own."""
+"""Encoders for fields that msgpack cannot serialize directly or that have a size limit."""
 
 
 def table_encoders(rows: Mapping[int, Row]) -> dict[type[Any], Callable[[Any], bytes]]:
@@ -345,16 +348,16 @@ def decode_tagged(table: Mapping[int, Callable[[bytes], _M]], payload: bytes, ki
 
 
 def encode_governing(governing: Sequence[Governing]) -> bytes:
-    """Return what governs a range of slots, as the head of a snapshot says it."""
+    """Encode the active configurations of a range of slots, as stored in a snapshot header."""
     rows = [(each.first, configuration_codec.pack(each.configuration)) for each in governing]
     return b"".join(map(packer.pack, rows))
 
 
 def decode_governing(packed: bytes) -> tuple[Governing, ...]:
-    """Return the configurations that ``packed`` holds: at least one, in order, none left out.
+    """Decode a non-empty sequence of configurations with consecutive versions.
 
     Raises:
-        ProtocolError: It holds none. Nothing else is ever raised, whatever the bytes.
+        ProtocolError: The bytes are invalid. No other exception is raised for any input.
     """
     try:
         governing = tuple(

@@ -103,7 +103,7 @@ from paxos.core.messages import (
 )
 
 PROTOCOL_VERSION = 1
-"""Number of the message format. Features add to it; what they add is sent to nobody without."""
+"""The message format version. Later additions are sent only to peers that support them."""
 
 
 def _within(offset: Wire, name: SnapshotName) -> int:
@@ -113,7 +113,7 @@ def _within(offset: Wire, name: SnapshotName) -> int:
 
 
 def _wire_digests(m: Heartbeat | HeartbeatAnswer) -> tuple[object, ...]:
-    """Return what stands at the end of a heartbeat or its answer: nothing if it has no digest."""
+    """Return the trailing digest fields of a heartbeat or its response, if it has any."""
     snapshot = None if m.snapshot == NO_DIGEST else m.snapshot
     if m.results == NO_DIGEST:
         return () if snapshot is None else (snapshot,)
@@ -121,7 +121,7 @@ def _wire_digests(m: Heartbeat | HeartbeatAnswer) -> tuple[object, ...]:
 
 
 def _wire_tail(m: Heartbeat) -> tuple[object, ...]:
-    """Return what stands at the end of a heartbeat: digests, and how far the log reaches."""
+    """Return the trailing fields of a heartbeat: the digests and the log end."""
     digests = _wire_digests(m)
     if m.log_end == NO_LOG_END:
         return digests
@@ -161,7 +161,7 @@ _RANGE = struct.Struct(">QQ")
 
 
 def _wire_ranges(ranges: Sequence[tuple[Slot, Slot]]) -> tuple[bytes, ...]:
-    """Return what stands at the end of a promise: nothing if there is no slot in doubt."""
+    """Return the trailing field of a promise, which is omitted if no slots are unknown."""
     return (b"".join(_RANGE.pack(*each) for each in ranges),) if ranges else ()
 
 
@@ -206,8 +206,8 @@ def _results(found: list[Wire]) -> tuple[Result, ...]:
     return tuple(map(new_result, found))
 
 
-# What is sent or written for every command has functions of its own below: they take about half the
-# time, 1 to 2 us less for each message.
+# Messages on the per-command hot path have dedicated functions below, which are faster than the
+# table-driven ones.
 
 _SNAPSHOT_ROWS: dict[int, Row] = {0x1B: (SnapshotOffer, (check_name, check_integer))}
 
@@ -344,7 +344,7 @@ def _decode_decided(payload: bytes) -> Decided:
     return Decided(first, tuple(map(check_value, items)), check_integer(decided_through))
 
 
-# --- snapshots, to replicas and clients alike -----------------------------------------------------
+# --- snapshot transfer, to replicas and clients -------------------------------------------------
 
 
 def _encode_snapshot_request(m: SnapshotRequest) -> bytes:
@@ -444,7 +444,7 @@ def _decode_fresh_answer(payload: bytes) -> FreshAnswer:
 
 
 def _encode_admin_answer(m: AdminAnswer) -> bytes:
-    # Cut rather than refused: it is for a person, and may name a hundred nodes.
+    # Truncate instead of raising: the text is only for display, and may list many nodes.
     text = m.text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
     return b"\x27" + packer.pack((m.number, m.status, m.slot, text))
 
@@ -456,7 +456,7 @@ def _decode_admin_answer(payload: bytes) -> AdminAnswer:
     )
 
 
-# --- the tables ---------------------------------------------------------------------------------
+# --- dispatch tables ----------------------------------------------------------------------------
 
 _ENCODE: dict[type[Message], Callable[[Any], bytes]] = {
     Promise: _encode_promise,
@@ -522,49 +522,49 @@ _DECODE: dict[int, Callable[[bytes], Message]] = {
 }
 
 
-# --- what others call ---------------------------------------------------------------------------
+# --- public functions ---------------------------------------------------------------------------
 
 
 def encode(message: Message) -> bytes:
-    """Return a message as bytes, which ``decode`` turns into an equal message.
+    """Encode a message. ``decode`` turns the result into an equal message.
 
     Raises:
-        ValueError: A text over ``TEXT_BYTES_MAX`` (our own mistake).
+        ValueError: A string exceeds ``TEXT_BYTES_MAX``. This is a bug in the caller.
     """
     return _ENCODE[type(message)](message)
 
 
 def decode(payload: bytes) -> Message:
-    """Return the message that ``payload`` holds, of whatever family.
+    """Decode a message of any kind.
 
     Raises:
-        ProtocolError: It holds none. Nothing else is ever raised, whatever the bytes.
+        ProtocolError: The payload is invalid. No other exception is raised for any input.
     """
     return decode_tagged(_DECODE, payload, "message")
 
 
 def decode_peer(payload: bytes) -> PeerMessage:
-    """Return a message between replicas. Anything else, a client's message too, is refused.
+    """Decode a message between replicas.
 
     Raises:
-        ProtocolError: ``payload`` holds none.
+        ProtocolError: The payload is invalid or is another kind of message.
     """
     return decode_tagged(_DECODE_PEER, payload, "message between replicas")
 
 
 def decode_client(payload: bytes) -> ClientMessage:
-    """Return a message of a client to a replica. Anything else is refused.
+    """Decode a request from a client to a replica.
 
     Raises:
-        ProtocolError: ``payload`` holds none.
+        ProtocolError: The payload is invalid or is another kind of message.
     """
     return decode_tagged(_DECODE_CLIENT, payload, "message of a client")
 
 
 def decode_answer(payload: bytes) -> ClientAnswer:
-    """Return a message of a replica to a client. Anything else is refused.
+    """Decode a response from a replica to a client.
 
     Raises:
-        ProtocolError: ``payload`` holds none.
+        ProtocolError: The payload is invalid or is another kind of message.
     """
     return decode_tagged(_DECODE_ANSWER, payload, "answer to a client")

@@ -1,7 +1,7 @@
-"""A msgpack Packer for each thread: to make one for each message costs as much as to use it.
+"""A thread-local msgpack Packer. Creating one per message would cost as much as packing.
 
-Threads cannot share one, not even the compiled one. While it packs, a garbage collection may run
-Python code, which lets another thread in: then both get parts of the other's bytes.
+Threads cannot share a Packer, even the compiled one. Garbage collection during packing can run
+Python code and switch threads, which would mix the output of both.
 """
 
 from __future__ import annotations
@@ -18,4 +18,4 @@ class _Packers(threading.local):
 
 
 packer = _Packers()
-"""Call ``packer.pack`` where it is needed, and keep it nowhere."""
+"""Call ``packer.pack`` at each use. A saved reference could end up in another thread."""

@@ -34,19 +34,19 @@ from paxos.core.records import (
 from paxos.core.value import Value
 
 RECORD_VERSION = 1
-"""Number of the record format, 1 to 15. Stands in every record."""
+"""The base record format. Every record stores its format number, from 1 to 15."""
 
 
 RECORD_VERSION_CHANGES = 2
-"""Number of the format of records that hold a change of the configuration, and only of those."""
+"""The format of records that contain a membership change."""
 
 
 RECORD_VERSION_PEER_LOGS = 3
-"""Number of the format of records that say how far another node's log reached."""
+"""The format of records that store the end of a peer's log."""
 
 
 RECORD_VERSION_CALENDAR = 3
-"""Number of the format of records that hold a value with a calendar, or a change with a name."""
+"""The format of records with a calendar time, or a membership change that names its requester."""
 
 
 _RECORD_ROWS: dict[int, Row] = {
@@ -80,8 +80,8 @@ def _decode_decided_record(payload: bytes) -> DecidedRecord:
 
 
 def _value_in_record(payload: bytes, found: Wire) -> Value:
-    # A format says what its records may hold: a release that reads only the first must find all
-    # that it cannot understand under another number.
+    # The format number must match the content, so that an older release can recognize every record
+    # that it cannot decode by its number.
     value = check_value(found)
     if payload[0] >> 4 != _version_of(value):
         raise ProtocolError(f"{value} does not belong into a record of this format")
@@ -97,7 +97,7 @@ def _version_of(value: Value) -> int:
 
 
 def _tag(value: Value, kind: int) -> bytes:
-    """Return the first byte of a record of this kind that holds a value."""
+    """Return the tag byte for a record of the given kind that contains ``value``."""
     return bytes((_version_of(value) << 4 | kind,))
 
 
@@ -118,7 +118,7 @@ _ENCODE_RECORD: dict[type[Record], Callable[[Any], bytes]] = {
 }
 
 
-# The upper half of the tag is the format's number: all formats that can be read stand here.
+# The upper four bits of the tag are the format number. All readable formats are listed here.
 _DECODE_RECORD: dict[int, Callable[[bytes], Record]] = {
     **table_decoders(_RECORD_ROWS),
     0x13: _decode_accepted_record,
@@ -132,14 +132,14 @@ _DECODE_RECORD: dict[int, Callable[[bytes], Record]] = {
 
 
 def encode_record(record: Record) -> bytes:
-    """Return a record as bytes: of the first format that has it."""
+    """Encode a record in the lowest format that can represent it."""
     return _ENCODE_RECORD[type(record)](record)
 
 
 def decode_record(payload: bytes) -> Record:
-    """Return the record that ``payload`` holds, in any format that can still be read.
+    """Decode a record in any supported format.
 
     Raises:
-        ProtocolError: It holds none. Nothing else is ever raised, whatever the bytes.
+        ProtocolError: The payload is invalid. No other exception is raised for any input.
     """
     return decode_tagged(_DECODE_RECORD, payload, "record")

@@ -1,15 +1,18 @@
-"""Snapshots as bytes: a head and parts in, pieces of bounded size out, and back.
+"""The streaming snapshot format, used on disk, on the wire and in backups.
 
-Owns one format, numbered (``SNAPSHOT_VERSION``): the same on disk, on the wire and in a backup. It
-guards that equal snapshots give equal bytes, and that bytes that were damaged, cut, repeated or put
-together from two snapshots are found out before the last part is handed over. It holds no more of a
-snapshot in memory than its largest chunk. It never knows where bytes come from or go to.
+Equal snapshots encode to equal bytes. Data that is corrupt, truncated, duplicated or spliced from
+two snapshots is detected before iteration over the parts ends. At most one chunk is held in memory
+at a time.
 
-Format: 8 bytes of magic and version, then records. A record is its kind (one byte), the length of
-its body (4 bytes), the CRC-32 of everything from the beginning through this record's body, without
-the checksums (4 bytes), and the body: a head; a section's name; a piece of a chunk, or the last
-piece of one; and at the end, the number of records before and the bytes in their bodies. Where the
-head has a calendar the version is 2.
+A snapshot starts with 8 bytes of magic and version (``SNAPSHOT_VERSION``, or 2 if the header has a
+calendar time), followed by records. Each record consists of:
+
+- its kind (1 byte);
+- the length of its body (4 bytes);
+- a running CRC-32 of the stream through this record's body, excluding checksums (4 bytes);
+- the body: the header, a section name, a fragment of a chunk, or the last fragment of a chunk.
+
+The final record holds the number of preceding records and the total size of their bodies.
 """
 
 from __future__ import annotations
@@ -23,17 +26,17 @@ from paxos.core.errors import PaxosError
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 
 SNAPSHOT_VERSION = 1
-"""Number of the format; the last byte of the magic."""
+"""The format number, stored in the byte after the magic."""
 
 SNAPSHOT_VERSION_CALENDAR = 2
-"""Number of the format of snapshots whose head has a calendar, and only of those."""
+"""The format of snapshots whose header has a calendar time."""
 
 PIECE_BYTES_MAX = 128 * 1024
-"""No piece that ``encode`` yields is longer; but for the last, none is shorter than half of it."""
+"""Maximum size of a piece yielded by ``encode``. All but the last are at least half this size."""
 
 _MAGIC = b"paxsnap"
 _VERSIONS = (SNAPSHOT_VERSION, SNAPSHOT_VERSION_CALENDAR)
-_RECORD = struct.Struct(">BII")  # kind, length of the body, checksum through the body
+_RECORD = struct.Struct(">BII")  # kind, body length, running checksum
 _UNSUMMED = struct.Struct(">BI")
 _NUMBERS = struct.Struct(">QQQB")  # through, time, log_bytes, length of the results digest
 _CALENDAR = struct.Struct(">Q")
@@ -41,17 +44,17 @@ _END = struct.Struct(">QQ")
 
 _KIND_HEAD, _KIND_SECTION, _KIND_PIECE, _KIND_CHUNK, _KIND_END = range(1, 6)
 
-_BODY_BYTES_MAX = PIECE_BYTES_MAX // 2 - 4096  # leaves room for what stands before a body
+_BODY_BYTES_MAX = PIECE_BYTES_MAX // 2 - 4096  # leaves space for record headers and section names
 _HEAD_BYTES_MAX = 64 * 1024 * 1024
 _READ_BYTES = 256 * 1024
 
 
 class SnapshotInvalid(PaxosError):
-    """The bytes are no snapshot of this format, or not what was written; the text says where."""
+    """The data is corrupt or is not a snapshot. The message gives the location."""
 
 
 def encode(snapshot: Snapshot) -> Iterator[bytes]:
-    """Yield a snapshot's bytes, reading its parts as it goes on."""
+    """Yield the encoded snapshot in pieces, reading its parts lazily."""
     dated = snapshot.head.calendar is not None
     magic = _MAGIC + bytes([SNAPSHOT_VERSION_CALENDAR if dated else SNAPSHOT_VERSION])
     writer = _Writer(magic)
@@ -83,17 +86,18 @@ def encode(snapshot: Snapshot) -> Iterator[bytes]:
 
 
 def read(size: int, read_at: Callable[[int, int], bytes]) -> Snapshot:
-    """Return the snapshot that ``encode`` turned into these bytes. Reads the head only.
+    """Open an encoded snapshot, reading only its header.
 
-    Its parts are read as they are asked for, anew for each reading.
+    The parts are read lazily, from the start on each iteration.
 
     Args:
-        size: How many bytes there are.
-        read_at: Returns ``length`` bytes from ``offset`` on: at least one, unless at the end.
+        size: The encoded size in bytes.
+        read_at: Called with an offset and a length. Returns up to that many bytes, and at least one
+            unless the offset is at the end.
 
     Raises:
-        SnapshotInvalid: There is no head of this format. Reading the parts raises it too, as soon
-            as something is wrong; what was handed over is whole only if the reading ends.
+        SnapshotInvalid: The header is invalid. Iterating over the parts also raises this at the
+            first corruption, so the parts are complete only if the iteration finishes.
     """
 
     def pieces() -> Iterator[bytes]:
@@ -114,10 +118,10 @@ def read(size: int, read_at: Callable[[int, int], bytes]) -> Snapshot:
 
 
 def verify(pieces: Iterable[bytes]) -> SnapshotHead:
-    """Read a snapshot to its end, wherever its bytes were cut; return its head.
+    """Verify a whole snapshot, given in pieces of any size, and return its header.
 
     Raises:
-        SnapshotInvalid: Something is wrong with it.
+        SnapshotInvalid: The snapshot is corrupt.
     """
     reader = _Reader(pieces)
     head = reader.head()
@@ -152,7 +156,7 @@ def _decode_head(body: bytes, version: int) -> SnapshotHead:
 
 
 class _Writer:
-    """Gives records their checksums and counts them."""
+    """Frames and counts records, and maintains the running checksum."""
 
     def __init__(self, magic: bytes) -> None:
         self._checksum = zlib.crc32(magic)
@@ -171,13 +175,13 @@ class _Writer:
 
 
 class _Reader:
-    """Takes records off pieces, checks each, and puts chunks together again."""
+    """Parses and verifies records from a stream of pieces, and reassembles chunks."""
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces = iter(pieces)
         self._held = b""
         self._at = 0
-        self._offset = 0  # of what is read next, in the whole
+        self._offset = 0  # position in the whole stream
         self._checksum = 0
         self._records = 0
         self._bytes = 0

@@ -33,15 +33,15 @@ from paxos.core.messages import (
 )
 
 SUBMIT = 0x01
-"""First byte of a Submit. It and OPEN_SESSION are what a leader takes without decoding."""
+"""The tag byte of a Submit. The leader batches these and OpenSession without decoding them."""
 
 
 OPEN_SESSION = 0x02
-"""First byte of an OpenSession."""
+"""The tag byte of an OpenSession."""
 
 
 SUBMIT_NAMED = 0x0B
-"""First byte of a Submit about rights: a leader puts the name of who sent it in front, always."""
+"""The tag byte of a Submit to the ACL. The leader always prepends the sender's name."""
 
 
 # --- from a client to a replica -----------------------------------------------------------------
@@ -97,24 +97,24 @@ def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
     )
 
 
-# --- submissions: bytes from the client to the executor -----------------------------------------
+# --- submissions, which stay encoded from the client to the executor ----------------------------
 
 
 def encode_submission(submission: Submit | OpenSession) -> bytes:
-    """Return a client's submission as the payload of its frame (the same as ``encode``)."""
+    """Encode a client's submission as a frame payload. Equivalent to ``encode``."""
     if isinstance(submission, Submit):
         return encode_submit(submission)
     return encode_open_session(submission)
 
 
 def submission_header(payload: bytes) -> tuple[SessionId, RequestNumber]:
-    """Return (session, first request) of a Submit, (nonce, 0) of an OpenSession, for routing.
+    """Return (session, first request) of a Submit, or (nonce, 0) of an OpenSession.
 
-    Only the length is checked: the caller has looked at the first byte, and the executor checks
-    the rest, on every replica alike.
+    The result is used for routing, and only the length is validated. The caller has checked the tag
+    byte, and every replica's executor validates the rest identically.
 
     Raises:
-        ProtocolError: The header is cut short.
+        ProtocolError: The header is truncated.
     """
     if len(payload) < _HEADER.size:
         raise ProtocolError(f"a submission of {len(payload)} bytes is shorter than its header")
@@ -123,15 +123,15 @@ def submission_header(payload: bytes) -> tuple[SessionId, RequestNumber]:
 
 
 def wrap_submission(payload: bytes) -> bytes:
-    """Return a submission's payload as a batch holds it. A batch is these, one behind another."""
+    """Wrap a submission's payload for a batch. A batch is a concatenation of these."""
     return packer.pack(payload)
 
 
 def name_mark(name: str) -> bytes:
-    """Return what stands in a batch in front of a submission that ``name`` sent.
+    """Return the prefix that marks the next submission in a batch as sent by ``name``.
 
     Raises:
-        ValueError: The name is over ``TEXT_BYTES_MAX``.
+        ValueError: The name exceeds ``TEXT_BYTES_MAX``.
     """
     return packer.pack(truncate_text(name))
 
@@ -139,9 +139,9 @@ def name_mark(name: str) -> bytes:
 def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved]:
     """Return the submissions of a decided batch, in order. Never raises.
 
-    Every replica must find the same ones, so what makes no sense has a fixed reading too: a
-    submission whose body is nonsense becomes Malformed and harms no other; bytes that are not
-    even a row of wrapped submissions end the batch there, as one Malformed(0, 0).
+    Every replica must get the same result, even for invalid input. A submission with an invalid
+    body becomes ``Malformed`` and does not affect the others. Invalid framing ends the batch with
+    one ``Malformed(0, 0)``.
     """
     payloads, whole = _payloads(commands)
     unpacker = new_unpacker(len(commands))
@@ -161,7 +161,7 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
             found.append(_malformed(payload))
             unpacker = new_unpacker(len(commands))
     if is_named and type(found[-1]) is Proved:
-        found.pop()  # in front of nothing
+        found.pop()  # a name with no submission after it
         whole = False
     if not whole:
         found.append(Malformed(0, 0))
@@ -175,12 +175,12 @@ def submits_of(session: SessionId, commands: bytes) -> list[Submit]:
 
 
 def first_requests(mark: bytes, commands: bytes) -> list[RequestNumber]:
-    """Return the first request of each Submit of a session in a batch, and perhaps other numbers.
+    """Return the first request number of each of a session's Submits in a batch.
 
-    Quick, as nothing is decoded: most batches have none.
+    This is a fast byte search without decoding, so the result may include false positives.
 
     Args:
-        mark: The session's id, as 8 bytes.
+        mark: The session ID as 8 bytes.
         commands: The batch.
     """
     found, at = [], commands.find(mark)
@@ -191,13 +191,13 @@ def first_requests(mark: bytes, commands: bytes) -> list[RequestNumber]:
 
 
 def _payloads(commands: bytes) -> tuple[list[Wire], bool]:
-    """Return the objects of a batch up to the first that cannot be read, and whether none was."""
+    """Return a batch's objects up to the first invalid one, and whether all were valid."""
     unpacker = new_unpacker(len(commands))
     unpacker.feed(commands)
     payloads: list[Wire] = []
     try:
-        payloads.extend(unpacker)  # what came before an error stays
-        # If the batch ends within an object, a nil behind it is not seen as one.
+        payloads.extend(unpacker)  # keeps the objects decoded before an error
+        # If the batch is truncated inside an object, the nil is not decoded on its own.
         unpacker.feed(NIL)
         return payloads, list(unpacker) == [None]
     except NONSENSE:
@@ -205,7 +205,7 @@ def _payloads(commands: bytes) -> tuple[list[Wire], bool]:
 
 
 def _submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
-    """Decode one submission with an Unpacker that is empty, and stays so unless this raises."""
+    """Decode one submission. The Unpacker must be empty, and stays so unless this raises."""
     tag = payload[0] if payload else None
     if tag in (SUBMIT, SUBMIT_NAMED):
         return _submit(payload, unpacker)
@@ -215,7 +215,7 @@ def _submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
 
 
 def _malformed(payload: bytes) -> Malformed:
-    """Name a submission that makes no sense, as far as its header goes."""
+    """Return a ``Malformed`` with the session and request from the header, if readable."""
     if len(payload) < _HEADER.size or payload[0] not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
         return Malformed(0, 0)
     return Malformed(*submission_header(payload))
