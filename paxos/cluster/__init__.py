@@ -1,13 +1,12 @@
-"""The cluster file: who the nodes are, where they listen and keep their data, and every bound.
+"""The cluster file (``cluster.toml``): node addresses, data directories, limits and timeouts.
 
-Owns the meaning of ``cluster.toml``: it is read, checked and written nowhere else. A file that
-could not be run safely is refused here, with a text that names the file, the table, the key and
-what to do. Knows nothing of trio, transports or how a node runs.
+Only this package reads, validates and writes the file. An unsafe or invalid file is rejected with
+an error that names the file, the table, the key and the fix.
 
-Its nodes are the founding ones, and with ``alpha`` and ``feature`` they are history: the founding
-configuration, from which the log goes on. They are never edited, and every node has the same. Who
-is a member today stands in the log. A node that joined later has a file of its own, which names it,
-and whom it may look for, under ``[[joined]]``: that only says where to begin.
+``[[nodes]]``, ``alpha`` and ``feature`` define the initial membership configuration. They must be
+identical on every node and must never be edited; the current membership is stored in the replicated
+log. A node that joins later has its own cluster file, whose ``[[joined]]`` tables list that node
+and further peers to contact at startup.
 """
 
 from paxos.cluster.bootstrap import create_data_directory, found

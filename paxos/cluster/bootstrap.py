@@ -25,8 +25,6 @@ from paxos.core.ids import NodeId
 from paxos.runtime.options import NodeOptions
 from paxos.security import authority
 
-# --- founding -----------------------------------------------------------------------------------
-
 
 def found(
     directory: str | os.PathLike[str],
@@ -40,27 +38,27 @@ def found(
     hosts: Sequence[str] = (),
     http: str = "",
 ) -> ClusterFile:
-    """Found a cluster: draw its id, make every node's data directory, then write the file.
+    """Bootstrap a cluster: generate its ID, create the data directories, and write its file.
 
-    The file is written last, so that a directory with a cluster file is a complete cluster. After
-    a failure nothing that was made here is left.
+    The cluster file is written last, so a directory that has one is complete. On failure, the files
+    created so far are deleted.
 
     Args:
         directory: Must be empty or absent.
-        replicas: How many nodes; 3 and 5 are sensible.
+        replicas: The number of nodes, typically 3 or 5.
         machines: ``module:Class`` of each state machine, by name.
         transport: The scheme of the nodes' URLs, "tcp" or "ws".
-        base_port: Node 1 listens on this port of 127.0.0.1, the others on those after it.
-        storage: What keeps the logs.
-        secure: Whether connections are encrypted: with an authority and certificates of its own.
-        hosts: The machine of each node, where they are several: all listen on ``base_port`` there.
-        http: Host and port of each node's pages for monitoring; empty for none. Nodes on one
-            machine take this port and those after it.
+        base_port: The port of node 1 on 127.0.0.1. The other nodes use the following ports.
+        storage: The storage back end.
+        secure: Whether to use mutual TLS (mTLS), with a new certificate authority (CA).
+        hosts: The host of each node in a multi-machine cluster. All listen on ``base_port``.
+        http: ``host:port`` of each node's monitoring endpoints, or empty to disable them. Nodes on
+            the same machine use consecutive ports starting at this one.
 
     Raises:
-        MakingUnavailable: It is to be secure, and what makes certificates is not installed.
-        ClusterFileInvalid: The directory is not empty, or an argument makes no sense.
-        StorageError: A data directory could not be made.
+        MakingUnavailable: ``secure`` is set, but the ``secure`` extra is not installed.
+        ClusterFileInvalid: The directory is not empty, or an argument is invalid.
+        StorageError: A data directory could not be created.
         OSError: The directory or the file could not be written.
     """
     directory = Path(directory)
@@ -93,7 +91,7 @@ def found(
         tls=authority.FIRST_SETTINGS if secure else None,
         serving=NodeOptions(http=http),
     )
-    # What we write must be what we would read; also checks every argument at one place.
+    # Parse the generated text. This validates every argument and proves that the file is readable.
     text = dump(cluster)
     cluster = parse(text, cluster.path)
     if http and not hosts and replicas > 1:
@@ -124,10 +122,10 @@ def _with_pages_apart(cluster: ClusterFile) -> ClusterFile:
 
 
 def create_data_directory(cluster: ClusterFile, node: NodeId) -> None:
-    """Make the data directory of ``node``: identity and first batch, durable.
+    """Durably create the data directory of ``node``, with its identity and first batch.
 
     Raises:
-        StorageError: It exists, or could not be made.
+        StorageError: The directory is not empty or could not be created.
     """
     if cluster.storage == "sqlite":
         from paxos.storage import sqlite

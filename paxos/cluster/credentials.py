@@ -20,13 +20,14 @@ if TYPE_CHECKING:
 
 
 def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[[], Credentials]:
-    """Return what gives the credentials that a cluster file names, read when they are first asked.
+    """Return a function that loads the cluster file's TLS credentials on its first call.
 
-    A client shows the token in the variable ``PAXOS_TOKEN`` instead, if there is one.
+    If the environment variable ``PAXOS_TOKEN`` is set, a client authenticates with that token
+    instead of a certificate.
 
     Args:
         cluster: The cluster file.
-        node: Which node shows them; None for a client.
+        node: The node that presents the credentials, or None for a client.
     """
 
     @cache
@@ -40,7 +41,7 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))
         if token:
             from paxos.security.token_credentials import (
-                TokenCredentials,  # it stands on this module
+                TokenCredentials,  # imported here to avoid an import cycle
             )
 
             return TokenCredentials(files, token)
@@ -50,13 +51,13 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
 
 
 def transports_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[[str], Transport]:
-    """Return what finds the transport for a URL, and shows the certificate that a file names.
+    """Return a function that maps a URL to a transport with the cluster file's credentials.
 
-    For ``transport_for`` of ``open_client`` and ``open_node``, in programs.
+    Pass the result as ``transport_for`` to ``open_client`` or ``open_node``.
 
     Args:
         cluster: The cluster file.
-        node: Which node shows its certificate; None for a client.
+        node: The node that presents its certificate, or None for a client.
     """
     found = partial(
         transports.transport_for,

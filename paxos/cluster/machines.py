@@ -14,17 +14,14 @@ if TYPE_CHECKING:
 
 
 class MachineInvalid(ConfigurationInvalid):
-    """A state machine that cannot be loaded; the text names it, the class and what is missing."""
-
-
-# --- state machines -----------------------------------------------------------------------------
+    """A state machine cannot be loaded. The message names it, its class and the problem."""
 
 
 def load_machines(machines: Mapping[str, str]) -> dict[str, StateMachine]:
-    """Make a fresh state machine for each name from its ``module:Class``.
+    """Import and instantiate each state machine from its ``module:Class``.
 
     Raises:
-        MachineInvalid: One cannot be imported or made, or lacks a method.
+        MachineInvalid: A class cannot be imported or instantiated, or lacks a required method.
     """
     return {name: _load_machine(name, where) for name, where in machines.items()}
 
@@ -41,7 +38,7 @@ def _load_machine(name: str, where: str) -> StateMachine:
     except AttributeError as error:
         raise MachineInvalid(f"{what}: {error}; check the spelling of the class") from error
     except Exception as error:
-        # Somebody else's code: whatever it raises is the answer to "can it be loaded?".
+        # Application code can raise any exception on import or construction.
         raise MachineInvalid(
             f"{what}: cannot be loaded: {type(error).__name__}: {error}"
         ) from error
@@ -50,10 +47,10 @@ def _load_machine(name: str, where: str) -> StateMachine:
 
 
 def check_machine(name: str, machine: StateMachine) -> None:
-    """Refuse what is not a state machine.
+    """Check that an object implements the state machine interface.
 
     Raises:
-        MachineInvalid: It is a class, or lacks one of the four methods.
+        MachineInvalid: It is a class instead of an instance, or lacks one of the four methods.
     """
     if isinstance(machine, type):
         made = machine.__name__

@@ -27,17 +27,20 @@ from transports.tls_only import encrypted, is_encrypted
 FILE_NAME = "cluster.toml"
 
 ALPHA = 64
-"""Slots in flight: enough to hide a round trip across clouds behind one write per slot."""
+"""The default number of slots in flight: enough to pipeline writes across a WAN round trip."""
 
 FOUNDERS_MAX = 9
-"""Nodes of a new cluster. More voters make every decision slower and lose nothing less likely; a
-cluster that has grown may have up to ``paxos.core.config.NODES_MAX`` members."""
+"""Maximum number of nodes at bootstrap.
+
+More voters slow down every decision for little gain in reliability. A cluster can later grow to
+``paxos.core.config.NODES_MAX`` members.
+"""
 
 FRAME_SLACK = 64 * 1024
-"""Room in a frame for everything around the values it carries."""
+"""Bytes reserved in a frame for everything except the values it carries."""
 
 HOST_AND_PORT = ("tcp", "ws", *transports.ENCRYPTED)
-"""Schemes whose URLs are a host and a port, and nothing else."""
+"""The schemes whose URLs consist of a host and a port."""
 
 
 StorageKind = Literal["segments", "sqlite"]
@@ -111,7 +114,7 @@ KEYS: Mapping[str, Mapping[str, str]] = {
     },
     "machines": {},
 }
-"""Every key of the file with its unit, default and reason; "machines" takes any name."""
+"""The comment written for each key: unit, default and purpose. "machines" accepts any key."""
 
 
 LATER_KEYS = frozenset(
@@ -125,23 +128,27 @@ LATER_KEYS = frozenset(
         "http_values",
     }
 )
-"""Keys that release 0.2.0 and its cluster files do not have. They are written as comments while
-they say nothing, so that a node of that release can read the file."""
+"""Keys that release 0.2.0 does not support.
+
+While they have their default value they are written as comments, so that a 0.2.0 node can still
+read the file.
+"""
 
 
 SECRET_KEYS = frozenset({"connect_proxy"})
-"""Keys whose values are repeated in no message."""
+"""Keys whose values must never appear in an error message."""
 
 
 class ClusterFileInvalid(ConfigurationInvalid):
-    """The cluster file cannot be used; the text names the file, the key and what to do."""
+    """The cluster file is invalid. The message names the file, the key and the fix."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """One node of the file. ``data`` is as written: relative to the file unless absolute.
+    """One node in the cluster file.
 
-    ``part`` is what a founding node took part in, or as which one that joined was made.
+    ``data`` is the path as written, relative to the file unless it is absolute. ``part`` is the
+    role that the node had at bootstrap, or for which its directory was created when it joined.
     """
 
     id: NodeId
@@ -154,22 +161,22 @@ class NodeEntry:
 
 @dataclass(frozen=True, slots=True)
 class ClusterFile:
-    """A checked cluster file.
+    """A validated cluster file.
 
     Attributes:
-        path: The file; data directories are relative to its directory.
-        cluster: The cluster's id, 32 hex digits.
-        alpha: Slots in flight, fixed when the cluster is founded.
-        nodes: The founding nodes, in order of their ids 1..N.
-        limits: The core's bounds.
-        timing: The core's durations.
-        serving: Each node's shell.
+        path: The file's path. Data directories are relative to its directory.
+        cluster: The cluster ID, 32 hex digits.
+        alpha: The maximum number of slots in flight, fixed at bootstrap.
+        nodes: The initial nodes, sorted by ID from 1 to N.
+        limits: The protocol's size and count limits.
+        timing: The protocol's intervals and timeouts.
+        serving: The options of each node's runtime.
         machines: ``module:Class`` of each state machine, by name.
-        storage: What keeps each node's log; "memory" only for ``paxos.memory_cluster``.
-        feature: Of the founding configuration.
-        joined: Nodes that came later, in order of their ids: the one whose file this is, and those
-            that it may look for.
-        tls: Where certificates are; None where nothing is encrypted.
+        storage: The storage back end. "memory" is only for ``paxos.memory_cluster``.
+        feature: The feature level of the initial configuration.
+        joined: Nodes added later, sorted by ID: the node that owns this file, and peers that it can
+            contact.
+        tls: The certificate locations, or None if the cluster does not use TLS.
     """
 
     path: Path
@@ -187,7 +194,7 @@ class ClusterFile:
 
     @property
     def entries(self) -> tuple[NodeEntry, ...]:
-        """Every node that the file names, in order of their ids."""
+        """All nodes in the file, sorted by ID."""
         return (*self.nodes, *self.joined)
 
     @property
@@ -197,7 +204,7 @@ class ClusterFile:
 
     @property
     def urls(self) -> dict[NodeId, str]:
-        """Where each node listened when the file was written, as clients dial it."""
+        """The URL that clients dial for each node, as of when the file was written."""
         if not self.requires_tls:
             return {entry.id: entry.url for entry in self.entries}
         return {entry.id: encrypted(entry.url) for entry in self.entries}
@@ -215,7 +222,7 @@ class ClusterFile:
         return encrypted(chosen) if self.tls is not None or is_encrypted(own) else chosen
 
     def member_url(self, url: str) -> str:
-        """Return ``url`` as a member of this cluster may have it: with TLS, if that is required.
+        """Return ``url`` with a TLS scheme if the cluster requires TLS, otherwise unchanged.
 
         Raises:
             ClusterFileInvalid: TLS is required, and the URL is a Unix socket.
@@ -244,23 +251,23 @@ class ClusterFile:
         )
 
     def voter(self, node: NodeId) -> Voter:
-        """Return ``node`` in the life that this file names."""
+        """Return the ID and incarnation of ``node``."""
         return Voter(node, self.node(node).incarnation)
 
     def identity(self, node: NodeId) -> Identity:
-        """Return what the data directory of ``node`` must say it is."""
+        """Return the identity that the data directory of ``node`` must have."""
         return Identity(self.cluster, node, self.node(node).incarnation)
 
     def http(self, node: NodeId) -> str:
-        """Return host and port of the pages for monitoring of ``node``; empty for none."""
+        """Return ``host:port`` of the monitoring endpoints of ``node``, or ``""`` for none."""
         return self.node(node).http or self.serving.http
 
     def data_directory(self, node: NodeId) -> Path:
-        """Return where ``node`` keeps its log."""
+        """Return the data directory of ``node``."""
         return self.path.parent / self.node(node).data
 
     def configurations(self) -> Configurations:
-        """Return the founding configuration: majorities of those that vote decide."""
+        """Return the initial membership configuration, which uses majority quorums."""
         members = tuple(
             Member(each.id, each.incarnation, Part[each.part.upper()], each.url)
             for each in self.nodes

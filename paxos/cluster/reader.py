@@ -49,14 +49,11 @@ from transports.http_proxy import parse_proxy
 T = TypeVar("T")
 
 
-# --- reading ------------------------------------------------------------------------------------
-
-
 def load(path: str | os.PathLike[str]) -> ClusterFile:
-    """Read and check a cluster file.
+    """Read and validate a cluster file.
 
     Raises:
-        ClusterFileInvalid: It cannot be read, is not TOML, or says something that cannot be run.
+        ClusterFileInvalid: The file is unreadable, is not TOML, or has an invalid setting.
     """
     path = Path(path)
     try:
@@ -74,10 +71,10 @@ def load(path: str | os.PathLike[str]) -> ClusterFile:
 
 
 def parse(text: str, path: Path) -> ClusterFile:
-    """Check the text of a cluster file; ``path`` is for messages and relative directories.
+    """Parse and validate a cluster file's text. ``path`` is used for errors and relative paths.
 
     Raises:
-        ClusterFileInvalid: As ``load``.
+        ClusterFileInvalid: As for ``load``.
     """
     try:
         document = parse_toml(text)
@@ -99,7 +96,7 @@ def parse(text: str, path: Path) -> ClusterFile:
         timing=top.dataclass("timing", Timing),
         serving=top.dataclass("serving", NodeOptions),
         storage=top.take("storage", partial(_one_of, StorageKind), "segments"),
-        # Who writes a file by hand may leave the key out: such a cluster begins with the first.
+        # A hand-written file may omit the key. The cluster then starts at the first feature level.
         feature=top.take("feature", _feature, FEATURE_FIRST),
         joined=joined,
         tls=_tls(top),
@@ -135,7 +132,7 @@ _REQUIRED: Any = object()
 
 
 class _Table:
-    """One table of the file, with its name for messages."""
+    """One TOML table, with its name for error messages."""
 
     def __init__(self, path: Path, name: str, values: dict[str, Any]) -> None:
         self.values = values
@@ -155,7 +152,7 @@ class _Table:
                 raise self.invalid(f"unknown key {key!r}; {hint}")
 
     def take(self, key: str, check: Callable[[Any], T], default: T = _REQUIRED) -> T:
-        """Return the checked value of ``key``; ``check`` raises ValueError with what is wanted."""
+        """Return the value of ``key``, validated by ``check``, which raises ValueError."""
         if key not in self.values:
             if default is _REQUIRED:
                 raise self.invalid(f"key {key!r} is missing")
@@ -175,7 +172,7 @@ class _Table:
         return _Table(self.path, f"[{key}]", value)
 
     def dataclass(self, key: str, kind: Callable[..., T]) -> T:
-        """Return a dataclass of bounds from the table ``key``; absent keys keep their defaults."""
+        """Build a settings dataclass from the table ``key``. Omitted keys get defaults."""
         table = self.table(key)
         defaults = kind()
         names = [item.name for item in fields(defaults)]  # type: ignore[arg-type]
@@ -262,7 +259,7 @@ def _forwarders(value: object) -> tuple[str, ...]:
             Forwarders(value)
             return tuple(value)
     except ValueError:
-        pass  # said below, with what is wanted
+        pass  # reported below, with the expected format
     raise ValueError('it must be a list of addresses, like ["10.0.0.5", "10.0.1.0/24"]')
 
 
@@ -296,7 +293,7 @@ def _url(value: object) -> str:
     if parts.scheme not in known:
         raise ValueError(f"its scheme must be one of {', '.join(known)}: {wanted}")
     if parts.scheme not in HOST_AND_PORT:
-        return text  # what stands behind the scheme is its transport's to judge
+        return text  # the transport validates the rest of the URL
     is_web = parts.scheme in WEB_PORTS
     try:
         port = parts.port
@@ -361,7 +358,7 @@ def _joined(top: _Table, nodes: Sequence[NodeEntry]) -> tuple[NodeEntry, ...]:
         raise top.invalid(f"it names more than {MEMBERS_MAX} nodes")
     joined = [_node(top, "joined", position, entry) for position, entry in enumerate(entries, 1)]
     _refuse_same(top, "joined", "id", [node.id for node in joined])
-    # A url may be that of a node which has left; a directory is one node's for ever.
+    # A removed node's URL may be reused, but its data directory may not.
     directories = [os.path.normpath(node.data) for node in nodes]
     _refuse_same(top, "joined", "data", [os.path.normpath(node.data) for node in joined])
     for position, node in enumerate(joined, 1):
@@ -415,7 +412,7 @@ def _check_sizes(path: Path, limits: Limits) -> None:
     def invalid(text: str) -> ClusterFileInvalid:
         return ClusterFileInvalid(f"{path}: [limits]: {text}")
 
-    # A batch holds what fits, or one submission that is larger by itself.
+    # A batch exceeds batch_bytes_max only if it holds a single larger submission.
     largest = max(limits.batch_bytes_max, limits.submission_bytes_max)
     if limits.promise_bytes_max + largest + FRAME_SLACK > FRAME_BYTES_MAX:
         raise invalid(

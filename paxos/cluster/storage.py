@@ -14,14 +14,11 @@ if TYPE_CHECKING:
     from paxos.storage.memory import MemoryStorage
 
 
-# --- storage ------------------------------------------------------------------------------------
-
-
 def open_storage(cluster: ClusterFile, node: NodeId) -> Storage:
     """Open the log of ``node`` for writing. Blocking.
 
     Raises:
-        StorageError: It is not there, somebody else's, in use, or damaged.
+        StorageError: The log is missing, belongs to another node, is in use, or is corrupt.
     """
     identity = cluster.identity(node)
     if cluster.storage == "memory":
@@ -53,8 +50,10 @@ def open_checked(
 
 
 _memory_logs: dict[Identity, MemoryStorage] = {}
-"""The logs of all clusters in memory: what a disk is to other clusters. A node that was opened anew
-with an empty log would have forgotten its votes, and could undo decisions."""
+"""The logs of all in-memory clusters, kept across node restarts like a disk.
+
+A node that restarted with an empty log would forget its votes and could undo decisions.
+"""
 
 
 def _open_memory(identity: Identity) -> Storage:

@@ -13,13 +13,11 @@ from paxos.security.settings import KEYS as TLS_KEYS
 from paxos.security.settings import TlsSettings, said
 from paxos.storage.disk import rename_durably, sync_written
 
-# --- writing ------------------------------------------------------------------------------------
-
 _TLS_TITLE = "# Certificates: files in PEM form, relative to this one."
 
 
 def dump(cluster: ClusterFile) -> str:
-    """Return the text of a cluster file, with the unit, default and reason of every key."""
+    """Return the text of a cluster file, with a comment that documents every key."""
     lines = [
         "# A paxos cluster. Every node and every client reads this file.",
         "# Every key of limits, timing and serving may be left out, and has its default then.",
@@ -41,7 +39,7 @@ def dump(cluster: ClusterFile) -> str:
 
 
 def with_tls(text: str, settings: TlsSettings) -> str:
-    """Return the text of a cluster file that has no certificates, and these named at its end."""
+    """Append a ``[tls]`` table to the text of a cluster file that has none."""
     return "\n".join([text.rstrip("\n"), "", _TLS_TITLE, "[tls]", *_tls_entries(settings), ""])
 
 
@@ -94,10 +92,10 @@ def _toml_character(character: str) -> str:
 
 
 def write_durably(path: Path, text: str) -> None:
-    """Write a cluster file: beside, synced, then renamed into place.
+    """Write a file atomically and durably: write a temporary file, fsync it, then rename it.
 
     Raises:
-        OSError: It could not be written; what stood there before still does.
+        OSError: The write failed. The previous contents are intact.
     """
     beside = path.with_suffix(".tmp")
     with beside.open("x", encoding="utf-8") as file:
