@@ -1,5 +1,5 @@
-"""What operators do to a cluster over the years, as a library; the command line only words it.
+"""Administrative operations as a library. The command line is a thin layer over this package.
 
-Membership, backups, new clusters from old states, and what is left of a cluster that lost its
-quorum. It composes what ``paxos.service`` offers, and decides nothing that the protocol decides.
+It covers membership changes, backup and restore, disaster recovery after quorum loss, and status
+diagnostics. It builds on ``paxos.service`` and contains no consensus logic.
 """

@@ -1,8 +1,8 @@
-"""Backups: a cluster's whole replicated state at one slot, in one file that can be verified.
+"""Backups: a cluster's replicated state at one slot, in a single verifiable file.
 
-Owns the file's format, numbered (``BACKUP_FORMAT``): a line that names it, a line of JSON that says
-what it is, the bytes of a snapshot as nodes exchange them, and 16 bytes of BLAKE2b over all before.
-It guards that a file under the asked name is whole, verified and durable, or is not there.
+The file (``BACKUP_FORMAT``) consists of a magic line, a line of JSON metadata, an encoded snapshot,
+and a 16-byte BLAKE2b digest of everything before it. A backup appears under its final name only
+when it is complete, verified and durable.
 """
 
 from __future__ import annotations
@@ -36,53 +36,53 @@ from paxos.storage.disk import rename_durably, sync_written
 BACKUP_FORMAT = 1
 DIGEST_BYTES = 16
 HEAD_BYTES_MAX = 1024 * 1024
-"""The line of JSON holds a cluster file; nothing sensible is longer."""
+"""Maximum length of the JSON line, which includes a cluster file."""
 READ_BYTES = 1024 * 1024
 ATTEMPTS = 3
-"""How often a snapshot that was superseded while it was fetched is taken anew."""
+"""Maximum number of attempts when the node replaces its snapshot during the download."""
 PATIENCE_S = 30.0
-"""A node that is behind, and stands still for so long, is waited for no more."""
+"""How long to wait for a lagging node that makes no progress."""
 
 _MAGIC = f"paxos backup format {BACKUP_FORMAT}\n".encode()
 
 Progress = Callable[[int, int], None]
-"""Is told how many of how many bytes there are."""
+"""A callback that receives the bytes processed so far and the total."""
 
 
 class Source(Protocol):
-    """What a backup asks of a running cluster; see ``paxos.operations.live``."""
+    """The cluster operations that a backup needs. See ``paxos.operations.live``."""
 
     async def survey(self) -> Survey:
-        """Ask all members about themselves."""
+        """Request the status of all members."""
 
     async def barrier(self) -> Slot:
-        """Return a slot that everything acknowledged before is at or below; see RequestRefused."""
+        """Return a slot at or above every acknowledged write, or raise ``RequestRefused``."""
 
     async def take_snapshot(self, url: str) -> SnapshotName:
-        """Have one node take a snapshot now."""
+        """Make one node take a snapshot now."""
 
     async def fetch_snapshot(
         self, url: str, name: SnapshotName, write: Callable[[bytes], None]
     ) -> None:
-        """Fetch the bytes of a node's snapshot, checked; LookupError if it is gone."""
+        """Download and verify a node's snapshot. Raise ``LookupError`` if it was deleted."""
 
 
 class BackupInvalid(PaxosError):
-    """The file is no backup, or not what was written; the text names it and says what is wrong."""
+    """The file is corrupt or is not a backup. The message names the file and the problem."""
 
 
 @dataclass(frozen=True, slots=True)
 class BackupHead:
-    """What a backup says of itself.
+    """The metadata of a backup.
 
     Attributes:
-        cluster_id: Whose state it is.
-        node: Which node it was taken from.
-        version: The release that made it.
-        through: The slot that the state reflects: everything up to it, nothing above.
-        size: Bytes of the state.
-        digest: Of these bytes, in hex.
-        cluster_file: Text of the cluster file, if the one who made it had one.
+        cluster_id: The ID of the source cluster.
+        node: The node that supplied the snapshot.
+        version: The release that created the backup.
+        through: The last slot that the state includes.
+        size: The size of the state in bytes.
+        digest: The digest of the state, in hex.
+        cluster_file: The text of the cluster file, if one was available.
     """
 
     cluster_id: str
@@ -96,7 +96,7 @@ class BackupHead:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A backup file that was opened; its state is read from the file as it is asked for."""
+    """An opened backup. Its state is read from the file on demand."""
 
     path: Path
     head: BackupHead
@@ -104,10 +104,10 @@ class Backup:
 
     @property
     def snapshot(self) -> Snapshot:
-        """The state.
+        """The backed-up state.
 
         Raises:
-            SnapshotInvalid: It is not one.
+            SnapshotInvalid: The snapshot is corrupt.
         """
         return read(self.head.size, self._read_at)
 
@@ -121,11 +121,11 @@ class Backup:
 
 
 def open_backup(path: Path) -> Backup:
-    """Read what a backup says of itself, and nothing else of it.
+    """Read a backup's metadata without reading its state.
 
     Raises:
-        BackupInvalid: It is no backup of this format, or was cut.
-        OSError: It cannot be read.
+        BackupInvalid: The file is truncated or is not a backup in this format.
+        OSError: The file cannot be read.
     """
     with path.open("rb") as file:
         first = file.readline(len(_MAGIC))
@@ -150,11 +150,11 @@ def open_backup(path: Path) -> Backup:
 
 
 def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup, SnapshotHead]:
-    """Read a backup to its end and check every byte.
+    """Read a whole backup and verify its checksums.
 
     Raises:
-        BackupInvalid: Something is wrong with it.
-        OSError: It cannot be read.
+        BackupInvalid: The backup is corrupt.
+        OSError: The file cannot be read.
     """
     backup = open_backup(path)
     total = hashlib.blake2b(digest_size=DIGEST_BYTES)
@@ -193,7 +193,7 @@ def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup,
 
 
 class _Writer:
-    """A backup that is being written, beside its name."""
+    """A backup that is being written under a temporary name."""
 
     def __init__(self, path: Path, head: BackupHead, progress: Progress | None) -> None:
         self._path = path
@@ -210,14 +210,14 @@ class _Writer:
         self._digest.update(data)
 
     def write(self, data: bytes) -> None:
-        """Write what comes next of the state."""
+        """Append snapshot data."""
         self._put(data)
         self._written += len(data)
         if self._progress is not None:
             self._progress(self._written, self._head.size)
 
     def finish(self) -> None:
-        """Make it durable, verify it, and only then give it its name."""
+        """Fsync and verify the file, then rename it to its final name."""
         self._file.write(self._digest.digest())
         sync_written(self._file)
         self._file.close()
@@ -226,7 +226,7 @@ class _Writer:
         rename_durably(self._beside, self._path)
 
     def discard(self) -> None:
-        """Delete what was written, unless it has its name by now."""
+        """Delete the temporary file, if it still exists."""
         self._file.close()
         self._beside.unlink(missing_ok=True)
 
@@ -248,23 +248,23 @@ async def take_backup(
     version: str,
     progress: Progress | None = None,
 ) -> BackupHead:
-    """Back a running cluster up. It reflects at least all that was acknowledged before.
+    """Back up a running cluster, including every write acknowledged before the call.
 
-    Who names a node may do so without a quorum too: then it reflects what that node knows, and at
-    least what any node that answers knows to be decided.
+    If ``node`` is given, this also works without a quorum. The backup then has that node's state,
+    which includes at least every slot that a reachable node knows to be decided.
 
     Args:
         cluster: The running cluster.
-        path: Must not exist. When this returns, it is durable and verified.
-        node: Take it from this node; if None, from a follower, which is disturbed least.
-        cluster_file: Text of the cluster file, to be kept with it.
-        version: This release.
-        progress: Is told how far it is.
+        path: The output file, which must not exist. On return it is durable and verified.
+        node: The node to back up from. If None, a follower is preferred, to spare the leader.
+        cluster_file: The text of the cluster file, to store in the backup.
+        version: The version of this release.
+        progress: Called as the download progresses.
 
     Raises:
         DirectoryTaken: The file exists.
-        AdminRefused, NoReplicaReachable: No node gave its state.
-        RequestRefused: No leader could say what was acknowledged.
+        AdminRefused, NoReplicaReachable: No node supplied a snapshot.
+        RequestRefused: No leader could confirm the last acknowledged write.
         OSError: The file cannot be written.
     """
     _refuse_existing(path)
@@ -285,7 +285,7 @@ async def take_backup(
 
 
 def _sources(found: Survey, node: int | None) -> list[Member]:
-    """Whom to take it from, the best first."""
+    """Return the members to back up from, in order of preference."""
     configuration = found.governing.configuration
     if node is not None:
         return [plans.the_member(configuration, node)]
@@ -299,7 +299,7 @@ def _sources(found: Survey, node: int | None) -> list[Member]:
 
 
 async def _wanted(cluster: Source, found: Survey, node: int | None) -> Slot:
-    """Return the slot through which the backup must reflect everything."""
+    """Return the lowest slot that the backup must include."""
     try:
         return await acknowledged_through(
             found.decided_through, cluster.barrier, is_node_named=node is not None
@@ -353,7 +353,7 @@ async def _fetch(
 
 
 def backup_fields(head: BackupHead) -> dict[str, Any]:
-    """Return a backup's head with the fields that scripts rely on."""
+    """Return a backup's metadata as the JSON fields that scripts depend on."""
     fields = asdict(head)
     del fields["cluster_file"]
     return fields

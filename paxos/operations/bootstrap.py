@@ -1,15 +1,14 @@
-"""Founds a new cluster that begins with an old one's state: for restore, and for recovery.
+"""Bootstrapping a new cluster from an old cluster's state, for restore and disaster recovery.
 
-Owns what of the old cluster lives on and what does not. The state machines, replicated time and the
-numbers of slots go on, because stamps are made of them. Numbers that a state machine hands out
-(``Numbered``) go on above whatever the old cluster can have given after the state was taken: a
-client that still holds one must never find it on another value. The cluster's id, the nodes'
-incarnations and the configuration are new, so that no old node and no old message can mix in: the
-log of every new node begins right behind the state, and the founding configuration governs from
-there. The sessions are dropped, and their ids are never given again: what an old client still has
-open did perhaps happen, perhaps not; it must end as unknown, never be answered with what somebody
-else asked. Rights come back, with the new cluster's first administrator among those who administer;
-where nobody can prove a name there can be none.
+- State machines, the replicated clock and slot numbers continue, because timestamps depend on them.
+- Numbers issued by a state machine (``Numbered``) skip past any that the old cluster could have
+  issued after the snapshot. A number that a client still holds is never reused for another value.
+- The cluster ID, the incarnations and the membership configuration are new, so old nodes and
+  messages are rejected. Each new log starts at the slot after the snapshot.
+- Sessions are dropped and their IDs are never reused. An old client's in-flight request ends with
+  an unknown outcome, and never receives another client's result.
+- In a secure cluster the ACL is restored, and the new cluster's first administrator is added to it.
+  A cluster without authentication gets no ACL.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import ADMINISTRATOR, DIRECTORY, FIRST_SETTINGS, Authority
 
 SESSION_IDS_SKIPPED = 2**32
-"""More sessions than the old cluster can have opened since the state was taken."""
+"""More session IDs than the old cluster could have issued after the snapshot."""
 STATE_NAME = "state.tmp"
 
 Progress = Callable[[int, int], None]
@@ -47,15 +46,15 @@ Progress = Callable[[int, int], None]
 
 @dataclass(frozen=True, slots=True)
 class BootstrapPlan:
-    """What the new cluster is to be.
+    """The settings of the new cluster.
 
     Attributes:
         directory: Must be empty or absent.
-        urls: Where each node listens, from node 1 on.
-        like: The old cluster's file: machines, bounds and alpha are taken from it. Machines that
-            the old cluster did not run begin empty.
-        storage: What keeps the logs.
-        rights: Takes those that the old cluster had.
+        urls: The URL of each node, starting with node 1.
+        like: The old cluster file, which supplies the state machines, limits and alpha. State
+            machines that the old cluster did not run start empty.
+        storage: The storage back end.
+        rights: Receives the old cluster's ACL.
     """
 
     directory: Path
@@ -68,20 +67,20 @@ class BootstrapPlan:
 def bootstrap_from(
     state: Snapshot, founding: BootstrapPlan, progress: Progress | None = None
 ) -> ClusterFile:
-    """Found a cluster whose log begins from ``state``. After a failure nothing of it is left.
+    """Bootstrap a cluster whose log starts from ``state``. On failure, its files are deleted.
 
     Args:
-        state: What it begins with; its parts are read once.
-        founding: What it is to be.
-        progress: Is told how many of how many nodes are made.
+        state: The initial state. Its parts are read once.
+        founding: The settings of the new cluster.
+        progress: Called with the number of nodes created so far and the total.
 
     Raises:
         DirectoryTaken: The directory is not empty.
-        ClusterFileInvalid: A URL makes no sense.
-        SnapshotInvalid: The state is damaged.
-        MachineInvalid: A machine cannot be loaded.
-        MakingUnavailable: The old cluster is secure, and what makes certificates is not installed.
-        StorageError: A data directory could not be made.
+        ClusterFileInvalid: A URL is invalid.
+        SnapshotInvalid: The state is corrupt.
+        MachineInvalid: A state machine cannot be loaded.
+        MakingUnavailable: The old cluster uses TLS, but the ``secure`` extra is not installed.
+        StorageError: A data directory could not be created.
         OSError: The directory or a file could not be written.
     """
     directory = founding.directory
@@ -101,7 +100,7 @@ def bootstrap_from(
         joined=(),
         feature=FEATURE,
         storage=founding.storage,
-        # Certificates are one cluster's: a secure one gets an authority of its own.
+        # Certificates are specific to a cluster, so a secure cluster gets a new CA.
         tls=None if founding.like.tls is None else FIRST_SETTINGS,
     )
     text = cluster_file.dump(wanted)
@@ -132,7 +131,7 @@ def bootstrap_from(
 def _write_state(
     cluster: ClusterFile, state: Snapshot, path: Path, rights: AccessControlList
 ) -> int:
-    """Write the new cluster's first snapshot once, because its parts can be read only once."""
+    """Write the initial snapshot to a file, because its parts can be read only once."""
     founding = Governing(1, cluster.configurations().latest)
     head = state.head._replace(governing=(founding,))
     size = 0
@@ -145,7 +144,7 @@ def _write_state(
 def _founding_parts(
     cluster: ClusterFile, state: Snapshot, rights: AccessControlList
 ) -> Iterator[SnapshotPart]:
-    """Give what every node begins with; machines that the old cluster did not run begin empty."""
+    """Yield the parts of the initial snapshot. Newly added state machines start empty."""
     machines = load_machines(cluster.machines)
     ahead = sorted(machines)
     known = _without_sessions(state, rights, cluster.tls is not None)
@@ -164,7 +163,7 @@ def _founding_parts(
 def _going_on(
     name: str, machine: StateMachine, parts: Iterator[SnapshotPart]
 ) -> Iterator[SnapshotPart]:
-    """Give the state of a machine of the old cluster, with its numbers above all it gave there."""
+    """Return a restored state machine's parts, skipping numbers that it may have issued."""
     if not isinstance(machine, Numbered):
         return parts
     machine.restore(part.chunk for part in parts)
@@ -173,7 +172,7 @@ def _going_on(
 
 
 def _state(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
-    """Give the state of a machine; none if that is no chunks at all."""
+    """Yield a state machine's snapshot chunks as parts."""
     for chunk in machine.snapshot():
         yield SnapshotPart(name, chunk)
 
@@ -208,7 +207,7 @@ def _opened(path: Path, size: int) -> Snapshot:
 
 
 def _fill(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
-    """Make ``state`` all that a fresh node knows: its snapshot, and a log compacted up to it."""
+    """Install ``state`` as a new node's snapshot, and compact its log through that slot."""
     through = state.head.through
     storage = open_storage(cluster, node)
     try:
@@ -226,5 +225,5 @@ def _fill(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
 
 
 def urls_from(transport: str, base_port: int, replicas: int) -> list[str]:
-    """Return URLs on this machine, as ``paxos init`` gives them."""
+    """Return loopback URLs with consecutive ports, as ``paxos init`` does."""
     return [f"{transport}://127.0.0.1:{base_port + node}" for node in range(replicas)]

@@ -1,13 +1,13 @@
-"""Changes of membership from wish to "settled": join, wait, promote, demote, remove, replace.
+"""Membership change workflows: join, catch up, promote, demote, remove and replace.
 
-Each flow can be cut short at any place and asked for again: it looks at the latest configuration
-and does what is left to do. Owns the order of the steps: a node catches up before its vote counts,
-and votes no more before it is removed. When a flow returns, the leader has said that the change is
-settled, so that whoever was removed may be wiped. It never knows how anything is shown.
+Each workflow can be interrupted and rerun: it reads the latest configuration and performs the
+remaining steps. A node catches up before it votes, and stops voting before it is removed. When a
+workflow returns, the leader has confirmed that the change is settled, so the data of removed nodes
+can be deleted.
 
-A replacement takes over the old node's vote in one change. To add first and remove afterwards would
-give a cluster of three with a dead node four voters for a moment, and it would need all three that
-are left; to remove first would leave two, and need both.
+A replacement transfers the old node's vote in a single change. Consider three voters, one of them
+dead. Adding first would give four voters and require all three live ones. Removing first would
+leave two voters and require both.
 """
 
 from __future__ import annotations
@@ -33,64 +33,64 @@ from paxos.operations.join_directory import NewNode, make_directory, take_up, un
 from paxos.operations.membership_plans import AS_BEFORE, PlanRefused, QuorumChoice
 
 POLL_S = 0.25
-"""Between two looks at a node that is awaited: a person sees it move, a node hardly notices."""
+"""The interval between status requests while waiting for a node."""
 RACES_MAX = 5
-"""How often a change is planned anew because another administrator was faster."""
+"""Maximum number of attempts when a change conflicts with another administrator's change."""
 
 Plan = Callable[[Configuration], Configuration]
-"""Makes the wanted configuration from the latest one; an equal one if there is nothing to do."""
+"""Computes the next configuration from the latest. Returns an equal one if nothing must change."""
 
 
 class Cluster(Protocol):
-    """What the flows ask of a running cluster."""
+    """The cluster operations that the workflows need."""
 
     async def survey(self) -> Survey:
-        """Ask all members about themselves."""
+        """Request the status of all members."""
 
     async def status(self, url: str) -> Mapping[str, Any] | str:
-        """Ask one node about itself; a text says why there is no answer."""
+        """Return one node's status, or a string that explains why it did not respond."""
 
     async def reconfigure(self, configuration: Configuration) -> AdminDone:
-        """Have a configuration decided and settled; also if it is the latest one already."""
+        """Propose a configuration, unless it is the latest, and wait until it is settled."""
 
 
 class Watcher(Protocol):
-    """Is told how far a flow is."""
+    """Progress callbacks for a workflow."""
 
     def joined(self, node: NewNode) -> None:
-        """The node is a learner now and should be started."""
+        """Called when the new node's directory is ready and the node should be started."""
 
     def waiting(self, member: Member, reason: str) -> None:
-        """The node does not answer yet."""
+        """Called while the node is not responding yet."""
 
     def catching_up(self, member: Member, done: int, total: int) -> None:
-        """The node has ``done`` of ``total`` (bytes or slots)."""
+        """Called while the node catches up. ``done`` and ``total`` are bytes or slots."""
 
     def changed(self, configuration: Configuration, text: str) -> None:
-        """A change is settled."""
+        """Called when a change is settled."""
 
 
 class Unwatched:
-    """A watcher for whom nobody looks on."""
+    """A ``Watcher`` that ignores all progress."""
 
     def joined(self, node: NewNode) -> None:
-        """Take no notice."""
+        """Do nothing."""
 
     def waiting(self, member: Member, reason: str) -> None:
-        """Take no notice."""
+        """Do nothing."""
 
     def catching_up(self, member: Member, done: int, total: int) -> None:
-        """Take no notice."""
+        """Do nothing."""
 
     def changed(self, configuration: Configuration, text: str) -> None:
-        """Take no notice."""
+        """Do nothing."""
 
 
 class NotInTime(PaxosError):
-    """A node was waited for in vain. What was done so far stands.
+    """Waiting for a node timed out. Completed steps remain in effect.
 
     Attributes:
-        appeared: Whether it answered at all.
+        appeared: Whether the node responded at all.
     """
 
     def __init__(self, text: str, *, appeared: bool) -> None:
@@ -100,7 +100,7 @@ class NotInTime(PaxosError):
 
 @dataclass(frozen=True, slots=True)
 class Joining:
-    """What is wanted of one new node: where it listens, and what it is to become."""
+    """The URL, directory, role and priority requested for a new node."""
 
     url: str
     directory: Path
@@ -109,12 +109,12 @@ class Joining:
 
 
 class Changes:
-    """The flows.
+    """The membership change workflows.
 
     Args:
         cluster: The running cluster.
-        watcher: Is told what happens.
-        patience_s: How long one node is waited for, to appear and then to catch up.
+        watcher: Receives progress callbacks.
+        patience_s: The timeout for one node to respond and catch up.
     """
 
     def __init__(
@@ -127,18 +127,18 @@ class Changes:
     # --- one change ---------------------------------------------------------------------------
 
     async def apply(self, plan: Plan) -> Configuration:
-        """Carry out one change and wait until it is settled.
+        """Make one configuration change and wait until it is settled.
 
         Raises:
-            PlanRefused: It makes no sense for the latest configuration.
-            AdminRefused: The leader refused it.
+            PlanRefused: The change is invalid for the latest configuration.
+            AdminRefused: The leader rejected the change.
             NoReplicaReachable, OutcomeUnknown: As for any request.
         """
         for _ in range(RACES_MAX):
             latest = (await self._cluster.survey()).governing.configuration
             wanted = plan(latest)
             if plans.same_members(latest, wanted):
-                # Decided before, perhaps by this command when it was cut short: is it settled?
+                # Already decided, perhaps by an interrupted run. Wait until it is settled.
                 wanted = latest
             try:
                 done = await self._cluster.reconfigure(wanted)
@@ -146,7 +146,7 @@ class Changes:
                 now = (await self._cluster.survey()).governing.configuration
                 if now.version == latest.version:
                     raise
-                continue  # another change came first: plan from that one
+                continue  # another change won the race; plan again
             except OutcomeUnknown as error:
                 waits_for = (await self._cluster.survey()).waits_for
                 told = f"; under way is the change {waits_for}" if waits_for else ""
@@ -163,15 +163,15 @@ class Changes:
     async def join(
         self, file: ClusterFile, joining: Joining, instead_of: NodeId | None = None
     ) -> Member:
-        """Make a directory and have its node join as a learner; go on with one that was begun.
+        """Create a node's directory and add the node as a learner, or resume doing so.
 
         Args:
             file: The cluster file of any member.
             joining: The new node.
-            instead_of: Whom it will replace; so it may listen where that one did.
+            instead_of: The node to be replaced, whose URL the new node may reuse.
 
         Raises:
-            PlanRefused: The directory or the URL belongs to somebody else.
+            PlanRefused: The directory or the URL belongs to another node.
         """
         for _ in range(RACES_MAX):
             latest = (await self._cluster.survey()).governing.configuration
@@ -187,11 +187,11 @@ class Changes:
                     if member not in now.members:
                         unmake(node)
                         if now.version != latest.version:
-                            continue  # another node took the id: begin again with the next one
+                            continue  # another node took the ID; retry with the next one
                     raise
                 except OutcomeUnknown:
-                    # Decided is enough: nobody leaves for a learner. And those who do not confirm
-                    # may be the very ones that are replaced, after which they need not.
+                    # Adding a learner removes no member, so a decided change is enough. The nodes
+                    # that have not confirmed it may be the ones being replaced.
                     now = (await self._cluster.survey()).governing.configuration
                     if member not in now.members:
                         raise
@@ -205,11 +205,11 @@ class Changes:
     async def prepare_witness(
         self, file: ClusterFile, joining: Joining, instead_of: NodeId | None = None
     ) -> Member:
-        """Make a witness's directory and wait until its node is up; it is no member yet.
+        """Create a witness's directory and wait for it to start. It is not a member yet.
 
         Raises:
-            PlanRefused: As ``join``.
-            NotInTime: It did not answer in time.
+            PlanRefused: As for ``join``.
+            NotInTime: The witness did not respond in time.
         """
         latest = (await self._cluster.survey()).governing.configuration
         node = self._directory(file, latest, joining, instead_of)
@@ -225,7 +225,7 @@ class Changes:
         joining: Joining,
         instead_of: NodeId | None,
     ) -> NewNode:
-        """Return the node of a directory that was made before, or make one."""
+        """Return the new node, reusing its directory from an earlier run or creating it."""
         is_witness = joining.part is Part.WITNESS
         node = take_up(file, joining.directory)
         if node is None:
@@ -254,10 +254,10 @@ class Changes:
     # --- catching up --------------------------------------------------------------------------
 
     async def wait_caught_up(self, members: Sequence[Member]) -> None:
-        """Wait until nodes answer and have what the others had decided a moment before.
+        """Wait until the nodes respond and have caught up with the recently decided slots.
 
         Raises:
-            NotInTime: One did not in time.
+            NotInTime: A node did not catch up in time.
         """
         late: list[NotInTime] = []
         async with trio.open_nursery() as nursery:
@@ -292,7 +292,7 @@ class Changes:
         try:
             return (await self._cluster.survey()).decided_through
         except NoReplicaReachable:
-            return None  # an election, a restart: what takes hours is not given up for it
+            return None  # an election or restart must not abort a catch-up that can take hours
 
     def _report_progress(self, member: Member, told: Mapping[str, Any], goal: int) -> bool:
         fetching = told.get("fetching")
@@ -303,15 +303,16 @@ class Changes:
         self._watcher.catching_up(member, min(has, goal), goal)
         return bool(has >= goal)
 
-    # --- the tasks ----------------------------------------------------------------------------
+    # --- workflows ----------------------------------------------------------------------------
 
     async def add(
         self, file: ClusterFile, joinings: Sequence[Joining], quorums: QuorumChoice = AS_BEFORE
     ) -> Configuration:
-        """Add nodes: each joins as a learner; those to vote catch up and are promoted, all at once.
+        """Add nodes as learners, then promote the new voters together once they catch up.
 
         Raises:
-            PlanRefused, AdminRefused, NotInTime: It went as far as the watcher was told.
+            PlanRefused, AdminRefused, NotInTime: The steps reported to the watcher remain in
+                effect.
         """
         for joining in joinings:
             if joining.part is Part.WITNESS:
@@ -332,14 +333,14 @@ class Changes:
         parts: Mapping[NodeId, tuple[Part, int | None]],
         quorums: QuorumChoice = AS_BEFORE,
     ) -> Configuration:
-        """Have nodes vote that have caught up.
+        """Wait for nodes to catch up, then make them voters.
 
         Args:
-            parts: What each becomes, and its priority (None: as it is).
-            quorums: What a quorum is then.
+            parts: The new role and priority of each node. A priority of None keeps the current one.
+            quorums: The quorums after the change.
 
         Raises:
-            PlanRefused, AdminRefused, NotInTime: The nodes stay what they are.
+            PlanRefused, AdminRefused, NotInTime: The nodes keep their roles.
         """
 
         def plan(latest: Configuration) -> Configuration:
@@ -358,7 +359,7 @@ class Changes:
                 )
             return plans.with_changed(latest, changed, quorums)
 
-        # Refused at once, not after hours of catching up.
+        # Validate the plan now instead of after hours of catching up.
         latest = (await self._cluster.survey()).governing.configuration
         plan(latest)
         await self.wait_caught_up(
@@ -372,13 +373,13 @@ class Changes:
     async def remove(
         self, nodes: Collection[NodeId], quorums: QuorumChoice = AS_BEFORE
     ) -> Configuration:
-        """Remove members: they vote no more, and then are no members. Then they may be wiped.
+        """Demote members and then remove them. On return, their data can be deleted.
 
-        Those that were removed before, perhaps by this command when it was cut short, are only
-        waited for: a change that is decided need not be settled.
+        For nodes that are already removed, perhaps by an interrupted run, this only waits until the
+        change is settled.
 
         Raises:
-            PlanRefused, AdminRefused: They are still members.
+            PlanRefused, AdminRefused: The nodes are still members.
         """
         latest = (await self._cluster.survey()).governing.configuration
         nodes = [node for node in nodes if not plans.was_removed(latest, node)]
@@ -390,14 +391,16 @@ class Changes:
         return await self.apply(lambda now: plans.without(now, _still(now, nodes)))
 
     async def replace(self, file: ClusterFile, joinings: Mapping[NodeId, Joining]) -> Configuration:
-        """Replace members, dead ones too: the new catch up, then take the old ones' place at once.
+        """Replace live or dead members. The new nodes catch up, then take over together.
 
         Args:
             file: The cluster file of any member.
-            joinings: The new node by the one it replaces. Part and priority are the old one's.
+            joinings: The new node for each old node ID. It inherits the old node's role and
+                priority.
 
         Raises:
-            PlanRefused, AdminRefused, NotInTime: It went as far as the watcher was told.
+            PlanRefused, AdminRefused, NotInTime: The steps reported to the watcher remain in
+                effect.
         """
         latest = (await self._cluster.survey()).governing.configuration
         olds = {old: plans.the_member(latest, old) for old in joinings}
@@ -431,7 +434,7 @@ def _still(configuration: Configuration, nodes: Collection[NodeId]) -> list[Node
 
 
 def _vacated(configuration: Configuration, url: str, old: NodeId | None) -> Configuration:
-    """Have the node that is replaced listen nowhere, if its successor is going to listen there."""
+    """Clear the URL of the node being replaced, if its successor will reuse it."""
     members = tuple(
         each._replace(url="") if each.node == old and each.url == url else each
         for each in configuration.members

@@ -1,7 +1,6 @@
-"""What is wrong with a cluster, in words, the worst first, each with what mends it.
+"""Cluster health diagnostics for ``paxos status`` and ``paxos doctor``, each with a remedy.
 
-It is made of what the replicas say about themselves (``paxos.operations.status``), and of nothing
-else.
+Diagnostics are derived only from the nodes' status documents (``paxos.operations.status``).
 """
 
 from __future__ import annotations
@@ -14,16 +13,16 @@ from paxos.net.handshake import MUST_BE_THE_SAME, WENT_BACK
 from paxos.operations.status import NodeAnswer, differing
 
 QUOTA_WARNING = 0.8
-"""The share of a state quota above which the status warns."""
+"""The fraction of a state quota above which a warning is reported."""
 
 
 class Diagnostic(NamedTuple):
-    """Something that a person should know.
+    """A problem or condition to report to the operator.
 
     Attributes:
-        text: What it is.
-        remedy: What to do about it, with the command; empty if it passes by itself.
-        is_urgent: Whether somebody must look at it now: ``paxos status --check`` fails.
+        text: A description of the condition.
+        remedy: The fix, including the command. Empty if no action is needed.
+        is_urgent: Whether it needs immediate attention. If so, ``paxos status --check`` fails.
     """
 
     text: str
@@ -32,18 +31,18 @@ class Diagnostic(NamedTuple):
 
 
 def findings(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> list[Diagnostic]:
-    """Return what is wrong with a cluster.
+    """Return the diagnostics of a cluster, urgent ones first.
 
     Args:
-        document: Made by ``overview.cluster_document``.
-        answers: What it was made of.
+        document: The result of ``status.cluster_document``.
+        answers: The node responses from which the document was built.
     """
     found = [*_of_cluster(document, answers), *_of_limits(document), *_of_nodes(answers)]
     return sorted(found, key=lambda each: not each.is_urgent)
 
 
 def different_states(document: Mapping[str, Any]) -> Diagnostic | None:
-    """Return that replicas have different states, if they do: worse than all other findings."""
+    """Return a diagnostic if replicas have diverged. It is more severe than any other."""
     difference = differing(document["nodes"])
     if not difference:
         return None
@@ -123,7 +122,7 @@ def _of_nodes(answers: Sequence[NodeAnswer]) -> Iterator[Diagnostic]:
 
 
 def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
-    """Say what a person should know of a node that answers, beside its figures."""
+    """Yield the diagnostics of one node from its status document."""
     node = document["node"]
     if document["disk_full"]:
         yield Diagnostic(
@@ -148,7 +147,7 @@ def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             f"its log grows until it can: mend that, then `paxos snapshot --node {node}`",
         )
     for peer, why in (document.get("troubles") or {}).items():
-        # Of those that are merely out of reach the table tells.
+        # Skip peers that are merely unreachable; the status table already shows them.
         is_refused = why.startswith(WENT_BACK) or why.endswith(MUST_BE_THE_SAME)
         if is_refused or int(peer) in document["peers"]:
             yield Diagnostic(f"as to node {peer}: {why}")

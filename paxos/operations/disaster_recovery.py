@@ -1,13 +1,13 @@
-"""What is left of a cluster whose quorum is gone for good, and the most that can be made of it.
+"""Disaster recovery: rebuilding the state of a cluster that has permanently lost its quorum.
 
-Owns the judgement: which state the surviving directories hold together, which slots nobody holds,
-and whether anything that was acknowledged can be among what is lost. It only reads: the directories
-stay evidence. It guards that nobody recovers a cluster like this that still has its quorum, and
-that the state is one that the cluster could have had: it ends before the first unknown slot.
+This module determines the state that the surviving data directories hold together, which slots are
+missing, whether acknowledged writes may be lost, and whether a quorum survives after all. The
+directories are never modified. The recovered state ends before the first missing slot, so it is a
+state that the cluster could have reached.
 
-For a slot that is not known decided the value of the highest ballot among the survivors stands. If
-a value was chosen, and one survivor accepted it, this is that value (Paxos Made Simple, section
-2.2: every later proposal carries it).
+For a slot that is not known to be decided, the value with the highest ballot among the survivors is
+used. If a value was chosen and a survivor accepted it, this is that value, because every later
+proposal carries it (Paxos Made Simple, section 2.2).
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ from paxos.storage.read_only import read_directory, read_snapshot_file
 
 @dataclass(frozen=True, slots=True)
 class Survivor:
-    """A directory that is left.
+    """A surviving data directory.
 
     Attributes:
-        directory: Where it is.
-        identity: Whose it is.
-        held: By slot, what it accepted or knows decided, above what it compacted.
-        snapshot: Its latest sound one.
-        damage: What it lost, if anything.
-        compacted_through: Up to here the log may hold nothing any more.
+        directory: Its path.
+        identity: Its owner.
+        held: The accepted or decided value of each slot above the compaction point.
+        snapshot: Its latest valid snapshot.
+        damage: The data that it lost to corruption, if any.
+        compacted_through: Records at or below this slot may have been discarded.
     """
 
     directory: Path
@@ -57,21 +57,21 @@ class Survivor:
 
     @property
     def voter(self) -> Voter:
-        """The node in the life that the directory is of."""
+        """The node ID and incarnation of the directory."""
         return Voter(self.identity.node, self.identity.incarnation)
 
     @property
     def knows_all(self) -> bool:
-        """Whether it lost nothing that it ever accepted."""
+        """Whether the directory still has every value that the node accepted."""
         return self.damage is None or not (self.damage.unknown or self.damage.hides_promise)
 
 
 def read_survivors(file: ClusterFile, directories: Sequence[Path]) -> list[Survivor]:
-    """Read the directories that are left, changing nothing.
+    """Read the surviving directories without modifying them.
 
     Raises:
-        PlanRefused: One is in use, of another cluster, or given twice.
-        StorageError: One cannot be read at all.
+        PlanRefused: A directory is in use, belongs to another cluster, or is listed twice.
+        StorageError: A directory is unreadable.
     """
     survivors: list[Survivor] = []
     for directory in directories:
@@ -101,15 +101,16 @@ def read_survivors(file: ClusterFile, directories: Sequence[Path]) -> list[Survi
 
 @dataclass(frozen=True, slots=True)
 class RecoveredState:
-    """What the survivors know together.
+    """The combined contents of the surviving directories.
 
     Attributes:
-        survivors: All of them.
-        base: Whose snapshot the state begins with; None: it begins with an empty state.
-        values: By slot, in order and without a gap, what comes above the base.
-        decided_through: Up to here the survivors know all slots decided.
-        dropped: Slots above the first that nobody holds, of which somebody holds a value.
-        live: The configurations that govern the slots after the state.
+        survivors: All surviving directories.
+        base: The survivor whose snapshot is the starting point, or None to start from an empty
+            state.
+        values: The values of the consecutive slots after the snapshot, in order.
+        decided_through: All slots through this one are known to be decided.
+        dropped: Slots that have a value but are discarded because an earlier slot is missing.
+        live: The configurations that are active after the recovered slots.
     """
 
     survivors: tuple[Survivor, ...]
@@ -121,31 +122,31 @@ class RecoveredState:
 
     @property
     def through(self) -> Slot:
-        """The slot that the recovered state reflects."""
+        """The last slot that the recovered state includes."""
         return max(self.values, default=self.base_through)
 
     @property
     def base_through(self) -> Slot:
-        """The slot of the snapshot that the state begins with."""
+        """The slot of the base snapshot, or 0 if there is none."""
         return 0 if self.base is None or self.base.snapshot is None else self.base.snapshot.through
 
     @property
     def accepted_only(self) -> tuple[Slot, ...]:
-        """Slots of the recovered state that no survivor knows decided."""
+        """The recovered slots after ``decided_through``, which may never have been chosen."""
         return tuple(slot for slot in self.values if slot > self.decided_through)
 
     @property
     def missing(self) -> tuple[NodeId, ...]:
-        """Members whose directories are not there."""
+        """The members with no surviving directory."""
         here = {survivor.voter for survivor in self.survivors}
         members = {member for each in self.live for member in each.members}
         return tuple(sorted({each.node for each in members if each.voter not in here}))
 
     @property
     def has_quorum(self) -> bool:
-        """Whether the survivors that may still vote could elect and decide: then they should.
+        """Whether the survivors can still elect a leader and decide, so recovery is needless.
 
-        They could not if nobody has the state that one of them has compacted its log by.
+        This is False if a survivor has compacted its log past the recoverable state.
         """
         if self._lacks_state:
             return False
@@ -160,7 +161,7 @@ class RecoveredState:
 
     @property
     def may_lose(self) -> bool:
-        """Whether something that was acknowledged may be known to none of the survivors."""
+        """Whether an acknowledged write may be missing from the recovered state."""
         knowing = {survivor.voter for survivor in self.survivors if survivor.knows_all}
         decided_without_them = any(
             each.quorums.is_phase2(each.quorums.voters - knowing) for each in self.live
@@ -173,10 +174,10 @@ class RecoveredState:
 
 
 def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
-    """Judge what the survivors know together.
+    """Combine the contents of the surviving directories.
 
     Raises:
-        PlanRefused: They hold no state at all.
+        PlanRefused: The directories contain no state.
     """
     base = _base(survivors)
     configurations = file.configurations()
@@ -187,7 +188,7 @@ def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
             configurations.install(snapshot.head.governing)
     held = _together(survivors)
     values: dict[Slot, Value] = {}
-    decided_through, all_decided = through, True  # a snapshot is of decided slots
+    decided_through, all_decided = through, True  # a snapshot covers only decided slots
     while (best := held.get(through + 1)) is not None:
         through += 1
         values[through] = best.value
@@ -212,7 +213,7 @@ def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
 
 
 def _base(survivors: Sequence[Survivor]) -> Survivor | None:
-    """Return whose snapshot is the latest that holds state: those of a witness hold none."""
+    """Return the survivor with the latest snapshot that has state. A witness's has none."""
 
     def latest(survivor: Survivor) -> SnapshotName:
         return survivor.snapshot or SnapshotName(0, 0, b"")
@@ -227,7 +228,7 @@ def _base(survivors: Sequence[Survivor]) -> Survivor | None:
 
 
 def _together(survivors: Sequence[Survivor]) -> dict[Slot, Held]:
-    """By slot, the decided value if anybody knows it, else that of the highest ballot."""
+    """Return each slot's decided value, or else the value with the highest ballot."""
     best: dict[Slot, Held] = {}
     for survivor in survivors:
         for slot, held in survivor.held.items():
@@ -239,7 +240,7 @@ def _together(survivors: Sequence[Survivor]) -> dict[Slot, Held]:
 
 @contextmanager
 def opened_snapshot(survivor: Survivor) -> Iterator[Snapshot]:
-    """Give a survivor's snapshot inside the context, from a copy of its own."""
+    """Open a temporary copy of a survivor's snapshot for the duration of the context."""
     assert survivor.snapshot is not None
     with tempfile.TemporaryFile() as copy:
         for piece in read_snapshot_file(survivor.directory, survivor.snapshot):
@@ -253,12 +254,12 @@ def opened_snapshot(survivor: Survivor) -> Iterator[Snapshot]:
 
 
 def recovered_state(file: ClusterFile, remains: RecoveredState) -> Snapshot:
-    """Return the state that the survivors give together. Runs the state machines over it.
+    """Replay the recovered slots through the state machines and return a snapshot.
 
     Raises:
         MachineInvalid: A state machine cannot be loaded.
         ConfigurationInvalid: A state machine cannot decode a command that it once applied.
-        SnapshotInvalid: The survivor's snapshot is damaged after all.
+        SnapshotInvalid: The base snapshot is corrupt.
     """
     limits = file.limits
     machines = load_machines(file.machines)

@@ -1,4 +1,4 @@
-"""A cluster that was founded for several machines: what each of them needs, in one directory."""
+"""Splitting a newly bootstrapped cluster into one directory per host."""
 
 from __future__ import annotations
 
@@ -12,16 +12,17 @@ from paxos.security.authority import Authority, joining
 
 
 def part_by_machine(cluster: ClusterFile) -> dict[NodeId, Path]:
-    """Move each founding node into a directory of its own beside the cluster file.
+    """Move each initial node into its own directory next to the cluster file.
 
-    It has the node's data, a cluster file, and the certificates that its machine needs. Nothing is
-    left here that could be started a second time. Only for a cluster that has never run.
+    Each directory gets the node's data, a cluster file and the certificates for its host. The data
+    is moved rather than copied, so a node cannot be started twice. Use this only on a cluster that
+    has never run.
 
     Returns:
-        The directories.
+        The directory of each node.
 
     Raises:
-        OSError: One could not be made.
+        OSError: A directory could not be created.
     """
     made = {}
     authority = Authority(cluster.path.parent, cluster.cluster)

@@ -1,8 +1,7 @@
-"""Makes the directory of a node that joins: its own cluster file, and a data directory beside it.
+"""The directory of a joining node, containing its cluster file and its data directory.
 
-Owns what is in such a directory and when it may be taken up again after a command that was cut
-short. The cluster file is written last, so that a directory which has one is complete. The
-founding nodes stand in it as they were: they are the cluster's history, not its present.
+The cluster file is written last, so a directory that has one is complete and an interrupted command
+can reuse it. The file lists the initial nodes unchanged, even if they have since been removed.
 """
 
 from __future__ import annotations
@@ -23,18 +22,18 @@ from paxos.security.authority import Authority, joining, unequip
 
 @dataclass(frozen=True, slots=True)
 class NewNode:
-    """A node's directory, made for it alone.
+    """A joining node and its directory.
 
     Attributes:
-        file: Its own cluster file.
-        entry: Who it is.
+        file: The node's own cluster file.
+        entry: The node's entry in that file.
     """
 
     file: ClusterFile
     entry: NodeEntry
 
     def member(self, priority: int = 0) -> Member:
-        """Return it as a member of a configuration: a witness, or at first a learner."""
+        """Return the node as a member: a witness, or otherwise initially a learner."""
         entry = self.entry
         part = Part.WITNESS if entry.part == "witness" else Part.LEARNER
         return Member(entry.id, entry.incarnation, part, entry.url, priority)
@@ -48,19 +47,19 @@ def make_directory(
     *,
     is_witness: bool = False,
 ) -> NewNode:
-    """Make the directory of the next node. After a failure nothing that was made here is left.
+    """Create the directory of the next node. On failure, the new files are deleted.
 
     Args:
-        file: A cluster file of any member: for the cluster's id, its machines and its bounds.
-        configuration: The latest one, for the node's id and who else is there.
+        file: Any member's cluster file. It supplies the cluster ID, state machines and limits.
+        configuration: The latest configuration. It supplies the node ID and the peers.
         directory: Must be empty or absent.
-        url: Where the node will listen.
-        is_witness: Whether it will only vote.
+        url: The URL on which the node will listen.
+        is_witness: Whether the node votes without storing application state.
 
     Raises:
         DirectoryTaken: The directory is not empty.
-        ClusterFileInvalid: The URL makes no sense.
-        StorageError: The data directory could not be made.
+        ClusterFileInvalid: The URL is invalid.
+        StorageError: The data directory could not be created.
         OSError: The directory or the file could not be written.
     """
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
@@ -91,7 +90,7 @@ def make_directory(
 def _file_for(
     file: ClusterFile, configuration: Configuration, path: Path, entry: NodeEntry
 ) -> ClusterFile:
-    """The file of the joining node: the founders as they were, and who came later, to be found."""
+    """Return the joining node's cluster file: the initial nodes, plus later members."""
     founders = {each.id for each in file.nodes}
     others = tuple(
         NodeEntry(member.node, member.url, f"node-{member.node}", member.incarnation)
@@ -103,16 +102,16 @@ def _file_for(
 
 
 def take_up(file: ClusterFile, directory: Path, node: NodeId | None = None) -> NewNode | None:
-    """Return the node whose directory this is already; None if it is nobody's.
+    """Return the node that already owns a directory, or None if it has no cluster file.
 
     Args:
-        file: A cluster file of the cluster it must belong to.
-        directory: Perhaps made by a command that did not come to its end.
-        node: Which node it must be; if None, the latest that its file names.
+        file: A cluster file of the expected cluster.
+        directory: A directory that an interrupted command may have created.
+        node: The expected node ID. If None, the last node in the directory's cluster file.
 
     Raises:
-        DirectoryTaken: It belongs to another cluster.
-        ClusterFileInvalid: Its cluster file cannot be used.
+        DirectoryTaken: The directory belongs to another cluster or node.
+        ClusterFileInvalid: Its cluster file is invalid.
     """
     path = directory / FILE_NAME
     if not path.exists():
@@ -131,7 +130,7 @@ def take_up(file: ClusterFile, directory: Path, node: NodeId | None = None) -> N
 
 
 def unmake(node: NewNode) -> None:
-    """Delete what was made for a node that never joined. The directory stays, empty."""
+    """Delete the files of a node that never joined, leaving its directory empty."""
     node.file.path.unlink(missing_ok=True)
     shutil.rmtree(node.file.data_directory(node.entry.id), ignore_errors=True)
     if node.file.tls is not None:

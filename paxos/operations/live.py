@@ -1,7 +1,7 @@
-"""A running cluster as operators' tasks see it: every request of theirs in one place.
+"""An administrative client for a running cluster.
 
-Owns where requests go: to all members of the latest configuration, not only to those that the
-operator's file or URLs name. How a leader is found is ``paxos.client.admin.requests``'s.
+Requests go to all members of the latest configuration, including those that the operator's cluster
+file or URLs do not list. Leader discovery is in ``paxos.client.admin.requests``.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from paxos.errors import NoReplicaReachable
 from transports import transport_for
 
 STATUS_TIMEOUT_S = 2.0
-"""A replica that is well answers sooner; one that hangs must not hold up what the rest say."""
+"""The timeout of a status request. Short, so that one hung node does not delay the report."""
 
 BARRIER_TIMEOUT_S = 10.0
-"""A cluster that is well has a leader long before."""
+"""The timeout of a read barrier. A healthy cluster elects a leader much sooner."""
 
 
 class LiveCluster:
     """A running cluster.
 
     Args:
-        endpoints: URLs of some of its nodes.
-        cluster: Its id; empty for the one that answers.
-        timeout_s: How long a request may take.
-        transport_for: Finds the transport for a URL.
+        endpoints: The URLs of some of its nodes.
+        cluster: The expected cluster ID, or empty to accept any.
+        timeout_s: The timeout of each request.
+        transport_for: Returns the transport for a URL.
     """
 
     def __init__(
@@ -51,28 +51,28 @@ class LiveCluster:
         self._transport_for = connect.transports_for(self._endpoints, transport_for)
 
     async def survey(self) -> Survey:
-        """Ask all members about themselves.
+        """Request the status of all members.
 
         Raises:
-            NoReplicaReachable: Nobody answered.
+            NoReplicaReachable: No node responded.
         """
         found = await survey(self._ask, self._endpoints)
         named = [member.url for member in found.governing.configuration.members if member.url]
-        # Those that answered first: a request that goes to a dead node only loses time.
+        # Put responsive nodes first, so that requests do not wait on dead ones.
         known = dict.fromkeys((*found.documents, *named, *self._endpoints))
         self._endpoints = tuple(known)
         self._cluster = next(iter(found.documents.values()))["cluster_id"]
         return found
 
     async def ask_members(self) -> dict[str, Told]:
-        """Ask all members about themselves, also if none answers; by URL, first those given."""
+        """Return each member's status or failure reason by URL, given endpoints first."""
         return await ask_members(self._ask, self._endpoints)
 
     async def explain(self, request: RequestName) -> Explanation:
-        """Ask all members why a command waits, or what became of it.
+        """Query all members for the outcome of a command, or for why it is still pending.
 
         Raises:
-            NoReplicaReachable: Nobody answered.
+            NoReplicaReachable: No node responded.
         """
         ask = partial(
             node_status,
@@ -87,7 +87,7 @@ class LiveCluster:
         return explanation_of(str(request), told)
 
     async def status(self, url: str) -> Mapping[str, Any] | str:
-        """Ask one node about itself; a text says why there is no answer."""
+        """Return one node's status, or a string that explains why it did not respond."""
         try:
             return await self._ask(url)
         except NoReplicaReachable as error:
@@ -100,20 +100,20 @@ class LiveCluster:
         )
 
     async def reconfigure(self, configuration: Configuration) -> AdminDone:
-        """Have a configuration decided and settled; also if it is the latest one already.
+        """Propose a configuration, unless it is the latest, and wait until it is settled.
 
         Raises:
-            AdminRefused: The leader's reason, and what to do.
-            NoReplicaReachable: It was never asked for.
-            OutcomeUnknown: Asked for, and no answer. To ask again does no harm.
+            AdminRefused: The leader rejected the change. The error has the reason and the fix.
+            NoReplicaReachable: The request was never sent.
+            OutcomeUnknown: The request was sent but got no response. Retrying is safe.
         """
         return await self._ask_leader(Reconfigure(1, configuration))
 
     async def transfer_leader(self, to: NodeId = 0) -> AdminDone:
-        """Have the leader hand over.
+        """Transfer leadership to another node.
 
         Raises:
-            AdminRefused, NoReplicaReachable, OutcomeUnknown: As ``reconfigure``.
+            AdminRefused, NoReplicaReachable, OutcomeUnknown: As for ``reconfigure``.
         """
         return await self._ask_leader(TransferLeader(1, to))
 
@@ -127,10 +127,10 @@ class LiveCluster:
         )
 
     async def barrier(self) -> Slot:
-        """Return a slot that everything acknowledged before is at or below.
+        """Return a slot at or above every previously acknowledged write.
 
         Raises:
-            RequestRefused: No leader with a quorum answered in time.
+            RequestRefused: No leader with a quorum responded in time.
         """
         timeout = min(self._timeout_s, BARRIER_TIMEOUT_S)
         async with connect.open_client(
@@ -142,10 +142,10 @@ class LiveCluster:
             return await client.barrier()
 
     async def take_snapshot(self, url: str) -> SnapshotName:
-        """Have one node take a snapshot and compact its log by it.
+        """Make one node take a snapshot and compact its log.
 
         Raises:
-            AdminRefused, NoReplicaReachable, OutcomeUnknown: As ``reconfigure``.
+            AdminRefused, NoReplicaReachable, OutcomeUnknown: As for ``reconfigure``.
         """
         return await admin.take_snapshot(
             url, self._transport_for, cluster=self._cluster, timeout=self._timeout_s
@@ -154,11 +154,11 @@ class LiveCluster:
     async def fetch_snapshot(
         self, url: str, name: SnapshotName, write: Callable[[bytes], None]
     ) -> None:
-        """Fetch the bytes of a node's snapshot, checked.
+        """Download and verify a node's snapshot.
 
         Raises:
-            LookupError: The node does not have it (any more).
-            NoReplicaReachable: The node fell silent.
+            LookupError: The node does not have the snapshot.
+            NoReplicaReachable: The node stopped responding.
         """
         await admin.fetch_snapshot(
             url, name, write, self._transport_for, cluster=self._cluster, timeout=self._timeout_s

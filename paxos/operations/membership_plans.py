@@ -1,7 +1,8 @@
-"""The next configuration, made from the latest one: pure, and refused with what to do instead.
+"""Pure functions that compute the next membership configuration from the latest one.
 
-Owns what an operator's wish means for members, parts and quorums. It guards nothing that the log
-has to guard: whether a change is reachable, caught up or the only one is the leader's to judge.
+They translate an operator's request into members, roles and quorums, or raise ``PlanRefused`` with
+a hint. They do not enforce safety: the leader checks that the nodes are reachable and caught up,
+and that no other change is in progress.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 
 class PlanRefused(PaxosError):
-    """What was asked for makes no sense for this cluster; the text says why.
+    """The requested operation is invalid for this cluster.
 
     Attributes:
-        hint: What to do instead.
+        hint: A suggested fix.
     """
 
     def __init__(self, reason: str, hint: str = "") -> None:
@@ -29,18 +30,18 @@ class PlanRefused(PaxosError):
 
 
 class DirectoryTaken(PlanRefused):
-    """A directory that is to be made is not empty, or somebody else's."""
+    """The target directory is not empty, or belongs to another node or cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class QuorumChoice:
-    """What an operator says about quorums; nothing at all means: as they are.
+    """The quorums requested by an operator. The default keeps the current ones.
 
     Attributes:
-        majority: Any majority of the voters, for both phases.
-        sizes: How many voters form a phase-1 and a phase-2 quorum.
-        phase1_sets: The smallest phase-1 quorums, by node id.
-        phase2_sets: The smallest phase-2 quorums, by node id.
+        majority: Use any majority of the voters for both phases.
+        sizes: The number of voters in a phase-1 and in a phase-2 quorum.
+        phase1_sets: The minimal phase-1 quorums, as node IDs.
+        phase2_sets: The minimal phase-2 quorums, as node IDs.
     """
 
     majority: bool = False
@@ -55,12 +56,12 @@ AS_BEFORE = QuorumChoice()
 def with_joined(
     configuration: Configuration, joining: Member, quorums: QuorumChoice = AS_BEFORE
 ) -> Configuration:
-    """Return the next configuration with a learner more, or with a witness.
+    """Return the next configuration, with a new learner or witness.
 
-    A witness votes from the start, because it has no state to catch up with.
+    A witness votes immediately, because it has no state to catch up on.
 
     Raises:
-        PlanRefused: Its id was used before, or is not the next one; or as ``with_changed``.
+        PlanRefused: The node ID is not the next unused one, or as for ``with_changed``.
     """
     refuse_used_id(configuration, joining)
     part = Part.WITNESS if joining.part is Part.WITNESS else Part.LEARNER
@@ -70,10 +71,10 @@ def with_joined(
 
 
 def refuse_used_id(configuration: Configuration, joining: Member) -> None:
-    """Refuse a new node whose id is not the next one.
+    """Check that a new node has the next unused ID.
 
     Raises:
-        PlanRefused: It was used before, or skips some.
+        PlanRefused: The ID was used before, or skips an unused one.
     """
     if joining.node != configuration.next_node:
         raise PlanRefused(
@@ -86,10 +87,11 @@ def refuse_used_id(configuration: Configuration, joining: Member) -> None:
 def with_changed(
     configuration: Configuration, changed: Iterable[Member], quorums: QuorumChoice = AS_BEFORE
 ) -> Configuration:
-    """Return the next configuration with some members otherwise, and perhaps other quorums.
+    """Return the next configuration, with updated members and optionally new quorums.
 
     Raises:
-        PlanRefused: A member is not there, or nobody said what a quorum is among other voters.
+        PlanRefused: A node is not a member, or the voters change in a cluster with custom quorums
+            and no new quorums are given.
     """
     by_node = {member.node: member for member in configuration.members}
     for member in changed:
@@ -101,10 +103,10 @@ def with_changed(
 def without(
     configuration: Configuration, nodes: Collection[NodeId], quorums: QuorumChoice = AS_BEFORE
 ) -> Configuration:
-    """Return the next configuration without some members.
+    """Return the next configuration, without the given members.
 
     Raises:
-        PlanRefused: As ``with_changed``; or nobody is left who could vote.
+        PlanRefused: No voter would remain, or as for ``with_changed``.
     """
     for node in nodes:
         the_member(configuration, node)
@@ -115,12 +117,12 @@ def without(
 def demoted(
     configuration: Configuration, nodes: Collection[NodeId], quorums: QuorumChoice = AS_BEFORE
 ) -> Configuration:
-    """Return the next configuration in which some members vote no more.
+    """Return the next configuration, in which the given members no longer vote.
 
-    Voters learn from then on. A witness has nothing to learn with, and is no member any more.
+    Voters become learners. A witness has no state machine, so it is removed instead.
 
     Raises:
-        PlanRefused: As ``without``.
+        PlanRefused: As for ``without``.
     """
     gone = {node for node in nodes if the_member(configuration, node).part is Part.WITNESS}
     members = [
@@ -134,17 +136,18 @@ def demoted(
 def with_replaced(
     configuration: Configuration, successors: Mapping[NodeId, Member]
 ) -> Configuration:
-    """Return the next configuration in which new members take others' part, priority and quorums.
+    """Return the next configuration, in which new members take the place of old ones.
 
-    Whoever is replaced learns from then on; a witness is no member any more. Where that has been
-    done already, nothing is changed.
+    Each successor inherits the old member's role, priority and position in the quorums. A replaced
+    voter becomes a learner, and a replaced witness is removed. Completed replacements are skipped.
 
     Args:
-        configuration: The latest one.
-        successors: By the node that is replaced: a learner, or a witness that is no member yet.
+        configuration: The latest configuration.
+        successors: The successor of each old node ID: a learner, or a witness that is not a member
+            yet.
 
     Raises:
-        PlanRefused: A node is not a member, or a new one's id was used before.
+        PlanRefused: A new node's ID is not the next unused one.
     """
     by_node = {member.node: member for member in configuration.members}
     renamed: dict[Voter, Voter] = {}
@@ -185,10 +188,10 @@ def _renamed(quorums: QuorumSystem, renamed: Mapping[Voter, Voter]) -> QuorumSys
 
 
 def with_feature(configuration: Configuration, feature: int) -> Configuration:
-    """Return the next configuration with a higher feature version.
+    """Return the next configuration, with a higher feature level.
 
     Raises:
-        PlanRefused: It would be lower.
+        PlanRefused: The requested level is lower than the current one.
     """
     if feature < configuration.feature:
         raise PlanRefused(
@@ -200,10 +203,10 @@ def with_feature(configuration: Configuration, feature: int) -> Configuration:
 
 
 def the_member(configuration: Configuration, node: NodeId) -> Member:
-    """Return the member with this id.
+    """Return the member with the given ID.
 
     Raises:
-        PlanRefused: There is none.
+        PlanRefused: The node is not a member.
     """
     member = configuration.member(node)
     if member is None:
@@ -222,12 +225,12 @@ def the_member(configuration: Configuration, node: NodeId) -> Member:
 
 
 def was_removed(configuration: Configuration, node: NodeId) -> bool:
-    """Say whether a node was a member once, and is none any more."""
+    """Return whether a node is a former member."""
     return 0 < node < configuration.next_node and configuration.member(node) is None
 
 
 def same_members(first: Configuration, second: Configuration) -> bool:
-    """Whether two configurations say the same but for their versions."""
+    """Return whether two configurations are equal except for their versions."""
     return replace(first, version=second.version) == second
 
 
@@ -287,7 +290,7 @@ def _named(
 
 
 def quorums_text(quorums: QuorumSystem) -> str:
-    """Return in words what a quorum is."""
+    """Return a human-readable description of a quorum system."""
     count = len(quorums.voters)
     if isinstance(quorums, Quorums):
         if quorums == Quorums.majority(quorums.voters):

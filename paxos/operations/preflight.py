@@ -1,7 +1,7 @@
-"""Looks at a machine, and at what a cluster file says, for what would go wrong later.
+"""Preflight checks of a host and a cluster file, used by ``paxos doctor``.
 
-Each check says what it found, and what somebody should do about it. They read; only to measure a
-sync is something written, beside the data and gone afterwards.
+Each check returns what it observed and any diagnostics. The checks are read-only, except for a
+temporary file in the data directory that measures fsync latency.
 """
 
 from __future__ import annotations
@@ -30,35 +30,38 @@ IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 OVER_A_NETWORK = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse.glusterfs"})
 
 MOUNTS = Path("/proc/self/mounts")
-"""Where Linux tells what lies on which file system."""
+"""The Linux mount table."""
 
 SYNCS = 20
 SYNC_SLOW_S = 0.02
-"""Every write waits for a sync: 1 ms on a solid-state disk, 10 on one that spins."""
+"""The fsync latency above which to warn. Typical: 1 ms on an SSD, 10 ms on a hard disk."""
 
 ROOM_MIN = 1 << 30
-"""Bytes: a piece of log, and two snapshots of a small state."""
+"""The free bytes below which to warn: enough for some log and two small snapshots."""
 
 FILES_SPARE = 256
-"""Open files of a node beside one for each client."""
+"""The file descriptors that a node needs in addition to one per client."""
 
 CLOCKS_APART_S = 1.0
-"""Agreement needs no clocks, but the dates that state machines see come from them."""
+"""The clock skew above which to warn.
+
+Consensus does not depend on clocks, but the calendar time that state machines see does.
+"""
 
 
 class Check(NamedTuple):
-    """Something that was looked at: what, how it is, and what should be done about it."""
+    """The result of one check: its subject, the observed value, and any diagnostics."""
 
     what: str
     found: str
     findings: tuple[Diagnostic, ...] = ()
 
 
-# --- the file -----------------------------------------------------------------------------------
+# --- the cluster file ---------------------------------------------------------------------------
 
 
 def addresses(cluster: ClusterFile) -> Check:
-    """Look for addresses at which others cannot reach a node."""
+    """Check for node addresses that other nodes cannot reach."""
     parts = {entry.id: urlsplit(entry.url) for entry in cluster.nodes}
     hosts = {node: part.hostname or "localhost" for node, part in parts.items()}
     return Check(
@@ -99,14 +102,14 @@ def _is(host: str, quality: str) -> bool:
     try:
         return bool(getattr(ipaddress.ip_address(host), quality))
     except ValueError:
-        return False  # a name
+        return False  # a host name
 
 
 # --- this machine -------------------------------------------------------------------------------
 
 
 def open_files(clients_max: int) -> Check:
-    """Look whether a process may open enough files for all clients."""
+    """Check that the open file limit allows the maximum number of clients."""
     allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = clients_max + FILES_SPARE
     if allowed == resource.RLIM_INFINITY:
@@ -119,7 +122,7 @@ def open_files(clients_max: int) -> Check:
 
 
 def disk(what: str, directory: Path) -> Check:
-    """Look at the disk below a data directory: its kind, its room, and how long a sync takes."""
+    """Check a data directory's file system type, free space and fsync latency."""
     kind = _file_system(directory, MOUNTS)
     free = shutil.disk_usage(directory).free
     sync_s = _sync_s(directory)
@@ -153,7 +156,7 @@ def disk(what: str, directory: Path) -> Check:
 
 
 def _file_system(directory: Path, mounts: Path) -> str:
-    """Return the kind of file system below a directory; empty where the machine does not tell."""
+    """Return the file system type of a directory, or ``""`` if it is unknown."""
     try:
         lines = mounts.read_bytes().split(b"\n")[:-1]
     except OSError:
@@ -161,7 +164,7 @@ def _file_system(directory: Path, mounts: Path) -> str:
     above = {directory.resolve(), *directory.resolve().parents}
     found, depth = "", 0
     for point, kind in map(_mount, lines):
-        # The deepest counts, and of several at one place the last.
+        # The deepest mount point wins, and among equal ones the last.
         if Path(point) in above and len(point) >= depth:
             found, depth = kind, len(point)
     return found
@@ -169,13 +172,13 @@ def _file_system(directory: Path, mounts: Path) -> str:
 
 def _mount(line: bytes) -> tuple[str, str]:
     _, point, kind, *_ = line.split(b" ")
-    # Spaces and their like stand there as octal numbers, all other bytes as they are.
+    # The mount table escapes whitespace and backslashes as octal numbers.
     point = re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), point)
     return os.fsdecode(point), kind.decode()
 
 
 def _sync_s(directory: Path) -> float:
-    """Return how long it takes until a small write is durable: the median of a few."""
+    """Return the median latency of a small write followed by an fsync, in seconds."""
     took = []
     with tempfile.TemporaryFile(dir=directory) as file:
         for _ in range(SYNCS):
@@ -187,11 +190,11 @@ def _sync_s(directory: Path) -> float:
     return statistics.median(took)
 
 
-# --- what the replicas say ----------------------------------------------------------------------
+# --- node status --------------------------------------------------------------------------------
 
 
 def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
-    """Look whether all replicas run one release of Python."""
+    """Check that all replicas run the same minor version of Python."""
     releases = {d["node"]: d.get("python") or "unknown" for d in documents}
     kinds = {release.rpartition(".")[0] for release in releases.values()}
     told = ", ".join(f"{release} on node {node}" for node, release in releases.items())
@@ -203,17 +206,17 @@ def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
 
 
 def certificate(own: Identity, now: float) -> Check:
-    """Look whether a certificate ends soon."""
+    """Check whether a certificate expires soon."""
     told = warning(own, now)
     finding = Diagnostic(told, "`paxos cert renew` where the authority's key is")
     return Check(f"certificate of {own}", f"until {day(own.ends)}", (finding,) * bool(told))
 
 
 def clocks(offsets: Mapping[int, float]) -> Check:
-    """Look whether the clocks of the replicas agree with this machine's.
+    """Check the clock skew between the replicas and this machine.
 
     Args:
-        offsets: By node, by how many seconds at the least its clock differs.
+        offsets: The minimum clock offset of each node, in seconds.
     """
     found = [
         Diagnostic(

@@ -1,7 +1,7 @@
-"""All replicas of a cluster side by side, as one document: what ``paxos status --json`` prints.
+"""The cluster status document that ``paxos status --json`` prints.
 
-Owns the shape of that document; each node's own fields come from ``paxos.runtime.status``. A
-replica that does not answer is a row like the others, never an error.
+Each node's fields come from ``paxos.runtime.status``. An unreachable node is reported as a row, not
+as an error.
 """
 
 from __future__ import annotations
@@ -43,12 +43,14 @@ FIELDS = (
     "quotas",
     "is_edge",
 )
-"""What is shown of a node beside its id, its URL and whether it answered. Null where it does not
-say: a replica of an earlier release does not say all of it."""
+"""The fields reported for each node, besides its ID, URL and reachability.
+
+A field is null if the node does not report it, for example because it runs an older release.
+"""
 
 
 class NodeAnswer(NamedTuple):
-    """What one replica said: its status document, or why there is none."""
+    """One node's response: its status document, or the reason why there is none."""
 
     url: str
     node: int | None
@@ -57,14 +59,14 @@ class NodeAnswer(NamedTuple):
 
 
 def answers_of(told: Mapping[str, Told], urls: Mapping[NodeId, str]) -> list[NodeAnswer]:
-    """Put the replicas' names to what was told, by URL.
+    """Match the responses, keyed by URL, to node IDs.
 
-    Who the members are, and where, the cluster says. What a file says of a replica that does not
-    answer counts only while nobody answers who knows better.
+    The membership reported by the cluster takes precedence. The cluster file identifies unreachable
+    nodes only if no response includes a configuration.
 
     Args:
-        told: What ``LiveCluster.ask_members`` returned.
-        urls: Where a configuration file says that they are; empty if a person named URLs.
+        told: The result of ``LiveCluster.ask_members``.
+        urls: The node URLs from the cluster file. Empty if the operator gave URLs directly.
     """
     answers = [
         NodeAnswer(url, None, None, each)
@@ -82,17 +84,18 @@ def answers_of(told: Mapping[str, Told], urls: Mapping[NodeId, str]) -> list[Nod
 def _of_members(
     answers: list[NodeAnswer], members: Sequence[Member], *, given: bool
 ) -> list[NodeAnswer]:
-    """Put the members' names to the answers.
+    """Match the responses to the members.
 
     Args:
-        answers: One for each URL.
-        members: Of the latest configuration.
-        given: Whether a person named the URLs: one that is no member's is shown as well then.
+        answers: One response per URL.
+        members: The members of the latest configuration.
+        given: Whether the operator gave the URLs directly. If so, unreachable URLs that belong to
+            no member are included.
     """
     present = {answer.node for answer in answers}
     shown: list[NodeAnswer] = []
     for answer in answers:
-        # One that has two addresses, its own and a proxy's, is one replica.
+        # List a node once, even if it responds both directly and through a proxy.
         if answer.document is not None and answer.node not in {each.node for each in shown}:
             shown.append(answer)
         here = [each for each in members if plain(each.url) == plain(answer.url)]
@@ -106,7 +109,7 @@ def _of_members(
 
 
 def differing(nodes: Sequence[dict[str, Any]]) -> str:
-    """Return which nodes' states differ, and since when as far as is known; empty if none do."""
+    """Describe which nodes have diverged and at which slot. Return ``""`` if none have."""
     told = {
         (min(node["node"], int(other)), max(node["node"], int(other))): slot
         for node in nodes
@@ -131,7 +134,7 @@ def differing(nodes: Sequence[dict[str, Any]]) -> str:
 
 
 def _first_difference(nodes: Sequence[dict[str, Any]], slot: Slot) -> str:
-    """Return which command gave what on two nodes, if one of them knows."""
+    """Describe the first command with different results, if a node reported it."""
     for node in nodes:
         for other, found in (node.get("differences") or {}).items():
             if found["slot"] == slot:
@@ -140,11 +143,11 @@ def _first_difference(nodes: Sequence[dict[str, Any]], slot: Slot) -> str:
 
 
 def cluster_document(cluster: str | None, answers: Sequence[NodeAnswer]) -> dict[str, Any]:
-    """Put the nodes' answers side by side.
+    """Combine the nodes' responses into the cluster status document.
 
     Args:
-        cluster: The cluster's id if a configuration file named it, else the nodes' word is taken.
-        answers: One for each replica asked, in the order to show them.
+        cluster: The cluster ID from the cluster file, or None to use the ID that the nodes report.
+        answers: One response per node, in display order.
     """
     documents = [answer.document for answer in answers if answer.document is not None]
     decided = max((document["decided_through"] for document in documents), default=0)
@@ -163,7 +166,7 @@ def _node_fields(answer: NodeAnswer, decided_through: int) -> dict[str, Any]:
     if document is None:
         absent: dict[str, Any] = dict.fromkeys(FIELDS)
         return {"node": answer.node, "url": answer.url, "reachable": False} | absent
-    # A witness runs no state machine: it has nothing to apply.
+    # A witness runs no state machine, so its lag is measured in decided slots.
     behind = "decided_through" if document.get("part") == "witness" else "applied_through"
     known = document | {"lag": decided_through - document[behind]}
     shown = {name: known.get(name) for name in FIELDS}
