@@ -1,1 +1,1 @@
-"""Shipped for tests: a conformance suite per port, and a cluster that is stepped by hand."""
+"""Test utilities: a conformance suite for each interface, and a manually stepped cluster."""

@@ -1,11 +1,12 @@
-"""A disk for tests: it loses power, kills its user, fails a sync, takes half a write, fills up.
+"""A simulated disk with fault injection: power loss, crashes, failed fsyncs and a full disk.
 
-Owns the difference between what a process can read and what would survive. It must never be kinder
-than a real disk: a sector arrives whole or not at all, in any order; a name that was not synced may
-be there or not; pages whose sync failed are forgotten, and a later sync of them succeeds.
+The model separates what a process can read from what is durable, and is as unforgiving as a real
+disk. Writes can be short. Sectors are written atomically but in any order. An unsynced directory
+entry may or may not survive. Pages whose fsync failed are marked clean, so a later fsync succeeds
+without writing them. Usage::
 
     disk.kill()                 # SIGKILL: unsynced bytes stay readable, and stay unsynced
-    disk.power_cut(kept)        # and of what was unsynced only ``kept`` has survived
+    disk.power_cut(kept)        # power loss: of the unsynced changes, only ``kept`` survive
 """
 
 from __future__ import annotations
@@ -25,16 +26,16 @@ SECTOR = 512
 
 
 class Crashed(BaseException):
-    """The process died at this point. Nothing may catch it but the test."""
+    """The simulated process crashed. Only the test may catch this."""
 
 
 class Unsynced(NamedTuple):
-    """One thing that a power cut may or may not lose.
+    """One unsynced change, which a power cut may or may not lose.
 
     Attributes:
-        kind: ``sector`` of a file, or ``name``: one change of a name in a directory.
-        where: The file's or directory's path.
-        number: Of the sector, or of the change.
+        kind: ``sector`` for a sector of a file, or ``name`` for a change to a directory entry.
+        where: The path of the file or directory.
+        number: The number of the sector or of the change.
     """
 
     kind: str
@@ -52,12 +53,12 @@ class _Inode:
     def dirty_range(self, start: int, stop: int) -> None:
         for sector in range(start // SECTOR, -(-stop // SECTOR)):
             where = slice(sector * SECTOR, (sector + 1) * SECTOR)
-            # A sector that is written as it was cannot be lost.
+            # A sector rewritten with identical contents cannot be lost.
             if self.cached[where] != self.durable[where]:
                 self.dirty.add(sector)
 
     def flush(self, sectors: Collection[int]) -> None:
-        """Make some dirty sectors durable, and the file's length as far as they need it."""
+        """Make the given dirty sectors durable, extending the durable length as needed."""
         if len(self.cached) == len(self.durable):
             for sector in sectors:
                 where = slice(sector * SECTOR, (sector + 1) * SECTOR)
@@ -69,7 +70,7 @@ class _Inode:
         self.dirty.difference_update(sectors)
 
     def lose_all_but(self, kept: Collection[int]) -> None:
-        """Settle what a power cut has left: the sectors ``kept``, and what was durable before."""
+        """Apply a power cut, keeping only durable data and the sectors in ``kept``."""
         self.durable = self._merged(kept)
         self.cached = bytearray(self.durable)
         self.dirty.clear()
@@ -104,13 +105,13 @@ class _Change(NamedTuple):
 
 
 class _Machine:
-    """What the disk, its files and its locks share: contents, and the faults to come."""
+    """The contents and pending faults shared by the disk, its files and its locks."""
 
     def __init__(self, capacity: int | None) -> None:
         self.capacity = capacity
         self.copies_on_write = False
         self.steps = 0
-        self.life = 0  # counts processes; what an older one holds is dead
+        self.life = 0  # process generation; files and locks of earlier ones are invalid
         self.crash_at: int | None = None
         self.dead = False
         self.syncs_to_fail: int | None = None
@@ -151,7 +152,7 @@ class _Machine:
                 raise OSError(-taken, os.strerror(-taken))
             data = data[:taken]
         if self.copies_on_write:
-            # The old blocks are given back only when the new ones are durable.
+            # The old blocks are freed only after the new ones are durable.
             data = data[: self.room_for(len(data))]
             if not data:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -167,22 +168,22 @@ class _Machine:
         return len(data)
 
     def sync(self, inode: _Inode, sectors: Collection[int] | None = None) -> None:
-        """Make a file durable, or just these sectors of it, as ``RWF_DSYNC`` does."""
+        """Make a file durable, or only the given sectors, as ``RWF_DSYNC`` does."""
         if self.sync_fails():
-            # The pages are clean now as far as anyone can ask, and are not on the disk.
+            # The pages are marked clean although they never reached the disk.
             inode.dirty.clear()
             raise OSError(self.sync_error, os.strerror(self.sync_error))
         inode.flush(set(inode.dirty if sectors is None else inode.dirty.intersection(sectors)))
 
 
 class ModelDisk:
-    """A whole file system in memory, with its faults. Implements ``paxos.storage.disk.Disk``.
+    """An in-memory file system with fault injection. Implements ``paxos.storage.disk.Disk``.
 
     Args:
-        capacity: Bytes that fit, or None for no bound.
+        capacity: The capacity in bytes, or None for unlimited.
 
     Attributes:
-        process: What ``holder`` tells of who holds a directory.
+        process: The process ID that ``holder`` returns for a locked directory.
     """
 
     sync_method = "a model"
@@ -191,12 +192,12 @@ class ModelDisk:
         self.process = 4242
         self.random_bytes: Callable[[int], bytes] = os.urandom
         self._machine = _Machine(capacity)
-        self._changes: list[_Change] = []  # of names, not yet synced
+        self._changes: list[_Change] = []  # unsynced changes to directory entries
         self._changed = 0
 
     @property
     def capacity(self) -> int | None:
-        """Bytes that fit, or None. May be changed at any time."""
+        """The capacity in bytes, or None. May be changed at any time."""
         return self._machine.capacity
 
     @capacity.setter
@@ -205,7 +206,7 @@ class ModelDisk:
 
     @property
     def copies_on_write(self) -> bool:
-        """Whether what is written goes elsewhere, and needs room even where something stands."""
+        """Whether the disk is copy-on-write, so that even an overwrite needs free space."""
         return self._machine.copies_on_write
 
     @copies_on_write.setter
@@ -214,26 +215,26 @@ class ModelDisk:
 
     @property
     def steps(self) -> int:
-        """How many moments have passed at which the process might have died."""
+        """The number of possible crash points passed so far."""
         return self._machine.steps
 
     # --- faults ---------------------------------------------------------------------------------
 
     def crash_at(self, step: int) -> None:
-        """Let the process die when ``steps`` reaches ``step``: see ``Crashed``."""
+        """Raise ``Crashed`` when ``steps`` reaches ``step``."""
         self._machine.crash_at = step
 
     def fail_sync(self, nth: int = 1, error: int = errno.EIO) -> None:
-        """Let the ``nth`` sync from now fail, of a file or a directory; later ones succeed."""
+        """Make the ``nth`` next fsync of a file or directory fail. Later ones succeed."""
         self._machine.syncs_to_fail = nth
         self._machine.sync_error = error
 
     def script_writes(self, taken: Iterable[int]) -> None:
-        """Let the next writes take so many bytes each; a negative number raises that error."""
+        """Limit the next writes to the given byte counts. A negative value raises that errno."""
         self._machine.scripted = deque(taken)
 
     def kill(self) -> None:
-        """The process is gone. What it wrote can be read, and is no more durable than before."""
+        """Simulate SIGKILL. Unsynced writes stay readable but do not become durable."""
         self._machine.life += 1
         self._machine.locks.clear()
         self._machine.crash_at = None
@@ -242,7 +243,7 @@ class ModelDisk:
         self._machine.scripted.clear()
 
     def unsynced(self) -> list[Unsynced]:
-        """Return everything that a power cut now might lose."""
+        """Return every change that a power cut could lose now."""
         sectors = [
             Unsynced("sector", inode.label, sector)
             for inode in self._machine.inodes.values()
@@ -251,7 +252,7 @@ class ModelDisk:
         return sectors + [Unsynced("name", each.directory, each.number) for each in self._changes]
 
     def power_cut(self, kept: Collection[Unsynced] = ()) -> None:
-        """The machine loses power. Of what was unsynced, ``kept`` has reached the disk."""
+        """Simulate power loss. Of the unsynced changes, only those in ``kept`` survive."""
         self.kill()
         for inode in self._machine.inodes.values():
             inode.lose_all_but(
@@ -264,7 +265,7 @@ class ModelDisk:
         self._machine.cached = copy.deepcopy(self._machine.durable)
 
     def copy(self) -> ModelDisk:
-        """Return an independent disk in the same state, nobody using it."""
+        """Return an independent copy of the disk, with no open files or locks."""
         twin = copy.deepcopy(self)
         twin.kill()
         return twin
@@ -275,35 +276,35 @@ class ModelDisk:
         self.overwrite(path, offset, bytes([inode.cached[offset] ^ 1 << bit]))
 
     def overwrite(self, path: Path, offset: int, data: bytes) -> None:
-        """Change a file behind everybody's back, durably."""
+        """Durably overwrite part of a file, to simulate corruption."""
         inode = self._inode(path)
         inode.flush(set(inode.dirty))
         for contents in (inode.durable, inode.cached):
             contents[offset : offset + len(data)] = data
 
-    # --- the port -------------------------------------------------------------------------------
+    # --- the Disk interface ---------------------------------------------------------------------
 
     def make_directory(self, path: Path) -> None:
-        """Make a directory; durable at once."""
+        """Create a directory, which is durable immediately."""
         self._machine.step()
         self._machine.cached.setdefault(str(path), {})
         self._machine.durable.setdefault(str(path), {})
 
     def names(self, directory: Path) -> list[str]:
-        """Return the names that can be seen, synced or not."""
+        """Return a directory's entries, including unsynced ones."""
         return sorted(self._machine.cached[str(directory)])
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
-        """Return the bytes that can be seen, synced or not."""
+        """Read a file, including unsynced data."""
         end = None if length is None else offset + length
         return bytes(self._inode(path).cached[offset:end])
 
     def size(self, path: Path) -> int:
-        """Return how many bytes can be seen, synced or not."""
+        """Return a file's size, including unsynced data."""
         return len(self._inode(path).cached)
 
     def uncache(self, path: Path) -> None:
-        """Do nothing: what can be seen is what there is."""
+        """Do nothing. The model does not simulate cache eviction."""
 
     def create(self, path: Path) -> File:
         """Create a file; its name is not durable until the directory is synced."""
@@ -317,17 +318,17 @@ class ModelDisk:
         return _ModelFile(self._machine, self._machine.inodes[number])
 
     def rename(self, old: Path, new: Path) -> None:
-        """Rename in one step."""
+        """Rename a file atomically."""
         self._machine.step()
         self._change(str(old.parent), old.name, new.name, self._number(old))
 
     def remove(self, path: Path) -> None:
-        """Remove a name."""
+        """Remove a directory entry."""
         self._machine.step()
         self._change(str(path.parent), path.name, None, self._number(path))
 
     def truncate(self, path: Path, size: int) -> None:
-        """Change a file's size; what is cut off may come back after a power cut."""
+        """Change a file's size. Truncated data may reappear after a power cut."""
         self._machine.step()
         inode = self._inode(path)
         before = len(inode.cached)
@@ -336,7 +337,7 @@ class ModelDisk:
         inode.dirty_range(min(size, before), max(size, before))
 
     def sync_directory(self, directory: Path) -> None:
-        """Make all changes of names in a directory durable."""
+        """Make all changes to a directory's entries durable."""
         self._machine.step()
         changes = [each for each in self._changes if each.directory == str(directory)]
         self._changes = [each for each in self._changes if each.directory != str(directory)]
@@ -347,18 +348,18 @@ class ModelDisk:
             change.apply(self._machine.durable[change.directory])
 
     def free_bytes(self, directory: Path) -> int:
-        """Return how much of ``capacity`` is free, or a lot."""
+        """Return the unused part of ``capacity``, or a very large number if it is None."""
         return self._machine.room_for(2**62)
 
     def lock(self, directory: Path) -> Lock:
-        """Hold a directory until released or killed."""
+        """Lock a directory until the lock is released or the process is killed."""
         if str(directory) in self._machine.locks:
             raise DirectoryInUse(f"{directory}: process {self.process} is using it")
         self._machine.locks.add(str(directory))
         return _ModelLock(self._machine, str(directory))
 
     def holder(self, directory: Path) -> int | None:
-        """Return ``process`` if the directory is held."""
+        """Return ``process`` if the directory is locked, otherwise None."""
         return self.process if str(directory) in self._machine.locks else None
 
     def _number(self, path: Path) -> int:

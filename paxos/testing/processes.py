@@ -1,8 +1,8 @@
-"""Replica processes as children of this one: started, killed, paused, and never left behind.
+"""A supervisor that starts, kills, pauses and stops node subprocesses in tests.
 
-A child is ready when it has printed its ready line, which says that it answers clients. Whoever
-starts children does it inside ``replica_processes``, which ends every one of them on the way out,
-however that way is taken. What is said of a child (dead, stopped) is what the kernel said.
+A child is ready once it prints its ready line, which means that it serves clients. Use
+``replica_processes``, which terminates every child on exit, even after an error or cancellation. A
+child is reported as dead or stopped only after the kernel confirms it.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from typing import Any
 
 import trio
 
-READY_TIMEOUT_S = 60.0  # a second on a quiet machine; small and busy ones take longer
+READY_TIMEOUT_S = 60.0  # generous, for small and heavily loaded machines
 STOP_TIMEOUT_S = 5.0
 LINE_BYTES_MAX = 64 * 1024
 LOG_LINES_SHOWN = 5
 
 PORTS = range(20_000, 30_000)
-"""Below what systems give to outgoing connections, so that a free port stays free."""
+"""Below the ephemeral port range, so that no outgoing connection takes a free port."""
 
 CommandFor = Callable[[int], Sequence[str]]
-"""The program that is a node, and its arguments, by node id."""
+"""Returns the command line that runs the node with a given ID."""
 
 
 class ReplicaProcessFailed(Exception):
-    """A replica process ended, or did not get ready; the text has the last lines of its log."""
+    """A node process exited or did not become ready. The message includes the end of its log."""
 
 
 def serve_command(config_file: Path) -> CommandFor:
-    """Return the command that runs a node of ``config_file`` as everybody does."""
+    """Return a function that gives the ``paxos serve`` command for a node of ``config_file``."""
 
     def command_for(node: int) -> Sequence[str]:
         program = [sys.executable, "-m", "paxos.cli", "serve"]
@@ -48,10 +48,10 @@ def serve_command(config_file: Path) -> CommandFor:
 
 
 def free_base_port(count: int) -> int:
-    """Return the first of ``count`` neighbouring ports on which nothing listens now.
+    """Return the first of ``count`` consecutive ports that are currently free.
 
     Raises:
-        ReplicaProcessFailed: None were found.
+        ReplicaProcessFailed: No such range was found.
     """
     rng = random.SystemRandom()
     for _ in range(100):
@@ -65,7 +65,7 @@ def free_base_port(count: int) -> int:
 
 def _is_free(port: int) -> bool:
     with socket.socket() as listener:
-        # As servers do: a port whose last connection is only being forgotten counts as free.
+        # Like a server, treat a port in TIME_WAIT as free.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             listener.bind(("127.0.0.1", port))
@@ -75,17 +75,17 @@ def _is_free(port: int) -> bool:
 
 
 class _Child:
-    """One process and what it has printed beyond the lines that were taken."""
+    """One child process and its buffered output."""
 
     def __init__(self, process: trio.Process) -> None:
         self.process = process
-        self.ready = False  # its first line was taken; what comes now are answers
+        self.ready = False  # the ready line was read; further lines are responses
         self._printed = bytearray()
         self._talking = trio.Lock()
-        self._asked = 0  # questions so far: an answer repeats the number of its question
+        self._asked = 0  # number of the last request, which its response repeats
 
     async def read_line(self) -> bytes:
-        """Return the next line; empty if the process closed its output instead."""
+        """Return the next line, or empty bytes if the process closed its output."""
         assert self.process.stdout is not None
         while (end := self._printed.find(b"\n") + 1) == 0 and len(self._printed) < LINE_BYTES_MAX:
             more = await self.process.stdout.receive_some(LINE_BYTES_MAX)
@@ -97,7 +97,7 @@ class _Child:
         return line
 
     async def ask(self, question: dict[str, Any]) -> dict[str, Any] | None:
-        """Write a line and return the one that answers it; None if there is none."""
+        """Send a request line and return its response, or None if the process exits first."""
         assert self.process.stdin is not None
         async with self._talking:
             self._asked += 1
@@ -106,11 +106,11 @@ class _Child:
                 await self.process.stdin.send_all(line)
                 while line := await self.read_line():
                     answer: dict[str, Any] = json.loads(line)
-                    # Others are late: whoever asked has given up.
+                    # Skip late responses to canceled requests.
                     if answer["number"] == self._asked:
                         return answer
             except (trio.BrokenResourceError, trio.ClosedResourceError):
-                pass  # it ended
+                pass  # the process exited
             return None
 
     async def close(self) -> None:
@@ -120,13 +120,13 @@ class _Child:
 
 
 class ReplicaProcesses:
-    """The replica processes of one cluster, by node id.
+    """The node processes of one cluster, by node ID.
 
     Args:
-        command_for: What runs a node; ``serve_command`` for the plain product.
-        logs: Directory for each process's standard error.
-        started: Called with the id of each new process, before it is waited for.
-        asked: Whether the program answers lines on its standard input (``ask``).
+        command_for: Returns a node's command line. Use ``serve_command`` for a standard node.
+        logs: The directory for each process's standard error.
+        started: Called with the ID of each new process, before waiting for it to be ready.
+        asked: Whether the program responds to requests on its standard input (see ``ask``).
     """
 
     def __init__(
@@ -149,34 +149,34 @@ class ReplicaProcesses:
         return tuple(sorted(self._running))
 
     def pid(self, node: int) -> int:
-        """Return the process id of a running node."""
+        """Return the process ID of a running node."""
         return self._running[node].process.pid
 
     def ended(self, node: int) -> int | None:
-        """Return the exit status of a running node that has ended by itself; None if it lives."""
+        """Return the exit status of a node that exited on its own, or None if it is alive."""
         return self._running[node].process.poll()
 
     async def start(self, node: int) -> dict[str, Any]:
-        """Start a node and wait until it answers clients.
+        """Start a node and wait until it serves clients.
 
-        Cancelled, it leaves the node running, as far as it has come.
+        If the call is canceled, the process keeps running.
 
         Returns:
-            Its ready line.
+            The node's parsed ready line.
 
         Raises:
-            ReplicaProcessFailed: It runs already, ended, or was not ready in time.
+            ReplicaProcessFailed: The node is already running, exited, or was not ready in time.
         """
         if node in self._running:
             raise ReplicaProcessFailed(f"node {node} runs already")
         with self._log(node).open("ab") as log, trio.CancelScope(shield=True):
-            # A cancelled start would otherwise leave a process that nobody knows of.
+            # Shielded, because cancellation here would leak an untracked process.
             process = await trio.lowlevel.open_process(
                 list(self._command_for(node)),
                 stdin=subprocess.PIPE if self._asked else subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                # Ctrl-C at the terminal is for the parent, which stops its children in order.
+                # Ctrl-C should reach only the parent, which then stops its children cleanly.
                 process_group=0,
             )
             self._running[node] = child = _Child(process)
@@ -197,10 +197,10 @@ class ReplicaProcesses:
         )
 
     async def start_all(self, nodes: Iterable[int]) -> None:
-        """Start several nodes side by side.
+        """Start several nodes concurrently.
 
         Raises:
-            ReplicaProcessFailed: One of them did not get ready.
+            ReplicaProcessFailed: A node did not become ready.
         """
         failures: list[ReplicaProcessFailed] = []
 
@@ -217,37 +217,38 @@ class ReplicaProcesses:
             raise failures[0]
 
     async def kill(self, *nodes: int) -> tuple[int, ...]:
-        """Kill nodes with SIGKILL, all at once, and wait until they are gone.
+        """Send SIGKILL to all the given nodes, then wait until they have exited.
 
         Returns:
-            How each ended, as ``wait_end``: one that had ended before says so by its status.
+            The exit status of each, as for ``wait_end``. A node that had already exited keeps its
+                original status.
         """
         for node in nodes:
             self._running[node].process.send_signal(signal.SIGKILL)
         return tuple([await self.wait_end(node) for node in nodes])
 
     async def pause(self, node: int) -> bool:
-        """Stop a node with SIGSTOP, and wait for the kernel to say so.
+        """Pause a node with SIGSTOP, and wait until the kernel confirms it.
 
         Returns:
-            Whether it is stopped; False if it had ended.
+            True if the node is stopped, or False if it had exited.
         """
         process = self._running[node].process
         process.send_signal(signal.SIGSTOP)
-        # Also waits for an end, which is left to be collected by who waits for it.
+        # Also return on exit. WNOWAIT leaves the process for wait_end to reap.
         what = os.WSTOPPED | os.WEXITED | os.WNOWAIT
         try:
             seen = await trio.to_thread.run_sync(os.waitid, os.P_PID, process.pid, what)
-        except ChildProcessError:  # it ended, and another task has collected it
+        except ChildProcessError:  # the process exited and another task reaped it
             return False
         return seen is not None and seen.si_code == os.CLD_STOPPED
 
     def resume(self, node: int) -> None:
-        """Let a paused node go on; nothing happens to one that is not paused."""
+        """Resume a paused node. Has no effect on a node that is not paused."""
         self._running[node].process.send_signal(signal.SIGCONT)
 
     async def stop(self, node: int) -> int:
-        """Ask a node to stop with SIGTERM; kill it if it does not. Returns its exit status."""
+        """Stop a node with SIGTERM, or SIGKILL after a timeout. Return its exit status."""
         process = self._running[node].process
         process.send_signal(signal.SIGTERM)
         process.send_signal(signal.SIGCONT)
@@ -258,7 +259,7 @@ class ReplicaProcesses:
         return await self.wait_end(node)
 
     async def wait_end(self, node: int) -> int:
-        """Wait until a running node ends by itself; return its exit status, as ``Popen`` does."""
+        """Wait for a node to exit. Return its exit status, as ``Popen`` does."""
         child = self._running[node]
         status = await child.process.wait()
         if self._running.get(node) is child:
@@ -267,20 +268,20 @@ class ReplicaProcesses:
         return status
 
     async def end_all(self) -> None:
-        """Stop everything that still runs, whatever happens meanwhile."""
+        """Stop all running nodes, shielded from cancellation."""
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as nursery:
                 for node in self.running:
                     nursery.start_soon(self.stop, node)
 
     async def ask(self, node: int, question: dict[str, Any]) -> dict[str, Any] | None:
-        """Put a question to the program of a node, as one JSON object on a line each way.
+        """Send a request to a node's program and return the response. Both are JSON lines.
 
-        It has a key "number" beside those of ``question``, and the answer must repeat it.
+        The request has the keys of ``question`` plus "number", which the response must repeat.
 
         Returns:
-            Its answer, or None if it ended first, or does not run, or is not ready yet; also if
-            these processes are not asked.
+            The response. None if the node is not running, is not ready or exits first, or if
+                ``asked`` is False.
         """
         child = self._running.get(node)
         if child is None or not child.ready or not self._asked:
@@ -307,13 +308,13 @@ async def replica_processes(
     started: Callable[[int], None] | None = None,
     asked: bool = False,
 ) -> AsyncIterator[ReplicaProcesses]:
-    """Own replica processes inside the context; none of them outlives it.
+    """Manage node processes, and terminate all of them when the context exits.
 
     Args:
-        command_for: As of ``ReplicaProcesses``, like the rest.
-        logs: Likewise.
-        started: Likewise.
-        asked: Likewise.
+        command_for: See ``ReplicaProcesses``.
+        logs: See ``ReplicaProcesses``.
+        started: See ``ReplicaProcesses``.
+        asked: See ``ReplicaProcesses``.
     """
     processes = ReplicaProcesses(command_for, logs, started=started, asked=asked)
     try:

@@ -1,8 +1,8 @@
-"""What every log must keep of snapshots and of compaction, as checks of ``storage_suite``.
+"""The snapshot and compaction checks of the storage conformance suite (``storage_suite``).
 
-It guards the rules of the port that join state and log: a snapshot is there whole or not at all;
-nothing that no snapshot covers ever leaves the log, and no promise; what a disk lost of a snapshot
-is told, and the state said to be lost only if the log cannot make up for it.
+They verify that a snapshot is published atomically, that compaction never drops a promise or a
+record that no snapshot covers, and that a corrupt snapshot is reported. The state may be reported
+as lost only if the log cannot rebuild it.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def snapshot_bytes(through: Slot, size: int) -> bytes:
 
 
 def save(storage: Storage, through: Slot, size: int = 5000) -> SnapshotName:
-    """Store a snapshot, in pieces of odd sizes."""
+    """Store a snapshot, writing it in pieces of irregular sizes."""
     data = snapshot_bytes(through, size)
     writer = storage.begin_snapshot(through)
     start, step = 0, 1
@@ -68,7 +68,7 @@ def _save(storage: Storage, through: Slot) -> None:
 
 
 def compact(storage: Storage, through: Slot) -> None:
-    """Compact, durably, and give the space back."""
+    """Compact the log durably and free the disk space."""
     storage.compact(through)
     storage.sync()
     storage.reserve()
@@ -89,7 +89,7 @@ def _expect_gone(storage: Storage, name: SnapshotName, when: str) -> None:
 
 
 def check_snapshot_is_read_as_it_was_written(make: Callable[[], Bench]) -> None:
-    """Any range of it, after close, kill and power cut; and nothing of one that is not there."""
+    """Any range of a snapshot reads back correctly after a close, kill or power cut."""
     bench = make()
     rng = Random(20)
     for through, size in enumerate(SIZES, 1):
@@ -115,7 +115,7 @@ def check_snapshot_is_read_as_it_was_written(make: Callable[[], Bench]) -> None:
 
 
 def check_latest_two_snapshots_are_kept(make: Callable[[], Bench]) -> None:
-    """The third removes the first; one that comes late is not the latest; again is no third."""
+    """The two snapshots with the highest slots are kept, regardless of order or repetition."""
     bench = make()
     storage = bench.open()
     storage.load()
@@ -139,7 +139,7 @@ def check_latest_two_snapshots_are_kept(make: Callable[[], Bench]) -> None:
 
 
 def check_unfinished_snapshot_leaves_nothing(make: Callable[[], Bench]) -> None:
-    """Abandoned, killed or without power: there is no snapshot, and no space is taken."""
+    """An abandoned or interrupted snapshot is not visible, and abandoning frees its space."""
     bench = make()
     storage = bench.open()
     storage.load()
@@ -167,12 +167,12 @@ def check_unfinished_snapshot_leaves_nothing(make: Callable[[], Bench]) -> None:
         loaded = storage.load()
         expect(loaded.snapshot == kept, f"{loaded.snapshot} is there and was never finished")
         expect(loaded.damage is None, f"unfinished, and called damage: {loaded.damage}")
-        # A log that begins again may have been given more segments; snapshots cost nothing more.
+        # disk_bytes is not compared here, because a restart may add segments.
         expect(storage.snapshots == (kept,), f"kept {storage.snapshots}")
 
 
 class _Life:
-    """A log over its life: what was written to it, and what must still be known of it."""
+    """A generator of batches that remembers all records written to a log."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -180,7 +180,7 @@ class _Life:
         self.highest: Slot = 0
 
     def batches(self, count: int) -> list[list[Record]]:
-        """Return batches whose slots lie above those before."""
+        """Return batches whose slots are above those of all earlier batches."""
         made = record_batches(self.rng, count, 900)
         for number, batch in enumerate(made):
             made[number] = [_moved(record, self.highest) for record in batch]
@@ -210,10 +210,10 @@ def _slots_of(records: Sequence[Record]) -> list[Record]:
 
 
 def expect_compacted(loaded: Loaded, written: Sequence[Record], when: str) -> None:
-    """Hold what was loaded to what was written, all of it durable.
+    """Check a loaded log against the records that were durably written.
 
-    Nothing above ``compacted_through`` is missing, nothing else is there, no promise is forgotten,
-    and what the log would believe decided is what the whole log would.
+    The log must have exactly the records above ``compacted_through``. Replaying it must give the
+    same ballots and slot states as replaying the uncompacted log.
     """
     through = loaded.compacted_through
     found = _slots_of(loaded.records)
@@ -226,7 +226,7 @@ def expect_compacted(loaded: Loaded, written: Sequence[Record], when: str) -> No
 
 
 def check_compaction_keeps_what_no_snapshot_covers(make: Callable[[], Bench]) -> None:
-    """Random lives of writing, snapshots and compaction, each with a random end."""
+    """Uncompacted records survive random writes, snapshots, compactions and crashes."""
     for seed in range(30, 36):
         life = _Life(Random(seed))
         bench = make()
@@ -248,7 +248,7 @@ def check_compaction_keeps_what_no_snapshot_covers(make: Callable[[], Bench]) ->
 
 
 def check_compaction_gives_space_back(make: Callable[[], Bench]) -> None:
-    """Over many lives the log stays as large as what is kept, and also if the node is idle."""
+    """With regular compaction, disk usage stays bounded across many restarts."""
     bench = make()
     life = _Life(Random(40))
     sizes = []
@@ -264,7 +264,7 @@ def check_compaction_gives_space_back(make: Callable[[], Bench]) -> None:
 
 
 def check_log_wholly_below_an_installed_snapshot_goes_on(make: Callable[[], Bench]) -> None:
-    """A snapshot from far ahead is made the latest; the log holds only what lies below it."""
+    """The log keeps working after installing a snapshot far ahead of all its records."""
     bench = make()
     storage = bench.open()
     storage.load()
@@ -286,7 +286,7 @@ def check_log_wholly_below_an_installed_snapshot_goes_on(make: Callable[[], Benc
 
 
 def check_new_directory_can_begin_with_a_snapshot(make: Callable[[], Bench]) -> None:
-    """As a backup is restored: no record but a snapshot, and all below it compacted."""
+    """An empty log can start from a snapshot, as it does when a backup is restored."""
     bench = make()
     storage = bench.open()
     storage.load()
@@ -301,13 +301,14 @@ def check_new_directory_can_begin_with_a_snapshot(make: Callable[[], Bench]) -> 
 
 
 def check_crash_anywhere_around_a_snapshot_loses_nothing(make: Callable[[], Bench]) -> None:
-    """Die at any step of writing, snapshot and compaction: log and snapshot join, whole.
+    """After a crash at any step of a write, snapshot or compaction, no gap is left.
 
-    And what recovery has read is durable from then on, whatever was durable before.
+    The snapshot must be complete and the log must continue from it. Everything that recovery
+    returns must be durable from then on.
     """
     life = _Life(Random(42))
     acts: list[Act] = []
-    said: list[tuple[int, Slot, Slot]] = []  # records written, snapshot and compaction, after each
+    said: list[tuple[int, Slot, Slot]] = []  # after each act: record count, snapshot, compaction
     saved = compacted = 0
     for _ in range(2):
         batch = life.batches(1)
@@ -362,7 +363,11 @@ def _fits(loaded: Loaded, written: Sequence[Record]) -> bool:
 
 
 def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> None:
-    """The older one serves if the log reaches back to it; else the state is lost, no vote is."""
+    """A corrupt snapshot is reported, and a new snapshot replaces it.
+
+    Recovery falls back to the older snapshot if the log reaches back to it. Otherwise the state is
+    lost, but the votes are not.
+    """
     for size in (0, 3000, 3 * PAYLOAD_BYTES):
         bench = make()
         storage = bench.open()
@@ -419,7 +424,7 @@ def _expect_told(loaded: Loaded, when: str) -> None:
 
 
 def check_full_disk_while_saving_harms_nothing(make: Callable[[], Bench]) -> None:
-    """No room for a snapshot: it says so, and the log goes on in the space it has reserved."""
+    """On a full disk a snapshot raises ``StorageFull``, and reserved space stays usable."""
     bench = make()
     storage = bench.open()
     storage.load()
@@ -463,4 +468,4 @@ CHECKS: tuple[Check, ...] = (
     check_spoilt_snapshot_is_told_and_replaced,
     check_full_disk_while_saving_harms_nothing,
 )
-"""Every check of snapshots and compaction."""
+"""All snapshot and compaction checks."""

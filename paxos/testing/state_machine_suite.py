@@ -1,19 +1,20 @@
-"""What every replicated state machine must keep, as checks that any class can be put through.
+"""A conformance suite for replicated state machines.
 
-It owns no state machine and knows none: it is given a way to make one, and bytes. It guards the
-claims that replication rests on: the same commands give the same state and results on every
-replica, whatever its hash seed, locale and time zone; a snapshot is the whole state, alike for
-equal states; and it is that of the moment at which it was asked for, however late it is read.
+It checks the properties that replication depends on:
 
-Each check takes a factory (a class without arguments will do) and raises ``StateMachineBroken``
-with a text that names the first command or chunk where the claim fails::
+- Determinism: the same commands give the same results and state on every replica, regardless of
+  hash seed, locale and time zone.
+- A snapshot contains the whole state, and equal states give equal snapshots.
+- A snapshot reflects the state when ``snapshot`` was called, even if it is read later.
+
+Each check takes a factory, such as a class with no required arguments. On failure it raises
+``StateMachineBroken``, naming the first offending command where there is one. No test framework is
+required::
 
     from paxos.testing.state_machine_suite import Exercise, check_state_machine
 
     def test_my_machine_keeps_the_contract():
         check_state_machine("mypackage.counter:Counter", Exercise(commands=[b"add 1", b"add 2"]))
-
-It needs nothing but the library: no test framework.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ MALFORMED = (
     b"\x91" * 5000,
     bytes(range(256)),
 )
-"""Bytes that are a command to hardly any machine: cut short, nested deep, with absurd lengths."""
+"""Input that almost any state machine should reject: truncated, deeply nested or oversized."""
 
 _ENVIRONMENTS = (
     {"PYTHONHASHSEED": "1", "TZ": "UTC", "LC_ALL": "C"},
@@ -57,17 +58,17 @@ _LATER_SHOWS = "a snapshot shows commands applied after it was asked for"
 
 
 class StateMachineBroken(AssertionError):
-    """A state machine does not keep what replication needs of it; the text says where."""
+    """A state machine violates a requirement of replication. The message identifies it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Exercise:
-    """What a state machine is put through.
+    """The input for testing a state machine.
 
     Attributes:
-        commands: Commands in order; some that it refuses should be among them.
-        queries: Queries that make sense after the commands.
-        malformed: Bytes that are neither a command nor a query.
+        commands: The commands to apply, in order. Include some that the state machine rejects.
+        queries: Queries that are valid after the commands.
+        malformed: Byte strings that are neither a valid command nor a valid query.
     """
 
     commands: Sequence[bytes]
@@ -76,10 +77,10 @@ class Exercise:
 
 
 def check_state_machine(name: str, exercise: Exercise) -> None:
-    """Run every check on the class that ``name`` ("module:Class") names.
+    """Run every check on the class given by ``name``, in the form "module:Class".
 
     Raises:
-        StateMachineBroken: The first check that failed.
+        StateMachineBroken: A check failed.
     """
     factory = load_factory(name)
     check_results_equal(factory, exercise.commands)
@@ -94,14 +95,14 @@ def check_state_machine(name: str, exercise: Exercise) -> None:
 
 
 def load_factory(name: str) -> Factory:
-    """Return what "module:Class" names."""
+    """Import and return the object given by "module:Class"."""
     module, _, attribute = name.partition(":")
     factory: Factory = getattr(importlib.import_module(module), attribute)
     return factory
 
 
 def stamps() -> Iterator[Stamp]:
-    """Yield stamps as a log gives them: several commands to a slot, time that only rises."""
+    """Yield realistic stamps: several commands per slot, and time that never decreases."""
     slot, time = 1, 1_700_000_000_000_000
     while True:
         for position in range(slot % 4 + 1):
@@ -111,7 +112,7 @@ def stamps() -> Iterator[Stamp]:
 
 
 def run(machine: StateMachine, command: bytes, at: Stamp) -> bytes:
-    """Apply a command as a replica does: a failure is a result like any other."""
+    """Apply a command as a replica does, turning an exception into a result."""
     try:
         return _told(machine.apply(command, at))
     except Exception as error:  # noqa: BLE001 - the executor reports the class of any exception
@@ -138,12 +139,12 @@ def state_of(machine: StateMachine) -> bytes:
 
 
 def chunks_of(machine: StateMachine) -> list[bytes]:
-    """Return a state machine's snapshot as it is cut: equal states must be cut alike."""
+    """Return a state machine's snapshot chunks. Equal states must give identical chunks."""
     return list(machine.snapshot())
 
 
 def check_results_equal(factory: Factory, commands: Sequence[bytes]) -> None:
-    """Two machines that run the same commands give the same results and end in the same state."""
+    """Two instances that apply the same commands give the same results and final state."""
     one, other = factory(), factory()
     pairs = zip(run_all(one, commands), run_all(other, commands), strict=True)
     for number, (first, second) in enumerate(pairs):
@@ -161,13 +162,13 @@ def check_environment_ignored(name: str, commands: Sequence[bytes]) -> None:
 
 
 def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> None:
-    """A machine restored half way is the same machine: same state, same results from there on."""
+    """An instance restored from a mid-run snapshot behaves exactly like the original."""
     half = len(commands) // 2
     original, copy = factory(), factory()
     at = stamps()
     for command in commands[:half]:
         run(original, command, next(at))
-    # What is restored into must not shine through.
+    # Give the copy a different state first: restore must replace all of it.
     run_all(copy, commands[half:])
     copy.restore(list(original.snapshot()))
     _expect(chunks_of(copy) == chunks_of(original), "a restored machine has another snapshot")
@@ -181,7 +182,7 @@ def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> No
 
 
 def check_batches_alike(factory: Factory, commands: Sequence[bytes]) -> None:
-    """A machine that applies several commands at a time does as it would one by one."""
+    """Applying commands in batches is equivalent to applying them one by one."""
     together = batched(factory())
     if together is None:
         return
@@ -199,10 +200,10 @@ def check_batches_alike(factory: Factory, commands: Sequence[bytes]) -> None:
 
 
 def check_snapshot_stands_still(factory: Factory, commands: Sequence[bytes]) -> None:
-    """A snapshot is of the moment of the call, whatever happens before its chunks are taken.
+    """A snapshot is isolated from everything that happens after ``snapshot`` is called.
 
-    Commands come before the first chunk, between chunks and all after the first one; other
-    snapshots are begun, dropped and read meanwhile; the machine is restored meanwhile.
+    While the chunks are being read, the check applies commands, starts, drops and reads other
+    snapshots, and restores the state machine.
     """
     for cut in _cuts(len(commands)):
         for deal in _DEALS:
@@ -216,12 +217,14 @@ _DEALS: Sequence[Callable[[int], int]] = (
     lambda _: 1,
     lambda taken: sys.maxsize if taken else 0,
 )
-"""How many commands come before a chunk, by how many chunks were taken: all before the first, one
-before each, all before the second."""
+"""Schedules that map the number of chunks read to the number of commands to apply next.
+
+They apply all commands before the first chunk, one before each chunk, or all before the second.
+"""
 
 
 def _cuts(commands: int) -> list[int]:
-    """Return after how many commands a snapshot is asked for."""
+    """Return the numbers of commands after which to take a snapshot."""
     step = max(1, commands // _CUTS_MAX)
     return [*range(step, commands, step)] or [commands]
 
@@ -299,7 +302,7 @@ def _next_chunk(chunks: Iterator[bytes]) -> bytes | None:
 
 
 def check_arguments_untouched(factory: Factory, commands: Sequence[bytes]) -> None:
-    """Neither ``apply`` nor ``restore`` changes what it is given, nor keeps hold of a list."""
+    """``apply`` and ``restore`` do not modify their arguments or retain the chunk list."""
     machine, copy = factory(), factory()
     at = stamps()
     for number, command in enumerate(commands):
@@ -315,7 +318,7 @@ def check_arguments_untouched(factory: Factory, commands: Sequence[bytes]) -> No
 
 
 def check_failures_change_nothing(factory: Factory, commands: Sequence[bytes]) -> None:
-    """A command that fails leaves the state as it was."""
+    """A failed command leaves the state unchanged."""
     machine = factory()
     at = stamps()
     before = state_of(machine)
@@ -330,7 +333,7 @@ def check_failures_change_nothing(factory: Factory, commands: Sequence[bytes]) -
 def check_malformed_refused(
     factory: Factory, commands: Sequence[bytes], malformed: Sequence[bytes]
 ) -> None:
-    """Bytes that mean nothing are refused with ``CommandFailed``, whatever the state."""
+    """Malformed input is rejected with ``CommandFailed``."""
     machine = factory()
     run_all(machine, commands)
     verbs: list[Callable[[bytes], object]] = [lambda data: machine.apply(data, next(stamps()))]
@@ -352,7 +355,7 @@ def check_malformed_refused(
 def check_queries_change_nothing(
     factory: Factory, commands: Sequence[bytes], queries: Sequence[bytes]
 ) -> None:
-    """Queries and watches leave the state as it was, and give the same answer twice."""
+    """Queries and watches leave the state unchanged, and are repeatable."""
     machine = factory()
     run_all(machine, commands)
     before = state_of(machine)
@@ -363,7 +366,7 @@ def check_queries_change_nothing(
 
 
 def _ask(machine: StateMachine, query: bytes) -> bytes:
-    """Ask as a query and, where there are watches, as a watch."""
+    """Run ``query`` as a query and, if the state machine supports it, as a watch."""
     answers = []
     verbs: list[Callable[[bytes], bytes | None]] = [machine.query]
     if isinstance(machine, Watchable):
@@ -401,7 +404,7 @@ def _run_elsewhere(name: str, commands: Sequence[bytes], environment: dict[str, 
 
 
 def main(name: str) -> None:
-    """Run the commands on standard input; print a digest per result, then one of the state."""
+    """Apply the commands from standard input. Print a digest of each result and of the state."""
     machine = load_factory(name)()
     packed = sys.stdin.buffer.read()
     at = stamps()

@@ -1,8 +1,8 @@
-"""A cluster stepped by hand: every message waits until a test delivers it, loses it, or copies it.
+"""A manually stepped cluster, for tests that need one exact schedule.
 
-For tests that name one schedule. It drives the production Replica, with a log in memory per node
-whose writes become durable when the test says so (or at once). It knows nothing of real time: the
-test moves the clock.
+It runs the production ``Replica``. Each message waits until the test delivers, drops or duplicates
+it. Each node has an in-memory log whose writes become durable immediately, or when the test syncs
+them. Time advances only when the test moves the clock.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ Machines = Mapping[str, StateMachine]
 
 
 class Transit(NamedTuple):
-    """A message on its way."""
+    """A message in flight."""
 
     source: NodeId
     target: NodeId
@@ -75,31 +75,31 @@ class Transit(NamedTuple):
 
 
 Wanted = Callable[[Transit], bool]
-"""Picks messages."""
+"""A predicate that selects messages."""
 
 
 WITNESS_ROLES = frozenset({Role.ACCEPTOR})
 
 
 def everything(_: Transit) -> bool:
-    """Pick every message."""
+    """Select every message."""
     return True
 
 
 class Stepped:
-    """Nodes, the messages between them, and their disks.
+    """A set of nodes, their disks and the messages in flight between them.
 
     Args:
-        voters: Node ids of the acceptors.
-        others: Node ids of further nodes, with the roles they play.
-        machines: Makes one node's state machines.
-        voter_roles: The roles that the voters play.
-        quorums: Phase-1 and phase-2 quorum sizes; majorities if not given.
-        founding: The founding configuration, instead of ``voters`` and ``quorums``.
+        voters: The node IDs of the acceptors.
+        others: The IDs and roles of additional nodes.
+        machines: Creates one node's state machines.
+        voter_roles: The roles of the voters.
+        quorums: The phase-1 and phase-2 quorum sizes. Defaults to majorities.
+        founding: The initial configuration. Overrides ``voters`` and ``quorums``.
         alpha: See ``Configurations``.
         limits: See ``Limits``.
         timing: See ``Timing``.
-        seed: Seeds every node's random numbers.
+        seed: The seed for all nodes' random number generators.
     """
 
     def __init__(
@@ -140,22 +140,23 @@ class Stepped:
         self.log: dict[NodeId, list[Record]] = {node: [] for node in self.identity}
         self.unsynced: dict[NodeId, list[Persist]] = {node: [] for node in self.identity}
         self.held_writes: set[NodeId] = set()
-        self.snapshots: dict[NodeId, tuple[SnapshotName, bytes]] = {}  # each node's durable one
+        # one durable snapshot per node
+        self.snapshots: dict[NodeId, tuple[SnapshotName, bytes]] = {}
         self.compacted_through: dict[NodeId, Slot] = {}
         self.fetching: dict[NodeId, bytes] = {}
-        self.unknown: dict[NodeId, tuple[tuple[Slot, Slot], ...]] = {}  # hidden by damage
-        self._later: list[tuple[NodeId, Event]] = []  # what the nodes' snapshots came to
+        self.unknown: dict[NodeId, tuple[tuple[Slot, Slot], ...]] = {}  # slots lost to corruption
+        self._later: list[tuple[NodeId, Event]] = []  # pending snapshot completion events
         self.messages: list[Transit] = []
         self.replies: list[tuple[NodeId, ClientId, ClientAnswer]] = []
         self.replicas: dict[NodeId, Replica] = {}
-        self._nodes: dict[NodeId, _Node] = {}  # their passes
+        self._nodes: dict[NodeId, _Node] = {}  # each node's event loop
         for node in self.identity:
             self.start(node)
 
     # --- nodes ---
 
     def start(self, node: NodeId) -> Replica:
-        """Start a node, or start it again from what is durable on its disk."""
+        """Start a node, or restart it from its durable state."""
         self.unsynced[node].clear()
         self.fetching.pop(node, None)
         roles = self.roles[node]
@@ -181,13 +182,13 @@ class Stepped:
         return self.replicas[node]
 
     def stop(self, node: NodeId) -> None:
-        """Stop a node: what it had not made durable is gone, and so are messages to it."""
+        """Stop a node, dropping its unsynced writes and the messages in flight to it."""
         del self.replicas[node]
         self.unsynced[node].clear()
         self.lose(lambda transit: transit.target == node)
 
     def join(self, node: NodeId, roles: frozenset[Role] = ALL_ROLES) -> Voter:
-        """Make and start a node that the founding configuration does not name."""
+        """Create and start a node that is not in the initial configuration."""
         self.identity[node] = Voter(node, 100 + node)
         self.roles[node] = roles
         self.log[node], self.unsynced[node] = [], []
@@ -195,28 +196,28 @@ class Stepped:
         return self.identity[node]
 
     def wipe(self, node: NodeId) -> None:
-        """Stop a node and lose all it ever stored; what it sent may still arrive."""
+        """Stop a node and erase its disk. Messages that it sent may still be delivered."""
         if node in self.replicas:
             self.stop(node)
         for kept in (self.log, self.unsynced, self.snapshots, self.compacted_through):
             kept.pop(node, None)
 
     def configuration(self, node: NodeId) -> Configuration:
-        """Return the latest configuration that a node knows decided."""
+        """Return the latest configuration that a node knows to be decided."""
         latest = self.replicas[node].status(self.now).configuration
         assert latest is not None
         return latest
 
     def ask(self, node: NodeId, request: AdminMessage, client: ClientId = 77) -> None:
-        """An administrator's request arrives at a node."""
+        """Deliver an administrative request to a node."""
         self.handle(node, AdminRequested(client, request))
 
     def admin_answers(self) -> list[AdminAnswer]:
-        """Return all answers to administrators so far."""
+        """Return all responses to administrative requests so far."""
         return [answer for _, _, answer in self.replies if isinstance(answer, AdminAnswer)]
 
     def handle(self, node: NodeId, event: Event) -> None:
-        """Let a node make a pass with one event, and then with what its snapshots come to."""
+        """Run one event loop iteration for an event, then handle resulting snapshot events."""
         self._nodes[node].take(event)
         while self._later:
             of, later = self._later.pop(0)
@@ -224,14 +225,15 @@ class Stepped:
                 self.handle(of, later)
 
     def react(self, node: NodeId, event: Event) -> list[Effect]:
-        """Give a replica one event, its own messages too; return what it wants done.
+        """Pass one event to a replica and return its effects.
 
-        To be overridden by a test that looks at either.
+        This also sees the messages that a replica sends to itself. Override it to observe events or
+        effects.
         """
         return self.replicas[node].handle(event, self.now)
 
     def submit(self, node: NodeId, client: ClientId, message: Submit | OpenSession) -> None:
-        """A client's submission arrives at a node."""
+        """Deliver a client's submission to a node."""
         payload = encode_submission(message)
         session, first = submission_header(payload)
         wrapped = wrap_submission(payload)
@@ -239,11 +241,11 @@ class Stepped:
         self.handle(node, Submitted([Submission(client, session, first, wrapped, named)]))
 
     def prove(self, node: NodeId, client: ClientId, name: str) -> None:
-        """A client's connection to a node proves who it is."""
+        """Authenticate a client's connection to a node as ``name``."""
         self.handle(node, ClientProved(client, name, name_mark(name)))
 
     def open_session(self, node: NodeId, client: ClientId) -> SessionId:
-        """Open a session through a leader, with every message delivered; return its id."""
+        """Open a session through a leader, delivering all messages. Return the session ID."""
         self.submit(node, client, OpenSession(1000 + client))
         self.settle()
         answers = [answer for _, _, answer in self.replies if isinstance(answer, SessionOpened)]
@@ -252,18 +254,18 @@ class Stepped:
     # --- disks ---
 
     def hold_writes(self, node: NodeId) -> None:
-        """From now on the node's writes become durable only by ``sync``."""
+        """Keep the node's writes unsynced until ``sync`` is called."""
         self.held_writes.add(node)
 
     def sync(self, node: NodeId) -> None:
-        """Make everything the node has written so far durable, and do what waited for it."""
+        """Make the node's writes durable, stop holding them, and send dependent messages."""
         self.held_writes.discard(node)
         self._nodes[node].let_all_leave()
 
     # --- messages ---
 
     def deliver(self, wanted: Wanted = everything) -> int:
-        """Deliver, in order, the messages that wait now and are ``wanted``; return how many."""
+        """Deliver the queued messages that match ``wanted``, in order. Return the count."""
         chosen = [entry for entry in self.messages if wanted(entry)]
         self.messages = [entry for entry in self.messages if not wanted(entry)]
         for source, target, message in chosen:
@@ -272,20 +274,20 @@ class Stepped:
         return len(chosen)
 
     def lose(self, unwanted: Wanted) -> int:
-        """Lose the messages that wait now and are ``unwanted``; return how many."""
+        """Drop the queued messages that match ``unwanted``. Return the count."""
         before = len(self.messages)
         self.messages = [entry for entry in self.messages if not unwanted(entry)]
         return before - len(self.messages)
 
     def settle(self, wanted: Wanted = everything) -> None:
-        """Deliver until nothing ``wanted`` waits any more."""
+        """Deliver messages until none that match ``wanted`` remain."""
         while self.deliver(wanted):
             pass
 
     # --- time ---
 
     def advance(self, seconds: float) -> None:
-        """Move the clocks, waking each node at its own deadlines on the way; deliver nothing."""
+        """Advance the clock, firing each node's deadlines in order. Delivers no messages."""
         end = self.now.monotonic + seconds
         while True:
             due = {n: r.next_deadline() for n, r in self.replicas.items()}
@@ -302,7 +304,7 @@ class Stepped:
         wanted: Wanted = everything,
         step: float = 0.01,
     ) -> None:
-        """Let time pass in small steps, delivering what is ``wanted`` and losing the rest."""
+        """Advance time in steps, delivering ``wanted`` messages and dropping the rest."""
         end = self.now.monotonic + seconds
         while self.now.monotonic < end:
             self.advance(step)
@@ -310,7 +312,7 @@ class Stepped:
             self.messages.clear()
 
     def leaders(self) -> list[NodeId]:
-        """Return the nodes that lead now."""
+        """Return the nodes that currently consider themselves leader."""
         return [node for node, replica in self.replicas.items() if replica.proposer.leading]
 
     def _set_clock(self, monotonic: float) -> None:
@@ -320,7 +322,7 @@ class Stepped:
     def keep(
         self, node: NodeId, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk
     ) -> None:
-        """Do what an effect asks of a node's snapshots; writes of them are durable at once."""
+        """Perform a snapshot or compaction effect. Its writes are durable immediately."""
         if isinstance(effect, SaveSnapshot):
             data = b"".join(encode(effect.snapshot))
             name = SnapshotName(effect.snapshot.head.through, len(data), _digest(data))
@@ -358,12 +360,12 @@ class Stepped:
         self._later.append((node, SnapshotFetched(chunk.name, _snapshot(data))))
 
     def durable(self, node: NodeId, persist: Persist) -> None:
-        """A node's records are durable now; what waited for them leaves after this."""
+        """Add records to a node's durable log. Called before dependent messages are sent."""
         self.log[node].extend(persist.records)
 
 
 class _Node(StepOrder):
-    """One life of a node: it makes the passes of the node that ships, one for each event."""
+    """One run of a node, with one iteration of the production event loop per event."""
 
     def __init__(self, cluster: Stepped, node: NodeId) -> None:
         super().__init__(cluster.identity[node], cluster.now)
@@ -386,10 +388,10 @@ class _Node(StepOrder):
         return self._cluster.react(self._node, event)
 
     def _execute(self, now: Instant, early: bool) -> list[Effect]:
-        return []  # ``handle`` leaves nothing
+        return []  # ``Replica.handle`` has already applied everything
 
     def _write(self) -> list[Send]:
-        """Write at once, unless the test holds writes back."""
+        """Write immediately, unless the test is holding this node's writes."""
         cluster, node = self._cluster, self._node
         if node in cluster.held_writes:
             return []
@@ -411,7 +413,7 @@ class _Node(StepOrder):
             self._handle(event)
 
     def _take_deadline(self) -> None:
-        """The test says when it has passed."""
+        """Do nothing. The test fires deadlines with ``advance``."""
 
     def _post(self, send: Send) -> None:
         if send.to == self._node:

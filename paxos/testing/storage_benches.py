@@ -1,8 +1,8 @@
-"""Data directories that can be crashed, filled and spoilt: the benches of the three back ends.
+"""Fault injection fixtures ("benches") for the three storage back ends.
 
-Owns what a crash may leave of each. A bench for another back end imitates one of these:
-``SegmentBench`` for a log whose disk can be replaced, ``SqliteBench`` for one that only has files.
-It knows nothing of what is checked on it.
+A bench is a data directory that a check can crash, fill and corrupt. It defines the states that a
+crash can leave. To write one for a new back end, follow ``SegmentBench`` if the back end accepts a
+simulated disk, or ``SqliteBench`` if it uses real files.
 """
 
 from __future__ import annotations
@@ -31,59 +31,64 @@ from paxos.storage.snapshots import snapshot_file_name
 from paxos.testing.disk import Crashed, ModelDisk
 
 IDENTITY = Identity("c0ffee00c0ffee00c0ffee00c0ffee00", 3, 1234567890123)
-"""Whose directory the benches of this module make."""
+"""The identity of the directories that these benches create."""
 
 SUBSETS_OF = 7
-"""Every subset of so many unsynced things is tried; of more, a sample."""
+"""Up to this many unsynced changes, every subset is tested. Above it, subsets are sampled."""
 
 _T = TypeVar("_T")
 
 Act = Callable[[Storage], None]
-"""Something that is done to a log."""
+"""An operation on a log."""
 
 
 class Bench(Protocol):
-    """One data directory, made and never used, whose process and machine can be crashed.
+    """A newly created data directory with simulated process crashes and power loss.
 
-    At most one log made by ``open`` is used at a time; after ``kill`` and ``power_cut`` none is.
+    At most one log returned by ``open`` is in use at a time. After ``kill`` or ``power_cut``, that
+    log is no longer used.
     """
 
     identity: Identity
 
     def open(self, expected: Identity | None = None) -> Storage:
-        """Open the log as a new process would, as ``expected``'s or, with None, as it is."""
+        """Open the log as a new process would, requiring the identity ``expected`` if given."""
 
     def kill(self) -> None:
-        """The process that uses the log dies by SIGKILL."""
+        """Simulate SIGKILL of the process that uses the log."""
 
     def power_cut(self) -> None:
-        """The machine loses power, and all that was not synced is gone."""
+        """Simulate power loss, which discards all unsynced data."""
 
     def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
-        """Open and load the log, then do to it one act after another, and die: everywhere.
+        """Open and load the log, run ``acts`` in order, and crash at every possible point.
 
         Yields:
-            A bench in each state that a crash may leave: killed between any two writes, or power
-            lost there with any part of what was unsynced; and how many acts had ended before.
+            A bench in each possible post-crash state, and the number of acts that had completed.
+                The states cover SIGKILL between any two writes, and power loss there with any
+                subset of the unsynced data.
         """
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
-        """Change a byte of a durable snapshot behind the back of everybody."""
+        """Corrupt one byte of a durable snapshot, without notifying the log."""
 
     def break_sync(self) -> None:
-        """Let the next sync of the open log fail. Later ones would succeed."""
+        """Make the next sync of the open log fail. Later ones would succeed."""
 
     def fill(self, full: bool) -> None:
-        """Take all free space away from the open log, or give it back."""
+        """Make the disk full, or free its space again."""
 
     def flips(self) -> Iterator[tuple[str, Bench]]:
-        """Yield benches in which one bit of what is stored has changed, and which one."""
+        """Yield a description and a bench for each of several single-bit corruptions."""
 
 
 def subsets(
     things: Sequence[_T], rng: Random, samples: int = SUBSETS_OF
 ) -> Iterator[tuple[_T, ...]]:
-    """Yield every subset of a few things; of many: none, all, all but one, one, and some others."""
+    """Yield all subsets of a short sequence, or a sample of the subsets of a long one.
+
+    The sample has the empty set, the full set, single items, their complements, and random subsets.
+    """
     if len(things) <= SUBSETS_OF:
         sizes = range(len(things) + 1)
         yield from chain.from_iterable(combinations(things, size) for size in sizes)
@@ -97,15 +102,15 @@ def subsets(
 
 
 def _middle(name: SnapshotName) -> int:
-    """Return an offset in the middle of a snapshot's file, or in its header if that is all."""
+    """Return an offset in the middle of a snapshot's file, or in its header if it is empty."""
     return BLOCK + name.size // 2 if name.size else 100
 
 
 class SegmentBench:
-    """The default log on a model disk.
+    """The segment log on a simulated disk.
 
     Args:
-        segment_bytes: Small, so that it rolls over often.
+        segment_bytes: The segment size. Small by default, so that rollover is frequent.
     """
 
     def __init__(self, *, segment_bytes: int = 4 * BLOCK, disk: ModelDisk | None = None) -> None:
@@ -124,11 +129,11 @@ class SegmentBench:
         )
 
     def kill(self) -> None:
-        """Kill whoever uses the disk."""
+        """Simulate SIGKILL of the process that uses the disk."""
         self.disk.kill()
 
     def power_cut(self) -> None:
-        """Lose everything unsynced."""
+        """Discard all unsynced data."""
         self.disk.power_cut()
 
     def on(self, disk: ModelDisk) -> SegmentBench:
@@ -136,7 +141,7 @@ class SegmentBench:
         return SegmentBench(segment_bytes=self.segment_bytes, disk=disk)
 
     def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
-        """Die at each step of the model disk, from opening on."""
+        """Crash at each step of the simulated disk, starting with opening the log."""
         rng = Random(4)
         for step in range(self.disk.steps, 2**31):
             disk = self.disk.copy()
@@ -161,30 +166,30 @@ class SegmentBench:
                 return
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
-        """Flip a bit in the middle of its file."""
+        """Flip a bit in the middle of the snapshot's file."""
         path = self.directory / snapshot_file_name(name)
         self.disk.flip(path, _middle(name))
 
     def break_sync(self) -> None:
-        """Fail the disk's next sync, and forget what it was for."""
+        """Make the disk's next fsync fail and mark the pages clean."""
         self.disk.fail_sync()
 
     def fill(self, full: bool) -> None:
-        """Let no file grow."""
+        """Prevent all files from growing, or allow it again."""
         self.disk.capacity = 0 if full else None
 
     def flips(self) -> Iterator[tuple[str, Bench]]:
-        """Change a bit in each field of each header, in each body, and in the identity."""
+        """Flip bits at sampled offsets in the headers, the bodies and the identity file."""
         rng = Random(7)
         names = [name for name in self.disk.names(self.directory) if not name.endswith(".tmp")]
         for name in names:
             path = self.directory / name
             data = self.disk.read(path)
             if name.startswith("segment-"):
-                # A byte more says that another segment follows, and is no part of anything.
+                # A trailing extra byte only marks the segment as closed; it holds no data.
                 data = data[: len(data) - len(data) % SECTOR]
-            # Nothing past the last byte that is not zero was ever written; between batches there
-            # is padding, which means nothing.
+            # Sample only header sectors and nonzero bytes. Padding and unwritten space are not
+            # checksummed.
             used = [
                 offset
                 for start in range(0, len(data), BLOCK)
@@ -201,7 +206,7 @@ class SegmentBench:
 
 
 class MemoryBench:
-    """The log in memory."""
+    """The in-memory log."""
 
     def __init__(self) -> None:
         self.identity = IDENTITY
@@ -209,20 +214,20 @@ class MemoryBench:
         self._storage.close()
 
     def open(self, expected: Identity | None = None) -> MemoryStorage:
-        """Reopen it."""
+        """Reopen the log."""
         self._storage = self._storage.reopen(expected)
         return self._storage
 
     def kill(self) -> None:
-        """Kill it."""
+        """Simulate SIGKILL."""
         self._storage.kill()
 
     def power_cut(self) -> None:
-        """Cut its power."""
+        """Simulate power loss."""
         self._storage.power_cut()
 
     def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
-        """Die between any two acts, and in each before, in or after the first write it asks for."""
+        """Crash between any two acts, and before, during and after each act's first sync."""
         for done in range(len(acts) + 1):
             for moment in _MOMENTS:
                 for end in (MemoryStorage.kill, MemoryStorage.power_cut):
@@ -236,19 +241,19 @@ class MemoryBench:
                     yield bench, done
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
-        """Say that it is."""
+        """Mark the snapshot as corrupt."""
         self._storage.spoil_snapshot(name)
 
     def break_sync(self) -> None:
-        """Fail its next sync."""
+        """Make the next sync fail."""
         self._storage.fails_next_sync = True
 
     def fill(self, full: bool) -> None:
-        """Take its room away."""
+        """Set the capacity to zero, or restore it."""
         self._storage.capacity = 0 if full else 2**40
 
     def flips(self) -> Iterator[tuple[str, Bench]]:
-        """Yield nothing: memory has no format."""
+        """Yield nothing, because the in-memory log has no byte format."""
         yield from ()
 
 
@@ -256,7 +261,7 @@ _MOMENTS = ("before", "unsynced", "synced")
 
 
 def _cut_short(storage: MemoryStorage, acts: Sequence[Act], moment: str) -> None:
-    """Do an act up to a moment in the middle of its first sync."""
+    """Run an act and crash at the given moment of its first sync."""
 
     def sync() -> None:
         if moment == "unsynced":
@@ -274,25 +279,25 @@ def _cut_short(storage: MemoryStorage, acts: Sequence[Act], moment: str) -> None
 
 
 class _FullableDisk(RealDisk):
-    """A real disk on which no file can be made while it is said to be full."""
+    """A real disk on which creating a file fails while the ``full`` callback returns True."""
 
     def __init__(self, full: Callable[[], bool]) -> None:
         super().__init__()
         self._full = full
 
     def create(self, path: Path) -> File:
-        """Refuse, or create."""
+        """Create a file, or raise ENOSPC if the disk is marked as full."""
         if self._full():
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return super().create(path)
 
 
 class SqliteBench:
-    """The SQLite log in a real directory. A crash is a copy of its files as they were.
+    """The SQLite log in a real directory. Crashes are simulated by copying its files.
 
     Args:
-        directory: Empty; each crash gets a directory in it.
-        feature: That of the cluster.
+        directory: An empty directory. Each crash state gets a subdirectory.
+        feature: The cluster's feature level.
     """
 
     def __init__(
@@ -322,17 +327,17 @@ class SqliteBench:
         return self._storage
 
     def kill(self) -> None:
-        """Go on with a copy of the files as they can be read now."""
+        """Continue with a copy of the files in their current state."""
         self._crash(_image(self.data))
 
     def power_cut(self) -> None:
-        """Go on with a copy of the files as they were when the last call had made them durable."""
+        """Continue with a copy of the files as of the last call that made them durable."""
         self._crash(_image(self.data) if self._storage is None else self._storage.durable)
 
     def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
-        """Around each act, mix the sectors of the database before and after it.
+        """For each act, mix the database's sectors from before and after it.
 
-        A file beside it is there or not: it has a name only when it is whole.
+        Other files are either complete or absent, because they are renamed only when complete.
         """
         rng = Random(4)
         storage = self.open()
@@ -366,30 +371,30 @@ class SqliteBench:
         storage.close()
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
-        """Flip a bit in the middle of its file."""
+        """Flip a bit in the middle of the snapshot's file."""
         path = self.data / snapshot_file_name(name)
         data = bytearray(path.read_bytes())
         data[_middle(name)] ^= 1
         path.write_bytes(data)
 
     def break_sync(self) -> None:
-        """Let the operating system refuse the next write to its log."""
+        """Make the operating system reject the next write to the database."""
         assert self._storage is not None
         self._storage.breaks = True
 
     def fill(self, full: bool) -> None:
-        """Tell it that nothing is free, or much."""
+        """Make the log see no free space, or plenty."""
         self.full = full
 
     def flips(self) -> Iterator[tuple[str, Bench]]:
-        """Change bits of the identity and of what stands in the rows of the database."""
+        """Flip bits in the identity file and in the database's rows."""
         rng = Random(7)
         image = _image(self.data)
         for name in sorted(image):
             if name.endswith("-wal"):
                 continue
             data = image[name]
-            # In a database's first block are numbers that change nothing (counters, versions).
+            # Skip the database's first block, which has counters and versions that do not matter.
             used = [
                 at
                 for at, byte in enumerate(data)
@@ -420,7 +425,7 @@ def _image(directory: Path) -> dict[str, bytes]:
 
 
 class _WatchedSqlite:
-    """Notes what its files were when they had last been made durable, and can break a sync."""
+    """A wrapper that records the files at each durable point, and can make a sync fail."""
 
     def __init__(self, inner: sqlite.SqliteStorage, directory: Path) -> None:
         self.identity = inner.identity
@@ -486,7 +491,7 @@ class _WatchedSqlite:
 
 
 class _WatchedSnapshot:
-    """Tells when it has been made durable."""
+    """A snapshot writer that calls back once the snapshot is durable."""
 
     def __init__(self, inner: SnapshotWriter, note: Callable[[], None]) -> None:
         self._inner = inner

@@ -1,8 +1,4 @@
-"""What the checks of a log have in common: records to store, and how a broken promise is told.
-
-Owns no check and no back end. Its records are such as a node would write: ballots rise, slots move
-on.
-"""
+"""Assertions and record generators shared by the storage conformance checks."""
 
 from __future__ import annotations
 
@@ -27,22 +23,22 @@ Check = Callable[[Callable[[], Bench]], None]
 
 
 class StorageBroken(AssertionError):
-    """A log does not keep what the port promises; the text says where."""
+    """A back end violates the storage contract. The message describes how."""
 
 
 def broken(text: str) -> NoReturn:
-    """Say that a promise is broken, and how."""
+    """Raise ``StorageBroken`` with the given message."""
     raise StorageBroken(text)
 
 
 def expect(condition: object, text: str) -> None:
-    """Say so unless something holds."""
+    """Raise ``StorageBroken`` unless ``condition`` is true."""
     if not condition:
         broken(text)
 
 
 def expect_raised(wanted: type[StorageError], call: Callable[[], object], text: str) -> None:
-    """Say so unless a call raises an error of this kind, with a text."""
+    """Raise ``StorageBroken`` unless ``call`` raises ``wanted`` with a non-empty message."""
     try:
         call()
     except wanted as error:
@@ -55,7 +51,7 @@ def expect_raised(wanted: type[StorageError], call: Callable[[], object], text: 
 
 
 def record_batches(rng: Random, batches: int, value_bytes_max: int = 2000) -> list[list[Record]]:
-    """Return batches of records as a node would write them: ballots rise, slots move on."""
+    """Return random but realistic batches of records, with increasing ballots and slots."""
     round_, slot, made = 1, 1, []
     for _ in range(batches):
         batch: list[Record] = []
@@ -108,7 +104,7 @@ def write(storage: Storage, batches: Sequence[Sequence[Record]]) -> None:
 
 
 def read(bench: Bench, when: str) -> list[Record]:
-    """Return what a new process finds, which must be sound."""
+    """Reopen the log, check that it reports no corruption, and return its records."""
     storage = bench.open()
     loaded = storage.load()
     storage.close()
@@ -117,7 +113,7 @@ def read(bench: Bench, when: str) -> list[Record]:
 
 
 def expect_found(bench: Bench, wanted: Sequence[Record], when: str) -> None:
-    """Say so unless a new process finds exactly these records."""
+    """Raise ``StorageBroken`` unless the reopened log has exactly these records."""
     found = read(bench, when)
     expect(
         found == list(wanted),

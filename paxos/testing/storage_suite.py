@@ -1,18 +1,17 @@
-"""What every durable log must keep, as checks that any back end can be put through.
+"""A conformance suite for storage back ends.
 
-It owns no back end: it is given a way to make a *bench*, one data directory that can be crashed. It
-guards the law of ``paxos.storage.base``: what was synced survives SIGKILL and loss of power, what a
-crash left half-done is cut, and what a disk lost is told, never silently missing.
+It checks the contract of ``paxos.storage.base``: synced records survive SIGKILL and power loss, a
+write torn by a crash is discarded, and corruption is always reported.
 
-Each check takes a factory of benches and raises ``StorageBroken`` with a text that names what
-fails. With pytest::
+Each check takes a factory of *benches*, which are data directories with fault injection, and raises
+``StorageBroken`` on failure. With pytest::
 
     @pytest.mark.parametrize("check", storage_suite.CHECKS, ids=lambda check: check.__name__)
     def test_my_storage_keeps_the_contract(check, tmp_path):
         check(lambda: MyBench(tmp_path / secrets.token_hex(4)))
 
-Without it: ``storage_suite.check_storage(MyBench)``. Benches to imitate stand in
-``paxos.testing.storage_benches``; the checks of snapshots in ``paxos.testing.snapshot_checks``.
+Without pytest, call ``storage_suite.check_storage(MyBench)``. Example benches are in
+``paxos.testing.storage_benches``, and the snapshot checks in ``paxos.testing.snapshot_checks``.
 """
 
 from __future__ import annotations
@@ -74,7 +73,7 @@ __all__ = [
 
 
 def check_new_log_is_empty(make: Callable[[], Bench]) -> None:
-    """A directory that was just made holds nothing, however often it is opened."""
+    """A new log is empty, no matter how often it is opened."""
     bench = make()
     for time in ("first", "second", "third"):
         expect_found(bench, [], f"opened for the {time} time")
@@ -83,7 +82,7 @@ def check_new_log_is_empty(make: Callable[[], Bench]) -> None:
 
 
 def check_synced_records_are_found_again(make: Callable[[], Bench]) -> None:
-    """What ``sync`` returned for is there after close, kill and power cut, in order."""
+    """Synced records are returned in order after a close, kill or power cut."""
     bench = make()
     rng = Random(1)
     written: list[Record] = []
@@ -103,7 +102,7 @@ def check_synced_records_are_found_again(make: Callable[[], Bench]) -> None:
 
 
 def check_records_of_every_size_are_kept(make: Callable[[], Bench]) -> None:
-    """Sizes at the edges of sectors and blocks, all zeros, and far above what one batch holds."""
+    """Records of any size survive: around sector and block sizes, all zeros, and multi-batch."""
     bench = make()
     storage = bench.open()
     storage.load()
@@ -122,7 +121,7 @@ def check_records_of_every_size_are_kept(make: Callable[[], Bench]) -> None:
 
 
 def check_unsynced_records_are_gone(make: Callable[[], Bench]) -> None:
-    """What was only staged ends with the process, and harms nothing."""
+    """Records that were staged but not synced disappear without affecting the log."""
     bench = make()
     for end in (bench.kill, bench.power_cut):
         storage = bench.open()
@@ -141,9 +140,9 @@ def check_unsynced_records_are_gone(make: Callable[[], Bench]) -> None:
 
 
 def check_crash_anywhere_loses_nothing_synced(make: Callable[[], Bench]) -> None:
-    """Die between any two writes, with any unsynced sector lost: recovery finds a prefix.
+    """After a crash at any point, recovery returns a prefix with every synced record.
 
-    And what recovery has read is durable from then on, whatever was durable before.
+    Any unsynced sector may be lost. Everything that recovery returns must be durable from then on.
     """
     rng = Random(3)
     batches = record_batches(rng, 5, 1200)
@@ -169,7 +168,7 @@ def check_crash_anywhere_loses_nothing_synced(make: Callable[[], Bench]) -> None
 
 
 def check_failed_sync_is_final(make: Callable[[], Bench]) -> None:
-    """Whichever sync fails: the log raises, takes nothing more, and keeps what was synced."""
+    """After a failed sync, the log rejects all writes and keeps the records synced earlier."""
     for good in range(6):
         bench = make()
         storage = bench.open()
@@ -190,7 +189,7 @@ def check_failed_sync_is_final(make: Callable[[], Bench]) -> None:
 
 
 def check_full_disk_is_seen_before_a_write(make: Callable[[], Bench]) -> None:
-    """Without room ``reserve`` says so, nothing is lost, and with room the log goes on."""
+    """``reserve`` detects a full disk, nothing is lost, and the log resumes once it can."""
     bench = make()
     storage = bench.open()
     storage.load()
@@ -218,7 +217,7 @@ def check_full_disk_is_seen_before_a_write(make: Callable[[], Bench]) -> None:
 
 
 def check_one_process_per_directory(make: Callable[[], Bench]) -> None:
-    """A second opening is refused while the first lasts, and only then."""
+    """A directory cannot be opened twice, but can be reopened after a close or a crash."""
     bench = make()
     storage = bench.open()
     expect_raised(DirectoryInUse, bench.open, "two logs opened one directory")
@@ -233,7 +232,7 @@ def check_one_process_per_directory(make: Callable[[], Bench]) -> None:
 
 
 def check_directory_of_another_node_is_refused(make: Callable[[], Bench]) -> None:
-    """Another cluster, node or incarnation: refused, and the directory stays as it was."""
+    """Opening with the wrong cluster, node or incarnation fails and changes nothing."""
     bench = make()
     cluster, node, incarnation = bench.identity
     for other in (
@@ -249,7 +248,7 @@ def check_directory_of_another_node_is_refused(make: Callable[[], Bench]) -> Non
 
 
 def check_changed_bit_is_told(make: Callable[[], Bench]) -> None:
-    """No changed bit, in whatever field, ends in records that are silently missing or wrong."""
+    """A flipped bit in any field is reported, and never silently drops or changes records."""
     bench = make()
     for batches in (record_batches(Random(5), 4, 300), record_batches(Random(6), 3, 300)):
         storage = bench.open()
@@ -271,7 +270,7 @@ def check_changed_bit_is_told(make: Callable[[], Bench]) -> None:
 
 
 def check_replay_is_the_same_as_in_memory(make: Callable[[], Bench]) -> None:
-    """Random lives with random ends rebuild the same memory as a log that cannot go wrong."""
+    """After random writes and crashes, replay gives the same state as the written records."""
     for seed in range(10, 16):
         rng = Random(seed)
         bench = make()
@@ -300,17 +299,17 @@ CHECKS: tuple[Check, ...] = (
     check_replay_is_the_same_as_in_memory,
     *snapshot_checks.CHECKS,
 )
-"""Every check of the suite."""
+"""All checks of the suite."""
 
 
 def check_storage(make: Callable[[], Bench]) -> None:
-    """Put a back end through all checks.
+    """Run all checks on a back end.
 
     Args:
-        make: Makes a bench with a new data directory each time it is called.
+        make: Returns a bench with a new data directory on each call.
 
     Raises:
-        StorageBroken: One fails.
+        StorageBroken: A check failed.
     """
     for check in CHECKS:
         check(make)

@@ -1,4 +1,6 @@
-"""What every transport must do, as tests that its author inherits and runs with pytest.
+"""A conformance suite for transports. Subclass it and run it with pytest.
+
+For example::
 
     class TestMine(TransportSuite):
         url = "mine://localhost:0"
@@ -6,9 +8,9 @@
         def make(self, frame_bytes_max: int) -> Transport:
             return MyTransport(frame_bytes_max)
 
-Owns the meaning of the port's promises (``paxos.transport``): order, wholeness, limits, closing,
-backpressure, and one wake-up that is never lost. Knows no transport by name, and takes frames only
-when the doorbell says so, as a node does. Every test runs trio itself: no plugin is needed.
+The suite checks the contract of ``paxos.transport``: ordering, frame integrity, size limits,
+closing, backpressure and no lost wake-ups. Like a node, it receives frames only when the poller
+reports a channel as ready. Each test runs trio itself, so no pytest plugin is needed.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from paxos.transport import (
 )
 
 TEST_TIMEOUT_S = 30.0
-"""A wake-up that was lost shows as this: nothing in the suite takes a tenth of it."""
+"""The timeout of each test. A lost wake-up appears as this timeout."""
 
 _Suite = TypeVar("_Suite", bound="TransportSuite")
 
@@ -56,29 +58,29 @@ def expect(holds: object, text: str) -> None:
 
 
 class End:
-    """One end of a channel, and the doorbell of the node it belongs to."""
+    """One end of a channel, and the poller of its node."""
 
     def __init__(self, channel: Channel, doorbell: Poller) -> None:
         self.channel = channel
         self.doorbell = doorbell
-        # Whoever waited for the channel itself may have heard its first ring.
+        # The code that waited for the connection may have consumed its first wake-up.
         doorbell.ring(channel)
 
     async def some(self) -> list[bytes]:
-        """Wait for one ring; return the frames it announced, perhaps none."""
+        """Wait for one wake-up and return the frames received, which may be none."""
         if self.channel in await self.doorbell.wait(math.inf):
             return self.channel.receive_nowait()
         return []
 
     async def take(self, count: int) -> list[bytes]:
-        """Wait until at least ``count`` frames have come; return them."""
+        """Wait for at least ``count`` frames and return them."""
         frames: list[bytes] = []
         while len(frames) < count:
             frames += await self.some()
         return frames
 
     async def rest(self) -> tuple[list[bytes], ChannelClosed]:
-        """Take frames until the channel is closed; return them, and how it said so."""
+        """Receive until the channel closes. Return the frames and the exception."""
         frames: list[bytes] = []
         while True:
             try:
@@ -87,37 +89,37 @@ class End:
                 return frames, error
 
     async def flush(self) -> None:
-        """Answer the doorbell until everything that was sent has left."""
+        """Run the poller until the send buffer is empty."""
         while self.channel.unsent_bytes:
             await self.doorbell.wait(trio.current_time() + 0.01)
 
 
 class Wires(NamedTuple):
-    """A channel, both ends of it, and what it was made with."""
+    """Both ends of a connected channel, and the means to connect another."""
 
     near: End
-    """The end that dialled."""
+    """The end that dialed."""
     far: End
-    """The end that was dialled."""
+    """The end that accepted."""
     url: str
-    """Where the far end still listens."""
+    """The URL on which the far end is still listening."""
     dial: Callable[[], Awaitable[tuple[End, End]]]
-    """Makes one more channel of the same kind, on the same two doorbells."""
+    """Connects another channel between the same two pollers."""
 
 
 def numbered(count: int, size: int = 8) -> list[bytes]:
-    """Return that many different frames of that size."""
+    """Return ``count`` distinct frames of ``size`` bytes."""
     return [number.to_bytes(8, "big").ljust(size, b"\xc4")[:size] for number in range(count)]
 
 
 class TransportSuite:
-    """Inherit, name the subclass ``Test...``, set ``url`` and write ``make``."""
+    """The base class. Name the subclass ``Test...``, set ``url`` and implement ``make``."""
 
     url: str
-    """Where to listen; must ask for any free port or name."""
+    """The URL to listen on. It must request any free port or name."""
 
     def make(self, frame_bytes_max: int) -> Transport:
-        """Return a transport that sends and takes frames up to that size."""
+        """Return a transport that sends and receives frames of up to ``frame_bytes_max``."""
         raise NotImplementedError
 
     def clock(self) -> trio.abc.Clock | None:
@@ -128,7 +130,7 @@ class TransportSuite:
     async def wired(
         self, near_bytes_max: int = FRAME_BYTES_MAX, far_bytes_max: int = FRAME_BYTES_MAX
     ) -> AsyncGenerator[Wires, None]:
-        """One channel between two doorbells."""
+        """Connect one channel between two pollers."""
         near_transport, far_transport = self.make(near_bytes_max), self.make(far_bytes_max)
         accepted: list[Channel] = []
         ends: list[End] = []
@@ -144,7 +146,7 @@ class TransportSuite:
             ):
 
                 async def dial() -> tuple[End, End]:
-                    # Answering the doorbell is what accepts: both must go on at once.
+                    # Connections are accepted by running the poller, so it must run during connect.
                     async with trio.open_nursery() as dialling:
                         dialling.start_soon(_answer_until, far_bell, accepted)
                         channel = await near_transport.connect(url, near_bell, nursery)
@@ -202,7 +204,7 @@ class TransportSuite:
         frames = numbered(64, 64 * 1024)
         async with self.wired() as wires, trio.open_nursery() as nursery:
             for end in (wires.near, wires.far):
-                # Both sides send more than any buffer holds before either takes anything.
+                # Both sides send more than any buffer holds before either side receives.
                 end.channel.send_nowait(frames)
             for end in (wires.near, wires.far):
                 nursery.start_soon(_expect_frames, end, frames)
@@ -337,7 +339,7 @@ class TransportSuite:
                 await wires.near.doorbell.wait(trio.current_time() + 0.001)
             unsent_bytes = math.inf
             while channel.unsent_bytes < unsent_bytes:
-                # Whoever has room somewhere gets the chance to use it.
+                # Let any intermediate buffers fill up.
                 unsent_bytes = channel.unsent_bytes
                 with trio.move_on_after(0.1):
                     await wires.near.flush()
@@ -403,7 +405,7 @@ class TransportSuite:
         async with self.make(FRAME_BYTES_MAX).listen(url, doorbell, Channel.close):
             pass
 
-    # --- one doorbell -------------------------------------------------------------------------
+    # --- one poller for many channels -------------------------------------------------------------
 
     @_in_trio
     async def test_many_channels_on_one_doorbell_lose_no_ring(self) -> None:
@@ -414,8 +416,8 @@ class TransportSuite:
             heard = dict.fromkeys((near.channel for near, _ in pairs), 0)
             for channel in heard:
                 channel.send_nowait([b"0"])
-            # Each channel sends its next frame only when the last came back: one ring that is lost
-            # stops it for good.
+            # Each channel sends its next frame only after the previous echo, so one lost wake-up
+            # stalls it forever.
             while any(count < rounds for count in heard.values()):
                 ready = await wires.near.doorbell.wait(math.inf)
                 expect(len(set(ready)) == len(ready), "a channel is in the list twice")
@@ -453,13 +455,13 @@ async def _expect_frames(end: End, frames: list[bytes]) -> None:
 
 
 async def _expect_blameless_end(sender: End) -> None:
-    """The side that sent a bad frame sees a close; it took nothing bad itself."""
+    """Check that the sender of an invalid frame sees a plain close, not ``FrameInvalid``."""
     _, error = await sender.rest()
     expect(not isinstance(error, FrameInvalid), "the sender of a bad frame blames the other side")
 
 
 async def _drained(end: End) -> list[bytes]:
-    """Hear the ring that announced the channel; return what it brought."""
+    """Consume the channel's initial wake-up and return any frames."""
     return await end.some()
 
 
