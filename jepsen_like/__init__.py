@@ -1,1 +1,1 @@
-"""The test harness: state machines under faults, on virtual time (``sim``) and real processes."""
+"""Fault-injection testing, on virtual time (``sim``) and against real processes (``live``)."""

@@ -1,4 +1,4 @@
-"""``python -m jepsen_like``."""
+"""Entry point of ``python -m jepsen_like``."""
 
 from __future__ import annotations
 

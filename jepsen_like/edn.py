@@ -1,8 +1,8 @@
-"""Reads the EDN in which Clojure programs, Jepsen among them, write histories.
+"""A parser for EDN, the Clojure data format in which Jepsen writes histories.
 
-Scalars, vectors, lists, sets and maps become JSON's values. A keyword becomes its name with the
-colon in front, and a symbol its name behind a quote, so that neither is taken for a text that
-somebody wrote. Of what is tagged (``#jepsen.history.Op{...}``) the value counts.
+Scalars, vectors, lists, sets and maps become JSON values. A keyword becomes a string with a leading
+colon, and a symbol a string with a leading quote, so that neither is confused with an ordinary
+string. A tagged value such as ``#jepsen.history.Op{...}`` is returned without its tag.
 """
 
 from __future__ import annotations
@@ -36,18 +36,18 @@ LETTERS: Final = {
     "backspace": "\b",
 }
 DEPTH_MAX: Final = 100
-"""Histories nest a few vectors in a map; what is deeper is no history."""
+"""Maximum nesting depth. Real histories nest only a few vectors inside a map."""
 
 
 class Unclosed(ValueError):
-    """The text ends within a value."""
+    """The input ends in the middle of a value."""
 
 
 def parse_edn(text: str) -> Any:
-    """Return the one value that the text holds.
+    """Parse a string that contains exactly one EDN value.
 
     Raises:
-        ValueError: If it holds none, more than one, or what is not understood.
+        ValueError: If the string contains no value, several values, or invalid syntax.
     """
     value, end = read_value(text, 0)
     if blank_end(text, end) < len(text):
@@ -56,17 +56,17 @@ def parse_edn(text: str) -> Any:
 
 
 def blank_end(text: str, start: int) -> int:
-    """Return where the next value begins, or the end of the text."""
+    """Skip whitespace and comments; return the offset of the next value, or ``len(text)``."""
     blank = BLANK.match(text, start)
     return start if blank is None else blank.end()
 
 
 def read_value(text: str, start: int) -> tuple[Any, int]:
-    """Return the value that begins at ``start``, and where it ends.
+    """Parse the value at offset ``start``, and return it with its end offset.
 
     Raises:
-        Unclosed: If the text ends within it.
-        ValueError: If there is none, or it is not understood.
+        Unclosed: If the input ends in the middle of the value.
+        ValueError: If there is no value at ``start``, or its syntax is invalid.
     """
     return _value(text, TOKEN.match(text, start), 0)
 
@@ -103,7 +103,7 @@ def _word(word: str, depth: int) -> Any:
     if number[1]:
         return int(number[1])
     value = float(word.rstrip("M"))
-    # More digits than a float holds: kept as text, or two numbers would be one.
+    # Keep a decimal as a string if a float would round it; distinct numbers must stay distinct.
     return value if word[-1] != "M" or Decimal(repr(value)) == Decimal(word[:-1]) else word
 
 
@@ -118,7 +118,7 @@ def _letter(name: str) -> str:
 
 def _tagged(text: str, tag: str, start: int, depth: int) -> tuple[Any, int]:
     value, end = _value(text, TOKEN.match(text, start), depth)
-    if tag.startswith("#:") and isinstance(value, dict):  # the namespace of all its keywords
+    if tag.startswith("#:") and isinstance(value, dict):  # a namespaced map
         value = {f"{tag[1:]}/{name[1:]}" if _bare(name) else name: value[name] for name in value}
     return value, end
 
@@ -134,7 +134,7 @@ def _collection(text: str, opening: str, start: int, depth: int) -> tuple[Any, i
         if token is None:
             raise Unclosed(f"{opening!r} is not closed")
         kind = token.lastgroup
-        if kind == "word":  # most of a history
+        if kind == "word":  # fast path: most tokens are words
             values.append(_word(token[1], depth))
             start = token.end()
             continue
@@ -144,7 +144,7 @@ def _collection(text: str, opening: str, start: int, depth: int) -> tuple[Any, i
         values.append(value)
     if token["close"] != CLOSING[opening]:
         raise ValueError(f"{opening!r} is closed by {token['close']!r}")
-    if opening == "#{":  # equal sets are written in any order
+    if opening == "#{":  # sort, so that equal sets compare equal
         values.sort(key=_as_text)
     if opening != "{":
         return values, token.end()
@@ -160,7 +160,7 @@ def _collection(text: str, opening: str, start: int, depth: int) -> tuple[Any, i
 
 
 def _as_text(value: Any) -> str:
-    """Return equal texts for equal values; the names of a map may be of several types."""
+    """Return a canonical string for a value. Map keys may have mixed types."""
     if isinstance(value, dict):
         pairs = sorted(f"{_as_text(name)}: {_as_text(inner)}" for name, inner in value.items())
         return f"{{{', '.join(pairs)}}}"

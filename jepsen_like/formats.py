@@ -1,8 +1,8 @@
-"""The formats of histories: our own, what Jepsen writes, and one in which known ones were recorded.
+"""History file formats: native JSON Lines, Jepsen's three formats, and key-value logs.
 
-A format makes entries of lines; what it means that a process goes on after ``info`` is the only
-other thing in which they differ. Jepsen says that it does not happen, and its older logs have it:
-the operation stays open and the process asks the next, so nothing is lost by allowing it.
+Each format has a parser that turns lines into entries. Formats also differ in whether a process may
+invoke another operation after ``info``. Jepsen's documentation rules this out, but its older logs
+contain it. Accepting it is harmless, because the earlier operation simply stays open.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ COMPRESSED: Final = ".gz"
 
 
 class Format(NamedTuple):
-    """How a file is read, and what says so.
+    """A history format: its parser, and how to detect it.
 
     Attributes:
-        entries: Makes entries of its lines.
-        suffix: Of the file's name.
-        begins: What its first line looks like.
-        process_reused: Whether a process may go on after ``info``.
+        entries: Parses numbered lines into entries.
+        suffix: The file name extension.
+        begins: Matches the first non-blank line.
+        process_reused: Whether a process may invoke another operation after ``info``.
     """
 
     entries: Callable[[Lines], Iterator[tuple[int, Entry]]]
@@ -55,19 +55,19 @@ FORMATS: Mapping[str, Format] = {
 
 
 def read_file(path: Path, format_name: str | None = None) -> HistoryFile:
-    """Read a history in the format of that name, or in the one that the file's name says.
+    """Read a history file, detecting its format unless one is given.
 
-    Where a name says nothing or leaves a choice, the first line decides. A file that was compressed
-    with gzip is unpacked.
+    The format is detected from the file name extension. If that is ambiguous, the first line
+    decides. Files compressed with gzip are decompressed.
 
     Args:
-        path: The file; ``-`` is standard input.
-        format_name: One of ``FORMATS``.
+        path: The file, or ``-`` for standard input.
+        format_name: A key of ``FORMATS``, or None to detect the format.
 
     Raises:
-        HistoryError: If the format is not known, or the file is not in it. The text names the file,
-            and the line where there is one.
-        OSError: If it cannot be read.
+        HistoryError: If the format is unknown or the file is malformed. The message includes the
+            file name and, if known, the line number.
+        OSError: If the file cannot be read.
     """
     name = "standard input" if path == STANDARD_INPUT else str(path)
     candidates = [format_name] if format_name is not None else _named(path)
@@ -87,7 +87,7 @@ def read_file(path: Path, format_name: str | None = None) -> HistoryFile:
 
 
 def _named(path: Path) -> list[str]:
-    """Return the formats that a file of this name may be in."""
+    """Return the names of the formats that match the file name extension."""
     if path == STANDARD_INPUT:
         return list(FORMATS)
     plain = path.with_suffix("") if path.suffix.lower() == COMPRESSED else path

@@ -1,7 +1,8 @@
-"""A recorded history: what was asked, when, and what came of it.
+"""Operation histories: the ``Entry`` type and its JSON Lines format.
 
-Owns the entry and its JSON Lines form (docs/histories.md), which other tools read too. It knows no
-model and no cluster. The order of entries is the order of real time, on one monotonic clock.
+A history records the invocation and the completion of every client operation. Entries are in
+real-time order, measured on one monotonic clock. Other tools read the format too; it is specified
+in docs/histories.md.
 """
 
 from __future__ import annotations
@@ -17,25 +18,29 @@ from paxos.input import text as text_input
 from paxos.input.text import InputInvalid
 
 NEMESIS = "nemesis"
-"""The ``process`` of entries that say what the nemesis did; checkers skip them."""
+"""The ``process`` of entries that record injected faults. Checkers skip these entries."""
 
 EntryType = Literal["invoke", "ok", "fail", "info"]
-"""``fail`` did not happen. ``info`` may have happened, or may happen later, or never."""
+"""``fail`` means the operation did not take effect.
+
+``info`` means that its outcome is unknown: it may have taken effect, may take effect later, or may
+never.
+"""
 
 
 class Entry(NamedTuple):
     """One line of a history.
 
     Attributes:
-        process: Who asked: a number that asks one thing at a time, and is not used again after
-            ``info``; or ``NEMESIS``.
-        type: Begin or end of an operation.
-        f: The operation's name, in the words of its model.
-        key: Of what it asked, or None where the model has one object.
-        value: Argument on ``invoke``, result on ``ok``; JSON's types only.
-        time: Nanoseconds since the run began, on a monotonic clock.
-        error: Why it did not happen, or why nobody knows. A refusal always has one; a
-            compare-and-set that was answered "no" is ``fail`` without.
+        process: The ID of the client process, or ``NEMESIS``. A process has at most one operation
+            in flight, and its ID is not reused after ``info``.
+        type: ``invoke`` when the operation starts; ``ok``, ``fail`` or ``info`` when it ends.
+        f: The operation name, as defined by the model.
+        key: The key that the operation accesses, or None if the model has a single object.
+        value: The argument on ``invoke``, or the result on ``ok``. Must be a JSON value.
+        time: Nanoseconds since the start of the run, on a monotonic clock.
+        error: Why the operation failed or its outcome is unknown. A refused request always has an
+            error. A compare-and-set whose comparison failed is ``fail`` without an error.
     """
 
     process: int | str
@@ -48,10 +53,10 @@ class Entry(NamedTuple):
 
 
 class HistoryError(PaxosError):
-    """A history that no run can have recorded, or that is not in its format.
+    """A history is malformed, or describes an impossible sequence of events.
 
     Attributes:
-        position: Of the entry that is wrong, from 0.
+        position: The zero-based index of the invalid entry.
     """
 
     def __init__(self, text: str, position: int) -> None:
@@ -60,12 +65,12 @@ class HistoryError(PaxosError):
 
 
 class HistoryFile(NamedTuple):
-    """What a file holds.
+    """The parsed contents of a history file.
 
     Attributes:
-        entries: In the order of real time.
-        lines: The line of each, from 1.
-        unsorted_line: The first line that stands later in the file than in time, or None.
+        entries: The entries, in real-time order.
+        lines: The one-based line number of each entry.
+        unsorted_line: The first line that is out of time order, or None if the file is sorted.
     """
 
     entries: list[Entry]
@@ -77,7 +82,7 @@ class HistoryFile(NamedTuple):
 
 
 def entry_line(entry: Entry) -> str:
-    """Return the entry as one line, with its newline."""
+    """Encode an entry as one line of JSON, including the newline."""
     fields = entry._asdict()
     if entry.error is None:
         del fields["error"]
@@ -85,7 +90,7 @@ def entry_line(entry: Entry) -> str:
 
 
 def write_history(path: Path, entries: Iterable[Entry]) -> None:
-    """Write the entries as JSON Lines; an existing file is replaced."""
+    """Write the entries as JSON Lines, replacing any existing file."""
     with path.open("w", encoding="utf-8", newline="\n") as file:
         file.writelines(map(entry_line, entries))
 
@@ -93,42 +98,43 @@ def write_history(path: Path, entries: Iterable[Entry]) -> None:
 # --- reading -------------------------------------------------------------------------------------
 
 FIELDS: Final = ("process", "type", "f", "key", "value", "time")
-"""What every line has; ``error`` may be there, and anything else is ignored."""
+"""The required fields. ``error`` is optional, and other fields are ignored."""
 
 TYPES: Final = frozenset(get_args(EntryType))
 
 TOLD_BY_NEMESIS: Final = ("type", "key", "time", "error")
-"""What reports read of a line of the nemesis, beside its ``f`` and its value."""
+"""The fields of a nemesis entry that reports use, in addition to ``f`` and ``value``."""
 
 Lines = Iterable[tuple[int, str]]
 Entries = Iterable[tuple[int, Entry]]
-"""Entries, each with its line."""
+"""Pairs of line number and entry."""
 
 Parse = Callable[[str], Entry | None]
-"""Makes an entry of a line, or None of a line that holds none; raises ValueError."""
+"""Parses one line. Returns None if the line has no entry; raises ValueError if it is invalid."""
 
 
 def read_history(path: Path) -> list[Entry]:
-    """Read a file of JSON Lines.
+    """Read a history in JSON Lines format.
 
     Raises:
-        HistoryError: If it is none, or no run can have recorded it. The text names file and line.
-        OSError: If it cannot be read.
+        HistoryError: If the file is malformed or describes an impossible sequence of events. The
+            message includes the file name and line number.
+        OSError: If the file cannot be read.
     """
     return read_lines(path, parse_line, process_reused=False).entries
 
 
 def read_lines(path: Path, parse: Parse, *, process_reused: bool) -> HistoryFile:
-    """Read a file of any format that has an entry in a line; the rest is as in ``collect``."""
+    """Read a file with one entry per line, using ``parse``. See ``collect`` for the errors."""
     entries = _parsed(text_input.read_lines(path), parse)
     return collect(str(path), entries, process_reused=process_reused)
 
 
 def json_entries(lines: Lines) -> Iterator[tuple[int, Entry]]:
-    """Make an entry of each line of JSON; lines of white space are skipped.
+    """Parse each line of JSON into an entry, skipping blank lines.
 
     Raises:
-        InputInvalid: If a line is none.
+        InputInvalid: If a line is not a valid entry.
     """
     return _parsed(lines, parse_line)
 
@@ -145,15 +151,16 @@ def _parsed(lines: Lines, parse: Parse) -> Iterator[tuple[int, Entry]]:
 
 
 def collect(name: str, entries: Entries, *, process_reused: bool) -> HistoryFile:
-    """Return the entries of a file in the order of real time.
+    """Validate the entries of a file, and return them in real-time order.
 
     Args:
-        name: Of the file, for what is wrong.
-        entries: In the order of the file.
-        process_reused: Whether a process may go on after ``info``.
+        name: The file name, for error messages.
+        entries: The entries with their line numbers, in file order.
+        process_reused: Whether a process may invoke another operation after ``info``.
 
     Raises:
-        HistoryError: If no run can have recorded them. The text names file and line.
+        HistoryError: If the entries describe an impossible sequence of events. The message includes
+            the file name and line number.
         OSError: If the file cannot be read.
     """
     read: list[Entry] = []
@@ -174,10 +181,10 @@ def collect(name: str, entries: Entries, *, process_reused: bool) -> HistoryFile
 
 
 def parse_line(text: str) -> Entry:
-    """Make an entry of one line of JSON.
+    """Parse one line of JSON into an entry.
 
     Raises:
-        ValueError: If it is none.
+        ValueError: If the line is not a valid entry.
     """
     try:
         fields = _DECODER.decode(text)
@@ -220,9 +227,9 @@ def _goodness(entry: Entry) -> Iterator[tuple[str, bool]]:
 
 
 def _nemesis_entry(fields: dict[str, Any]) -> Entry:
-    """Make an entry of what the nemesis did. Checkers skip it, so no shape of it is wrong.
+    """Parse a nemesis entry leniently, because checkers skip it anyway.
 
-    A field that is not as in our own lines is left out.
+    A field with an unexpected type or value is replaced by its default.
     """
     entry = Entry(NEMESIS, "info", str(fields.get("f")), None, fields.get("value"), 0)
     told = entry._replace(**{name: fields[name] for name in TOLD_BY_NEMESIS if name in fields})
@@ -247,14 +254,14 @@ _DECODER: Final = json.JSONDecoder(object_pairs_hook=_members, parse_constant=_r
 
 
 def _in_order_of_time(file: HistoryFile) -> HistoryFile:
-    """Put lines of several clients in order that were joined one after another.
+    """Sort a history that was concatenated from the logs of several clients.
 
-    That is certain as long as each client's own lines are in order. Of lines with one time those
-    that begin something come first: what may have been at once counts as at once. A client alone
-    needs no clock: it asks one thing at a time.
+    The result is reliable as long as each client's own lines are in order. At equal timestamps,
+    invocations sort before completions, so operations that may have overlapped are treated as
+    concurrent. A history of a single client is sequential, so its timestamps are ignored.
 
     Raises:
-        InputInvalid: If the time of one client of several goes back.
+        InputInvalid: If there are several clients and the timestamps of one of them decrease.
     """
     entries, lines, _ = file
     now, back = 0, None
@@ -291,7 +298,7 @@ def _in_order_of_time(file: HistoryFile) -> HistoryFile:
 
 
 class _Order:
-    """What the lines before say of the next: each process asks one thing at a time."""
+    """Validates that each process alternates between invocations and matching completions."""
 
     def __init__(self, process_reused: bool) -> None:
         self._asking: dict[int | str, tuple[str, str | None]] = {}
@@ -299,7 +306,7 @@ class _Order:
         self._process_reused = process_reused
 
     def add(self, entry: Entry) -> None:
-        """Take the next entry; raise ValueError if it cannot follow."""
+        """Add the next entry. Raises ValueError if it cannot follow the previous entries."""
         process, type_, f, key, *_ = entry
         if process == NEMESIS:
             return
@@ -320,7 +327,7 @@ class _Order:
 
 
 def answers(history: Sequence[Entry], *names: str) -> Iterator[tuple[int, Entry, Entry]]:
-    """Yield operations of these names that were done, as they ended: position, begin and end."""
+    """Yield (position, invocation, completion) for each ``ok`` operation with one of ``names``."""
     begun: dict[int | str, Entry] = {}
     for position, entry in enumerate(history):
         if entry.type == "invoke":

@@ -1,8 +1,8 @@
-"""What Jepsen writes of a run, as entries: ``history.edn``, ``history.txt`` and ``jepsen.log``.
+"""Parsers for Jepsen's output files: ``history.edn``, ``history.txt`` and ``jepsen.log``.
 
-Each function here takes numbered lines and yields entries with the line of each. A client of Jepsen
-has a whole number for a name; every other process is a nemesis. Several objects in one history
-(``jepsen.independent``) have their key in front of each value: it becomes the entry's key.
+Each parser takes numbered lines and yields entries with their line numbers. Jepsen identifies
+clients by integers; a process named by a keyword is a nemesis. In a history of several objects
+(``jepsen.independent``), each value is a ``[key value]`` pair, and the key becomes the entry's key.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Lines = Iterable[tuple[int, str]]
 Entries = Iterator[tuple[int, Entry]]
 
 OPERATION_CHARACTERS_MAX: Final = 16 * 1024 * 1024
-"""Of one operation that goes over several lines; a line has the same bound."""
+"""Maximum size of an operation that spans several lines. A single line has the same limit."""
 
 LOG_LINE: Final = re.compile(
     r"(?P<date>\d{4}-\d\d-\d\d\S* [\d:,.]+\S*\s+)?[A-Z]+\s+(?:\[[^\]]*\]\s+)?"
@@ -36,7 +36,7 @@ COLUMNS_BEGIN: Final = re.compile(r"\s*\S+\s+:(?:invoke|ok|fail|info)\s")
 
 
 def edn_entries(lines: Lines) -> Entries:
-    """Read operations as maps: one a line, over several lines, or all of them in one vector."""
+    """Parse operation maps: one per line, spanning several lines, or all in one vector."""
     return _with_keys(_edn_entries(lines))
 
 
@@ -50,18 +50,18 @@ def _edn_entries(lines: Lines) -> Entries:
 
 
 class _Operations:
-    """Operations in lines that need not end where they do."""
+    """An incremental parser for operations that may span line boundaries."""
 
     def __init__(self) -> None:
         self._clock = _Clock()
         self._lines: list[str] = []
-        self._first = 1  # the number of the first of them
+        self._first = 1  # line number of the first buffered line
         self._characters = 0
-        self._enough = 0  # after so many it is worth while to read again what had no end
+        self._enough = 0  # retry an incomplete parse at this buffer size
         self._in_vector = False
 
     def add(self, number: int, line: str) -> bool:
-        """Take a line. Returns whether to read."""
+        """Buffer a line. Return True if it is time to call ``read``."""
         if not self._lines:
             self._first = number
         self._lines.append(line)
@@ -69,7 +69,7 @@ class _Operations:
         return self._characters >= self._enough
 
     def read(self) -> Entries:
-        """Yield what is whole, and keep the rest."""
+        """Yield the complete operations, and keep the remainder in the buffer."""
         text, at, start = "\n".join(self._lines), self._first, 0
         while True:
             begin = blank_end(text, start)
@@ -95,21 +95,21 @@ class _Operations:
         self._enough = self._characters * 5 // 4
 
     def end(self) -> None:
-        """See that nothing is left."""
+        """Raise ``InputInvalid`` if the input ended in the middle of a value."""
         if self._lines or self._in_vector:
             text = "the file is cut off: what begins here is not closed"
             raise InputInvalid(text, self._first)
 
 
 class _Clock:
-    """Makes entries of maps, with times that do not go back where indices tell the order."""
+    """Converts maps to entries, keeping timestamps monotonic while ``:index`` increases."""
 
     def __init__(self) -> None:
         self._index = -1
         self._time = 0
 
     def read(self, fields: Any) -> Entry:
-        """Return the entry of one map. Raises ValueError if it is none."""
+        """Convert one map to an entry. Raises ValueError if the map is invalid."""
         entry = entry_of(fields)
         index, time = fields.get(":index"), fields.get(":time")
         if type(index) is not int:
@@ -127,7 +127,7 @@ class _Clock:
 
 
 def map_entries(lines: Lines) -> Entries:
-    """Read ``{:process P, :type TYPE, :f F, :key "K", :value V}``, one a line."""
+    """Parse one ``{:process P, :type TYPE, :f F, :key "K", :value V}`` map per line."""
     for number, line in lines:
         if not line or line.isspace():
             continue
@@ -145,14 +145,14 @@ def map_entries(lines: Lines) -> Entries:
 
 
 def column_entries(lines: Lines) -> Entries:
-    """Read process, type, function, value and perhaps an error, between tabs or spaces."""
+    """Parse whitespace-separated columns: process, type, function, value and optional error."""
     return _with_keys(_column_entries(lines))
 
 
 def _column_entries(lines: Lines) -> Entries:
     failed = False
     for number, line in lines:
-        # The text of an error is written as it is, and may go on for several lines.
+        # Jepsen writes error messages verbatim, so they may span several lines.
         if not line or line.isspace() or (failed and not COLUMNS_BEGIN.match(line)):
             continue
         entry = _columns(line, number)
@@ -161,7 +161,7 @@ def _column_entries(lines: Lines) -> Entries:
 
 
 def log_entries(lines: Lines) -> Entries:
-    """Read what ``jepsen.util`` logged; what others did is skipped."""
+    """Parse the lines logged by ``jepsen.util``, and skip those of other loggers."""
     return _with_keys(_log_entries(lines))
 
 
@@ -170,7 +170,7 @@ def _log_entries(lines: Lines) -> Entries:
     for number, text in lines:
         line = LOG_LINE.fullmatch(text)
         if line is None:
-            # Logs with dates have messages of several lines; in those without, each line is one.
+            # Only logs with timestamps contain multi-line messages.
             if dated or not text or text.isspace():
                 continue
             raise InputInvalid(f"no line of a log: {text[:40]!r}", number)
@@ -200,10 +200,10 @@ def _columns(text: str, number: int) -> Entry:
 
 
 def entry_of(fields: Any) -> Entry:
-    """Return the entry of an operation's map.
+    """Convert an operation map to an entry.
 
     Raises:
-        ValueError: If it is none.
+        ValueError: If the map is not a valid operation.
     """
     if not isinstance(fields, dict):
         raise ValueError(f"not a map: {json.dumps(fields)[:40]}")
@@ -222,7 +222,7 @@ def entry_of(fields: Any) -> Entry:
         raise ValueError(f"f is {f!r}, not a keyword")
     error = fields.get(":error")
     if error is None and type_ in (":fail", ":info") and isinstance(value, str):
-        error = value  # where older logs have it
+        error = value  # older logs put the error in :value
     kind: Any = type_[1:]
     return Entry(process, kind, f[1:], _text(key), value, 0, _text(error))
 
@@ -236,7 +236,7 @@ def _text(value: Any) -> str | None:
 
 
 def _with_keys(entries: Entries) -> Entries:
-    """Move keys out of the values, if every operation has one there."""
+    """Split ``[key value]`` pairs into key and value, if every invocation has such a pair."""
     read = list(entries)
     if not all(_has_key(entry) for _, entry in read if entry.type == "invoke"):
         yield from read
@@ -249,14 +249,14 @@ def _with_keys(entries: Entries) -> Entries:
         elif entry.type == "invoke" or _is_pair(value):
             key = keys[entry.process] = _text(value[0])
             yield number, entry._replace(key=key, value=value[1])
-        else:  # an error stands where the value was
+        else:  # the value was replaced by an error
             yield number, entry._replace(key=keys.get(entry.process))
 
 
 def _has_key(invoke: Entry) -> bool:
     if invoke.key is not None or not _is_pair(invoke.value):
         return False
-    # [old new] of a register alone is no key with a value.
+    # The [old new] argument of a cas on a single register is not a [key value] pair.
     return invoke.f != "cas" or _is_pair(invoke.value[1])
 
 

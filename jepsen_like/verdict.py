@@ -1,4 +1,4 @@
-"""The three answers of every judge."""
+"""The three-valued verdict that every checker returns."""
 
 from __future__ import annotations
 
@@ -6,11 +6,14 @@ from collections.abc import Iterable
 from typing import Literal
 
 Verdict = Literal["yes", "no", "unknown"]
-"""``yes``: shown to hold. ``no``: shown not to hold. ``unknown``: neither, for a stated reason."""
+"""``yes``: the property holds. ``no``: it is violated. ``unknown``: the check was inconclusive."""
 
 
 def worst(verdicts: Iterable[Verdict]) -> Verdict:
-    """Return ``no`` if one is, else ``unknown`` if one is or there is none, else ``yes``."""
+    """Combine verdicts: ``no`` overrides ``unknown``, which overrides ``yes``.
+
+    An empty input gives ``unknown``.
+    """
     seen = set(verdicts)
     if "no" in seen:
         return "no"

@@ -1,1 +1,1 @@
-"""The command line of the harness. A module for each command."""
+"""The ``python -m jepsen_like`` command line, with one module per command."""

@@ -1,7 +1,7 @@
-"""``python -m jepsen_like check``: judge recorded histories.
+"""The ``check`` command, which checks recorded histories for linearizability.
 
-It reads files, prints one line for each and chooses the exit status. What is judged, and how,
-stands in ``jepsen_like.checkers``.
+It prints one line of JSON per file and sets the exit status. The checkers are in
+``jepsen_like.checkers``.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from jepsen_like.history import HistoryError
 MEGABYTE = 1_000_000
 
 TASKS = "tasks"
-"""The one model whose histories have no keys, and more judges than one."""
+"""The task log model. Unlike the others, it has no keys and combines several checkers."""
 
 
 @click.command("check")
@@ -109,7 +109,7 @@ def check_command(
 
 
 def _judge(path: Path, model: str, format_name: str | None, budget: Budget) -> Exit:
-    """Print what is found of one file."""
+    """Check one file, print the result, and return its exit status."""
     try:
         file = read_file(path, format_name)
     except (HistoryError, OSError) as error:
@@ -139,7 +139,7 @@ def _judge(path: Path, model: str, format_name: str | None, budget: Budget) -> E
 
 
 def _refuse(path: Path, model: str, text: str) -> Exit:
-    """Say that a file is no history; its line says so too, so that there is one for each file."""
+    """Report an invalid file on stderr, and also as JSON so that every file has an output line."""
     click.echo(f"error: {text}", err=True)
     _print(
         file=str(path),

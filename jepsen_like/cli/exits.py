@@ -1,4 +1,4 @@
-"""How every command ends."""
+"""Exit statuses shared by all commands."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from enum import IntEnum
 
 
 class Exit(IntEnum):
-    """Exit statuses, equal for every command."""
+    """The exit status of a command."""
 
     YES = 0
-    """All good."""
+    """All checks passed."""
     NO = 1
     """A violation was found."""
     UNKNOWN = 2
-    """Nothing was found, and too little was shown to say that all is good."""
+    """No violation was found, but the result is inconclusive."""
     BAD_INPUT = 3
-    """The input or the harness itself is at fault: no verdict."""
+    """The input is invalid or the harness itself failed, so there is no verdict."""

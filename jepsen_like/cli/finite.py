@@ -1,6 +1,7 @@
-"""A number that an option takes: in a range, and finite.
+"""Click parameter types for finite numbers and durations.
 
-``nan`` is in every range, as a comparison tells it, and a run of ``nan`` seconds would never end.
+``click.FloatRange`` accepts ``nan``, because every comparison with ``nan`` is false. A run of
+``nan`` seconds would never end.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from paxos.input.quantities import QuantityInvalid, parse_seconds
 
 
 class FiniteRange(click.FloatRange):
-    """A range of numbers without ``nan`` and the infinite ones."""
+    """A ``FloatRange`` that rejects ``nan`` and infinity."""
 
     def convert(
         self, value: float, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
-        """Return the number."""
+        """Parse and validate the number."""
         number = float(super().convert(value, param, ctx))
         if not math.isfinite(number):
             self.fail(f"{value} is not a finite number.", param, ctx)
@@ -26,12 +27,12 @@ class FiniteRange(click.FloatRange):
 
 
 class Duration(FiniteRange):
-    """A range of seconds, written with or without a unit: 90, 90s or 1m30s."""
+    """A range of durations, written with or without units: 90, 90s or 1m30s."""
 
     def convert(
         self, value: float | str, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
-        """Return the seconds."""
+        """Parse the duration and return it in seconds."""
         try:
             seconds = parse_seconds(value) if isinstance(value, str) else value
         except QuantityInvalid as error:

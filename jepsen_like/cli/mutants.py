@@ -1,6 +1,6 @@
-"""``python -m jepsen_like mutants``: hands over to the tests of a checkout, where known bugs are.
+"""The ``mutants`` command, which runs the mutation tests of a source checkout.
 
-It owns nothing but the way there: ``tests/mutation`` has the options and does the work.
+This module only locates ``tests/mutation``, which defines the options and does the work.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ CHECKOUT = Path(__file__).parents[2]
 
 
 class NoCheckout(PaxosError):
-    """An installed package has neither the source to patch nor the tests that find it."""
+    """The package is not running from a source checkout, so the mutation tests are missing."""
 
 
 @click.command(
@@ -28,7 +28,7 @@ class NoCheckout(PaxosError):
 )
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def mutants_command(arguments: tuple[str, ...]) -> int:
-    """Put each known bug into a copy of the source, and see that the tests find it."""
+    """Apply each mutant (a known bug) to a copy of the source, and check that a test fails."""
     if not (CHECKOUT / "tests" / "mutation" / "command.py").is_file():
         raise NoCheckout(
             "mutants needs a checkout of the source with its tests, and there is none at"

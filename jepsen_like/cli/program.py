@@ -1,6 +1,6 @@
-"""The group of all commands, and how it ends.
+"""The click command group and the entry point.
 
-A status never takes a failure of the harness for a verdict.
+A failure of the harness exits with ``BAD_INPUT``, so that it is never mistaken for a verdict.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from paxos.core.errors import PaxosError
 
 @click.group()
 def cli() -> None:
-    """Test a replicated state machine under faults."""
+    """Test replicated state machines with fault injection, and check recorded histories."""
 
 
 cli.add_command(run_command)
@@ -32,7 +32,7 @@ cli.add_command(mutants_command)
 
 
 def main() -> None:
-    """Run, and exit with the command's status."""
+    """Run the command line and exit with the command's status."""
     try:
         status = int(cli.main(standalone_mode=False) or Exit.YES)
     except click.exceptions.Abort:
@@ -43,7 +43,7 @@ def main() -> None:
     except (PaxosError, OSError) as error:
         click.echo(f"error: {error}", err=True)
         status = Exit.BAD_INPUT
-    except Exception:  # noqa: BLE001 - whatever it is, it is not a verdict
+    except Exception:  # noqa: BLE001 - a crash must not exit with the status of a verdict
         traceback.print_exc()
         status = Exit.BAD_INPUT
     sys.exit(status)

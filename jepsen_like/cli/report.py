@@ -1,7 +1,6 @@
-"""``python -m jepsen_like report``: a recorded history, judged again, as a page.
+"""The ``report`` command, which checks a recorded history and writes an HTML report.
 
-It reads files, has them judged, and fills in the facts. How the page is made stands in
-``jepsen_like.report``.
+This module collects the ``Facts``; ``jepsen_like.report`` renders them.
 """
 
 from __future__ import annotations
@@ -55,12 +54,12 @@ HISTORY, RESULT, PAGE = "history.jsonl", "result.json", "report.html"
 def report_command(
     source: Path, model: str | None, format_name: str | None, out: Path | None
 ) -> int:
-    """Judge a history, or what a run recorded in a directory, and write a page about it.
+    """Check a history file or the output directory of a run, and write an HTML report.
 
-    The page is one file that needs nothing else. It shows the first operation that no order
-    explains, latency and throughput over time with the faults, and every operation by key.
+    The report is one self-contained file. It shows the first operation that cannot be linearized,
+    latency and throughput over time together with the faults, and all operations by key.
 
-    Exit status: that of `check`: 0 yes; 1 no; 2 unknown; 3 bad input.
+    Exit status, as for `check`: 0 linearizable; 1 not linearizable; 2 unknown; 3 bad input.
     """
     trouble = report.available()
     if trouble is not None:
@@ -83,7 +82,7 @@ def report_command(
 
 
 def _read_result(path: Path) -> dict[str, Any]:
-    """Return what a run wrote about itself."""
+    """Read the ``result.json`` of a run."""
     try:
         document = parse_json(read_text(path))
     except ValueError as error:
@@ -94,14 +93,14 @@ def _read_result(path: Path) -> dict[str, Any]:
 
 
 def facts_of(path: Path, entries: list[Entry], result: Result, recorded: dict[str, Any]) -> Facts:
-    """Return what a page tells of a history.
+    """Build the report data for a history.
 
     Args:
-        path: Where it was read.
+        path: The file that the history was read from.
         entries: The history.
-        result: What the checker found.
-        recorded: What a run's ``result.json`` says, or nothing. Its "no" or "unknown" stands where
-            the history alone is fine: a run sees more than one history.
+        result: The checker's result.
+        recorded: The contents of the run's ``result.json``, or an empty dict. A recorded "no" or
+            "unknown" overrides the checker's "yes", because a run checks more than this history.
     """
     facts = Facts(
         title=f"{path}, as {result.model}",

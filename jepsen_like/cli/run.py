@@ -1,8 +1,7 @@
-"""``python -m jepsen_like run``: real processes under real faults, recorded and judged.
+"""The ``run`` command, which tests a cluster of real processes under injected faults.
 
-It reads options, says before the run what would fail after it, shows progress, writes the files of
-a run in the order of their worth, and chooses the exit status. What is run stands in
-``jepsen_like.live``.
+This module validates the options before the run starts, shows progress, writes the output files
+(the most valuable first) and sets the exit status. The test itself is in ``jepsen_like.live``.
 """
 
 from __future__ import annotations
@@ -59,14 +58,14 @@ the run proved too little or was ended early; 3 bad input.
 
 
 class WorkloadName(ParamType[Workload]):
-    """The name of a workload, or ``module:NAME`` of one of the caller's own."""
+    """The name of a built-in workload, or ``module:NAME`` for a custom one."""
 
     name = "WORKLOAD"
 
     def convert(
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> Workload:
-        """Return the workload."""
+        """Look up the workload."""
         try:
             return value if isinstance(value, Workload) else find(str(value))
         except UnknownWorkload as error:
@@ -74,14 +73,14 @@ class WorkloadName(ParamType[Workload]):
 
 
 class Kinds(ParamType[tuple[str, ...]]):
-    """Kinds of fault, separated by commas; or ``none``."""
+    """A comma-separated list of fault types, or ``none``."""
 
     name = "KIND,..."
 
     def convert(
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, ...]:
-        """Return the kinds, each once, in the order given."""
+        """Return the fault types in the order given, without duplicates."""
         from jepsen_like.live.fault_catalog import KINDS
 
         if isinstance(value, tuple):
@@ -226,12 +225,13 @@ def run_command(
     as_json: bool,
     **chosen: Any,
 ) -> int:
-    """Test a cluster of real processes under real faults, and judge what its clients saw.
+    """Test a cluster of real processes under injected faults.
 
-    Founds a cluster of replica processes on this machine, with real sockets and disks. Clients ask
-    it one operation at a time each and write everything down; meanwhile faults happen. Then all is
-    healed and every key read a last time. The history is saved before it is checked. The verdict is
-    "yes" only if one order explains every answer and the run proved that it tested something.
+    Bootstraps a cluster on this machine, with real sockets and disks. Each client runs one
+    operation at a time and records it in a history, while the nemesis injects faults. At the end,
+    all faults are healed and every key is read once more. The history is saved and then checked.
+    The verdict is "yes" only if the history is linearizable and the run met its coverage
+    requirements.
     """
     from jepsen_like.live.fault_catalog import misfit, network_for, refusal
     from jepsen_like.live.plan import Plan
@@ -257,7 +257,7 @@ def run_command(
 def _refuse_what_would_fail_later(
     workload: Workload, machine: str | None, out: Path, no_report: bool
 ) -> None:
-    """Say now what a minute's run would only find out at its end."""
+    """Fail early on problems that would otherwise appear only at the end of the run."""
     from jepsen_like import report
     from paxos import service
 
@@ -290,7 +290,7 @@ def _execute(plan: Plan, out: Path, as_json: bool) -> Run:
 
 @contextmanager
 def _progress(total: float, as_json: bool) -> Iterator[Callable[[str, float], None]]:
-    """Show a bar on a terminal, and nothing elsewhere."""
+    """Show a progress bar if stderr is a terminal."""
     console = Console(stderr=True)
     hidden = as_json or not console.is_terminal
     columns = (TextColumn("{task.description}"), BarColumn(), TimeRemainingColumn())
@@ -299,11 +299,11 @@ def _progress(total: float, as_json: bool) -> Iterator[Callable[[str, float], No
         yield lambda phase, done: progress.update(task, description=phase, completed=done)
 
 
-# --- what came of it -----------------------------------------------------------------------------
+# --- results -------------------------------------------------------------------------------------
 
 
 def _conclude(run: Run, out: Path, with_report: bool, as_json: bool) -> int:
-    """Judge, write, and say it. The histories are on the disk already."""
+    """Check the run, then write and print the results. The histories are already on disk."""
     from jepsen_like.live.analysis import judge, result_document
 
     try:
@@ -319,7 +319,7 @@ def _conclude(run: Run, out: Path, with_report: bool, as_json: bool) -> int:
 
         report.write(facts_of(run, judged, _replay_line(run.plan)), out / "report.html")
     if judged.verdict == "yes":
-        # Large, and of use only to find out what went wrong.
+        # The data directories are large, and useful only for debugging a failure.
         shutil.rmtree(out / "cluster")
     if as_json:
         click.echo(json.dumps(document))
@@ -357,7 +357,7 @@ def _tell(run: Run, judged: Judged, out: Path, with_report: bool) -> None:
 
 
 def _replay_line(plan: Plan) -> str:
-    """Return the line that asks the same again."""
+    """Return the command line that repeats this run."""
     words = ["python -m jepsen_like run --workload", plan.workload.name]
     words += ["--nemesis", ",".join(plan.kinds) or NO_FAULTS, "--time", f"{plan.seconds:g}"]
     words += ["--seed", str(plan.seed)]

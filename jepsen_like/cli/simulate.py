@@ -1,7 +1,7 @@
-"""``python -m jepsen_like simulate``: many seeds on virtual time.
+"""The ``simulate`` command, which runs the deterministic simulator over a range of seeds.
 
-It reads options, shows progress and results, and chooses the exit status. What is run and judged
-stands in ``jepsen_like.sim``.
+This module parses the options, shows progress and results, and sets the exit status. The simulator
+and its invariants are in ``jepsen_like.sim``.
 """
 
 from __future__ import annotations
@@ -34,22 +34,23 @@ from jepsen_like.sim.sweep import PRODUCTION, Summary, load_factory, sweep
 from jepsen_like.verdict import Verdict
 
 STORY_LINES = 40
-"""How much of the trace's end is told of a violation that is not shrunk."""
+"""The number of trailing trace lines printed for a violation that is not shrunk."""
 
 VERDICTS: dict[int, Verdict] = {Exit.YES: "yes", Exit.NO: "no", Exit.UNKNOWN: "unknown"}
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """What is wanted beside the verdict.
+    """The options that control a simulation and its output.
 
     Attributes:
-        factory_name: Makes the replicas, as ``module:Class``.
-        as_json: One object per line instead of text.
-        shrink: How many simulations the shrinking of the first violation may take, or 0.
-        page: Where the report goes.
-        saved: Where the shrunk run goes.
-        profile: What seeds are drawn for.
+        factory_name: The replica factory, as ``module:Class``.
+        as_json: Whether to print one JSON object per line instead of text.
+        shrink: The maximum number of simulations for shrinking the first violation; 0 disables
+            shrinking.
+        page: The path of the HTML report, if any.
+        saved: The path for the shrunk case, if any.
+        profile: The profile that generates a case from each seed.
     """
 
     factory_name: str
@@ -61,17 +62,17 @@ class Wish:
 
     @property
     def factory(self) -> ReplicaFactory:
-        """What the name stands for."""
+        """The replica factory that ``factory_name`` refers to."""
         return load_factory(self.factory_name)
 
     @property
     def replica(self) -> str:
-        """What a line to replay must say of the replica."""
+        """The ``--replica`` option for a replay command, or "" for the default."""
         return "" if self.factory_name == PRODUCTION else f" --replica {self.factory_name}"
 
     @property
     def drawn(self) -> str:
-        """What a line that draws seeds must say of them and of the replica."""
+        """The ``--profile`` and ``--replica`` options for a command that reruns seeds."""
         profile = "" if self.profile == PROFILES[0] else f" --profile {self.profile}"
         return profile + self.replica
 
@@ -84,7 +85,7 @@ class SeedRange(ParamType[range]):
     def convert(
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> range:
-        """Return the range that the text names."""
+        """Parse ``A:B`` into a non-empty range."""
         start, colon, stop = str(value).partition(":")
         if not (colon and start.isascii() and start.isdigit() and stop.isdigit()):
             self.fail(f"{value!r} is not two numbers A:B", param, ctx)
@@ -149,13 +150,17 @@ def simulate_command(
     case_file: Path | None,
     factory_name: str,
 ) -> int:
-    """Run the replica on virtual time under faults, one run per seed, and check the invariants.
+    """Run the deterministic simulator and check the protocol invariants.
 
-    The same seed gives the same run, byte for byte. Exit status: 0 all good; 1 an invariant was
-    violated; 2 nothing was found, but the runs proved too little (on average per seed at least
-    3,000 deliveries, 200 completed commands, one leader change and three kinds of fault with
-    effect; over 2,000 seeds and more every fault with effect and every mark reached); 3 the harness
-    itself failed.
+    Each seed generates one run of a cluster on virtual time, with injected faults. The same seed
+    gives the same run, byte for byte.
+
+    Exit status: 0 no violation; 1 an invariant was violated; 2 no violation, but insufficient
+    coverage; 3 the harness itself failed.
+
+    Sufficient coverage means, on average per seed, at least 3,000 message deliveries, 200 completed
+    commands, one leader change and three fault types that had an effect. With 2,000 seeds or more,
+    every fault type must also have an effect, and every coverage point (mark) must be reached.
     """
     wish = Wish(factory_name, as_json, 0 if no_shrink else shrink_runs, page, save, profile)
     if page is not None and (trouble := report.available()):
@@ -174,7 +179,7 @@ def simulate_command(
 
 
 def _conclude(seeds: range, summary: Summary, seconds: float, wish: Wish) -> int:
-    """Tell what many seeds came to, and return the exit status."""
+    """Print the results for a range of seeds, and return the exit status."""
     shortfalls = summary.shortfalls()
     status = Exit.NO if summary.violations else Exit.UNKNOWN if shortfalls else Exit.YES
     if summary.violations:
@@ -193,7 +198,7 @@ def _conclude(seeds: range, summary: Summary, seconds: float, wish: Wish) -> int
 
 
 def _replay(case: Case, path: Path, wish: Wish, trace: Path | None) -> int:
-    """Run one saved run again."""
+    """Replay a saved case."""
     with _sink(trace) as sink:
         outcome = run_case(case, wish.factory, sink)
     line = f"python -m jepsen_like simulate --replay {path}{wish.replica}"
@@ -211,7 +216,7 @@ def _replay(case: Case, path: Path, wish: Wish, trace: Path | None) -> int:
 
 @contextmanager
 def _sink(path: Path | None) -> Iterator[Callable[[str], None] | None]:
-    """Take a trace into a file, or nowhere."""
+    """Yield a function that writes trace lines to ``path``, or None if there is no path."""
     if path is None:
         yield None
         return
@@ -221,7 +226,7 @@ def _sink(path: Path | None) -> Iterator[Callable[[str], None] | None]:
 
 @contextmanager
 def _progress(total: int, as_json: bool) -> Iterator[Callable[[Outcome], None]]:
-    """Show a bar on a terminal, and nothing elsewhere."""
+    """Show a progress bar if stderr is a terminal."""
     console = Console(stderr=True)
     hidden = as_json or not console.is_terminal
     columns = ("seeds", BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
@@ -230,11 +235,11 @@ def _progress(total: int, as_json: bool) -> Iterator[Callable[[Outcome], None]]:
         yield lambda _: progress.advance(task)
 
 
-# --- what was found ------------------------------------------------------------------------------
+# --- violations ----------------------------------------------------------------------------------
 
 
 def _tell_violations(violations: list[Outcome], wish: Wish) -> None:
-    """Tell the first one's story, and name the others."""
+    """Print the first violation in detail, and one line for each of the others."""
     first, *others = violations
     line = _replay_line(first.seed, wish)
     case = whole_case(first.seed, wish.profile)
@@ -275,7 +280,7 @@ def _tell_shrunk(first: Outcome, shrunk: Shrunk, line: str, wish: Wish) -> None:
 
 
 def _tell_end(case: Case, outcome: Outcome, line: str, wish: Wish) -> None:
-    """Tell a violation as it is: the end of its trace."""
+    """Print a violation that was not shrunk, with the end of its trace."""
     trace: list[str] = []
     again = run_case(case, wish.factory, trace.append)
     if (again.number, again.text) != (outcome.number, outcome.text):
@@ -322,8 +327,8 @@ def _violation_fields(
 def _write_quiet_report(
     seeds: range, summary: Summary, verdict: Verdict, line: str, wish: Wish
 ) -> None:
-    """Write a report where nothing was found: of one seed in full, of many in sums."""
-    assert wish.page is not None  # asked by the caller
+    """Write the report if there is no violation: details for one seed, totals for several."""
+    assert wish.page is not None  # checked by the caller
     if len(seeds) == 1:
         facts = tell_case(whole_case(seeds[0], wish.profile), wish.factory, line)
     else:
@@ -334,7 +339,7 @@ def _write_quiet_report(
     report.write(facts, wish.page)
 
 
-# --- sums ----------------------------------------------------------------------------------------
+# --- totals --------------------------------------------------------------------------------------
 
 
 def _quiet(outcome: Outcome, as_json: bool) -> str:

@@ -1,7 +1,7 @@
-"""click's type of an argument, which type checkers know by what it makes of a text.
+"""A subscriptable ``click.ParamType`` that works with all supported versions of click.
 
-``ParamType[range]`` is what click itself writes from 8.4 on. Older releases have no such brackets,
-and run the same code.
+``ParamType`` is generic from click 8.4 on. This shim lets ``ParamType[range]`` also run on older
+versions.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 else:
 
     class ParamType(click.ParamType):
-        """A type of an argument."""
+        """A parameter type that accepts a type argument and ignores it."""
 
         def __class_getitem__(cls, converted: Any) -> type[click.ParamType]:
-            """Return the class itself: what it converts to matters to type checkers alone."""
+            """Return the class unchanged; only type checkers use the type argument."""
             return cls
 
 

@@ -1,12 +1,14 @@
-"""Test your own state machine: on simulated clusters, under drawn faults, in a few lines.
+"""Property-based testing of your own state machine on simulated clusters with injected faults.
+
+Example::
 
     from hypothesis import strategies as st
     from jepsen_like.harness import cluster_test
 
     test_counter = cluster_test(Counter, commands=st.just(b"add"), queries=st.just(b""))
 
-This module loads what one asks it for, and nothing before: the pytest plugin stands below it, and
-is loaded by every test run where the package is installed.
+The public names are imported lazily. This package contains the pytest plugin, so every pytest run
+imports it wherever the library is installed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""``cluster_test``: a state machine in, a test out.
+"""``cluster_test``, which builds a test function for a state machine.
 
-It puts the parts together: draws scenarios, runs each on a simulated cluster and then the machine
-alone, and raises what a test framework shows. It is the composition root of the harness; the plugin
-only hands it options.
+The test generates scenarios, runs each one on a simulated cluster and on a standalone state
+machine, and raises an ``AssertionError`` with the failure report. This module connects the parts of
+the harness; the pytest plugin only supplies options.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from jepsen_like.harness.verdicts import PromiseBroken, ProvedNothing
 from paxos.core.state_machine import Watchable
 
 ATTRIBUTE = "paxos_cluster_test"
-"""Of a test function made here: the ``ClusterTest`` behind it, by which the plugin knows it."""
+"""The attribute of a generated test function that holds its ``ClusterTest``, for the plugin."""
 
 
 def cluster_test(
@@ -67,32 +67,33 @@ def cluster_test(
     invariant: Holds | None = None,
     describe: Describe | None = None,
 ) -> Callable[[], None]:
-    """Return a test that runs a state machine on simulated clusters under drawn faults.
+    """Return a test that runs a state machine on simulated clusters with random faults.
 
-    Assign it to a name that your test framework collects::
+    Assign the result to a name that your test framework collects::
 
         test_counter = cluster_test(Counter, commands=st.just(b"add"), queries=st.just(b""))
 
     Args:
-        machine: A class without arguments, or a function, that makes a fresh state machine.
-        commands: Draws what its ``apply`` gets. Commands need not be unique, and some may be
-            refused.
-        queries: Draws what its ``query`` gets; without them nothing is read.
-        watches: Draws what its ``watch`` gets; without them nothing is watched.
-        faults: Which of ``jepsen_like.harness.FAULTS`` may happen; all by default.
-        nodes_max: The largest cluster that is drawn, up to 7.
-        clients_max: The most clients that are drawn, up to 9.
-        examples: How many scenarios are tried; by default as many as Hypothesis's profile says.
-        elsewhere: Whether the commands are also run in other processes, with another hash seed,
-            clock, time zone and locale. Needs a machine that stands at the top of a module.
-        invariant: What must always hold: is called with the state machine after every command, on
-            every node, and says no by returning something false (None aside) or by raising.
-        describe: Makes a text of a command or query for the story of a failure, which shows their
-            bytes otherwise.
+        machine: A class or function that creates a new state machine when called without arguments.
+        commands: A Hypothesis strategy for the commands passed to ``apply``. Commands need not be
+            unique, and the state machine may reject some of them.
+        queries: A strategy for the queries passed to ``query``. If omitted, no reads are tested.
+        watches: A strategy for the queries passed to ``watch``. If omitted, no watches are tested.
+        faults: The fault types to inject, from ``jepsen_like.harness.FAULTS``. Defaults to all.
+        nodes_max: The maximum cluster size, up to 7.
+        clients_max: The maximum number of clients, up to 9.
+        examples: The number of scenarios to run. Defaults to ``max_examples`` of the active
+            Hypothesis profile.
+        elsewhere: Whether to also run the commands in subprocesses with a different hash seed,
+            clock, time zone and locale. ``machine`` must then be defined at module level.
+        invariant: A function that is called with the state machine after every command, on every
+            node. The test fails if it raises or returns a false value other than None.
+        describe: A function that formats a command or query for failure reports. By default,
+            reports show the raw bytes.
 
     Raises:
-        ValueError: A bound is out of range, or a fault is unknown.
-        TypeError: Watches are given for a machine that has no ``watch``.
+        ValueError: ``nodes_max`` or ``clients_max`` is out of range, or a fault type is unknown.
+        TypeError: ``watches`` is given, but the state machine has no ``watch`` method.
     """
     test = ClusterTest(
         machine,
@@ -121,7 +122,7 @@ def cluster_test(
 
 
 def _place(function: Callable[[], None], caller: FrameType) -> None:
-    """Let the function seem to stand where it was asked for: frameworks print that place."""
+    """Give the function its caller's source location, which test frameworks print."""
     code = caller.f_code
     function.__code__ = function.__code__.replace(
         co_filename=code.co_filename, co_firstlineno=caller.f_lineno
@@ -130,14 +131,14 @@ def _place(function: Callable[[], None], caller: FrameType) -> None:
 
 
 class ClusterTest:
-    """A state machine, what is asked of it, and what may go wrong.
+    """A cluster test: a state machine, strategies for its requests, and the faults to inject.
 
-    Takes the arguments of ``cluster_test``.
+    Takes the same arguments as ``cluster_test``.
 
     Attributes:
-        name: Of the state machine.
-        options: What the test run asks for; the plugin sets it.
-        tally: What the last ``run`` did.
+        name: The name of the state machine.
+        options: The seed, replay, report and budget options. The pytest plugin sets them.
+        tally: Statistics of the last ``run``.
     """
 
     def __init__(
@@ -184,11 +185,11 @@ class ClusterTest:
         )
 
     def run(self) -> None:
-        """Try scenarios, or replay one.
+        """Run generated scenarios, or replay the one given in ``options``.
 
         Raises:
-            PromiseBroken: A promise was broken; the text is the story.
-            ProvedNothing: Nothing was broken, but too little was done to say that it holds.
+            PromiseBroken: A property was violated. The message is the failure report.
+            ProvedNothing: No property was violated, but coverage was too low for a conclusion.
         """
         __tracebackhide__ = True
         with properties.described_by(self._describe):
@@ -226,9 +227,9 @@ class ClusterTest:
             return None
         address = other_processes.address_of(self._machine)
         try:
-            other_processes.check_everywhere(address, ())  # that it can be loaded there
+            other_processes.check_everywhere(address, ())  # verify that subprocesses can load it
         except properties.Broken:
-            pass  # it can; what differs is found, and told, by the stages
+            pass  # it loads; the stages will find and report the difference
         return address
 
     def _stages(self, address: other_processes.Address | None) -> list[Stage]:
@@ -244,7 +245,7 @@ class ClusterTest:
         ]
 
     def _blame(self, run: Run, address: other_processes.Address | None) -> None:
-        """Find out what it is in the other process that makes the difference."""
+        """Add to the report which environment setting causes a cross-process difference."""
         if run.promise == properties.SAME_EVERYWHERE and address is not None:
             blamed = other_processes.blame(address, *asked_of(run.scenario))
             run.text += f"; between the two differs {blamed}"
@@ -262,7 +263,7 @@ class ClusterTest:
         sys.stdout.write(failure_text.tell_kept(self.name, runs[0]) + "\n")
 
     def _broken(self, run: Run, how_found: str) -> PromiseBroken:
-        # pytest names the test under way here, with its phase behind it.
+        # pytest sets this variable to the current test ID, followed by the phase.
         current = os.environ.get("PYTEST_CURRENT_TEST", "TEST").rpartition(" (")[0]
         test = self.options.test or current or "TEST"
         replay = f"pytest {shlex.quote(test)} --paxos-replay {run.scenario.token()}"

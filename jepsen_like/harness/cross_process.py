@@ -1,8 +1,9 @@
-"""The same commands in other processes: another hash seed, locale, time zone and clock.
+"""Cross-process determinism check, with different hash seeds, locales, time zones and clocks.
 
-Owns a pair of child processes that live as long as the test run, so that an example costs no more
-than a line to each: what differs there is found, and shrunk, like anything else. Replicas are
-different processes on different machines; only what is the same there is the same on them.
+Real replicas run in separate processes on separate machines, so a state machine must not depend on
+its environment. Two subprocesses with different environments run the same commands, and their
+results are compared. The subprocesses are reused for the whole test session. An example therefore
+costs only one request to each, and differences are found and shrunk like any other failure.
 """
 
 from __future__ import annotations
@@ -23,27 +24,27 @@ from jepsen_like.harness.properties import Asked, Broken, beside, shown_result
 from paxos.core.errors import PaxosError
 
 _END_S = 5.0
-"""How long a process may take to end once nothing is left to ask it."""
+"""How long to wait for a subprocess to exit after its input is closed."""
 _LATER_S = 123_456_789.0
-"""How far the other clock is ahead: years, weekdays and hours all differ."""
+"""The clock offset of the second subprocess, chosen so that year, weekday and hour all differ."""
 
 
 class CannotLoadElsewhere(PaxosError):
-    """Another process cannot make the state machine; the text says why and what to do."""
+    """A subprocess cannot create the state machine. The message gives the cause and the fix."""
 
 
 class ProcessEnded(CannotLoadElsewhere):
-    """The process that ran the commands ended over them."""
+    """The subprocess exited while it was running the commands."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a process runs.
+    """The environment of a subprocess.
 
     Attributes:
-        differs: What is other there, for a person.
-        environment: Its own variables.
-        clock_s: How far its clock is ahead.
+        differs: How it differs from the baseline, for failure reports.
+        environment: The environment variables to set.
+        clock_s: The clock offset, in seconds.
     """
 
     differs: str
@@ -67,7 +68,7 @@ SUSPECTS = (
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where another process finds what makes the state machine."""
+    """The import location of a state machine factory."""
 
     module: str
     path: str
@@ -75,10 +76,10 @@ class Address:
 
 
 def address_of(factory: Callable[[], object]) -> Address:
-    """Return where another process finds ``factory``.
+    """Return the location from which a subprocess can import ``factory``.
 
     Raises:
-        CannotLoadElsewhere: It has no name there.
+        CannotLoadElsewhere: The factory is not importable by name.
     """
     module = getattr(factory, "__module__", None)
     attribute = getattr(factory, "__qualname__", "<locals>")
@@ -95,7 +96,7 @@ def address_of(factory: Callable[[], object]) -> Address:
 
 
 class Process:
-    """A child process that runs commands."""
+    """A subprocess that runs commands on a state machine."""
 
     def __init__(self, place: Place) -> None:
         self.place = place
@@ -109,7 +110,7 @@ class Process:
         )
 
     def ask(self, line: bytes) -> None:
-        """Send a request; ``answer`` returns what it gave."""
+        """Send a request. Call ``answer`` to get the response."""
         assert self._child.stdin is not None
         try:
             self._child.stdin.write(line)
@@ -118,10 +119,10 @@ class Process:
             self._died()
 
     def answer(self) -> list[bytes]:
-        """Return the results, and the snapshot as the last of them.
+        """Read the response: the results, followed by the snapshot.
 
         Raises:
-            CannotLoadElsewhere: It could not run them at all.
+            CannotLoadElsewhere: The subprocess could not run the commands.
         """
         assert self._child.stdout is not None
         line = self._child.stdout.readline()
@@ -140,16 +141,16 @@ class Process:
         raise ProcessEnded(f"the process that ran the commands ended with status {status}")
 
     def close(self) -> None:
-        """End it."""
+        """Stop the subprocess."""
         for pipe in (self._child.stdin, self._child.stdout):
             if pipe is not None:
                 try:
                     pipe.close()
                 except BrokenPipeError:
-                    pass  # it ended before: there is nobody to tell
+                    pass  # the subprocess has already exited
         try:
             self._child.wait(_END_S)
-        except subprocess.TimeoutExpired:  # the user's code does not end
+        except subprocess.TimeoutExpired:  # the user's code hangs
             self._child.kill()
             self._child.wait()
 
@@ -165,11 +166,11 @@ def _pair() -> tuple[Process, Process]:
 def check_everywhere(
     address: Address, commands: Sequence[bytes], queries: Sequence[bytes] = ()
 ) -> None:
-    """See that commands and queries give the same in two different processes.
+    """Check that the commands and queries give the same results in two different processes.
 
     Raises:
-        Broken: They do not.
-        CannotLoadElsewhere: They cannot be run there.
+        Broken: The results or the final snapshots differ.
+        CannotLoadElsewhere: A subprocess cannot run the state machine.
     """
     line = _request(address, commands, queries)
     home, away = _run_pair(line)
@@ -180,9 +181,9 @@ def check_everywhere(
 
 
 def blame(address: Address, commands: Sequence[bytes], queries: Sequence[bytes] = ()) -> str:
-    """Return what makes commands and queries give something else in another process.
+    """Return a description of the environment setting that changes the results.
 
-    Starts a process for each suspect: for a failure that has been found, not for the search.
+    This starts one subprocess per candidate setting, so call it only after a failure was found.
     """
     line = _request(address, commands, queries)
     home = _run_pair(line)[0]
@@ -213,7 +214,7 @@ def _run_pair(line: bytes) -> list[list[bytes]]:
         return _run(_pair(), line)
     except BaseException as error:
         if type(error) is not CannotLoadElsewhere:
-            # One ended, or was interrupted before it answered: the next request gets a new pair.
+            # A subprocess exited or was interrupted mid-request; start a new pair next time.
             for process in _pair():
                 process.close()
             _pair.cache_clear()
@@ -225,7 +226,7 @@ def _run(processes: Sequence[Process], line: bytes) -> list[list[bytes]]:
         process.ask(line)
     answers: list[list[bytes]] = []
     failure: CannotLoadElsewhere | None = None
-    for process in processes:  # every answer is taken, or the next request would get it
+    for process in processes:  # read every response, or the next request would receive it
         try:
             answers.append(process.answer())
         except CannotLoadElsewhere as error:

@@ -1,8 +1,8 @@
-"""The other side of ``elsewhere``: runs commands on a state machine in a process of its own.
+"""The subprocess side of ``cross_process``, which runs commands on a state machine.
 
-Speaks JSON, a line for a line, on the standard input and output it was started with; a state
-machine that prints talks to standard error. Its clock can be moved before any of the user's code
-is loaded. It imports no test framework.
+Requests and responses are lines of JSON on stdin and stdout. Output that the state machine prints
+is redirected to stderr. The clocks can be shifted before any user code is imported. This module
+imports no test framework.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from paxos.testing.state_machine_suite import run, run_all, stamps, state_of
 
 
 def move_clocks(offset_s: float) -> None:
-    """Let every clock that Python code can read show another time."""
+    """Shift the clocks of the ``time`` and ``datetime`` modules by ``offset_s``."""
     nanoseconds = int(offset_s * 1e9)
     for name in ("time", "monotonic", "perf_counter"):
         setattr(time, name, _later(getattr(time, name), offset_s))
@@ -46,7 +46,7 @@ def _of_now(convert: Callable[[float], Any], now: Callable[[], float]) -> Callab
 
 
 def _of_parts(convert: Callable[..., str], now: Callable[[], Any]) -> Callable[..., str]:
-    # strftime(format[, parts]) and asctime([parts]): without parts they mean now.
+    # strftime(format[, t]) and asctime([t]) use the current time if t is omitted.
     formats = 1 if convert.__name__ == "strftime" else 0
     return lambda *given: convert(*given) if len(given) > formats else convert(*given, now())
 
@@ -78,7 +78,7 @@ def _move_dates() -> None:
 
 @functools.cache
 def load(module_name: str, path: str, attribute: str) -> Callable[[], StateMachine]:
-    """Return what makes the state machine: the attribute of a module that stands in a file."""
+    """Import and return the state machine factory, given its module, file and qualified name."""
     found: Any = _load_module(module_name, path)
     for part in attribute.split("."):
         found = getattr(found, part)
@@ -91,7 +91,7 @@ def _load_module(name: str, path: str) -> object:
         try:
             loaded = importlib.import_module(name)
         except ImportError:
-            loaded = None  # a test module is known by its file
+            loaded = None  # a test module may be importable only by path
     if loaded is not None and _same_file(getattr(loaded, "__file__", None), path):
         return loaded
     alias = name if name != "__main__" and loaded is None else f"elsewhere {name}"
@@ -109,7 +109,7 @@ def _same_file(one: str | None, other: str) -> bool:
 
 
 def answer(request: dict[str, Any]) -> dict[str, Any]:
-    """Run what one request asks for, on a fresh state machine."""
+    """Run the commands and queries of one request on a new state machine."""
     factory = load(request["module"], request["path"], request["attribute"])
     commands = [command.encode("latin-1") for command in request["commands"]]
     queries = [query.encode("latin-1") for query in request["queries"]]
@@ -122,7 +122,7 @@ def answer(request: dict[str, Any]) -> dict[str, Any]:
 
 
 class _Asked:
-    """A state machine whose ``apply`` is its ``query``: the suite runs commands."""
+    """An adapter that exposes ``query`` as ``apply``, because the suite only runs commands."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.apply = lambda query, _at: machine.query(query)
@@ -130,18 +130,18 @@ class _Asked:
 
 
 def serve(requests: BinaryIO, answers: BinaryIO) -> None:
-    """Answer each line until there are no more."""
+    """Handle one request per line until the end of the input."""
     for line in requests:
         try:
             reply = answer(json.loads(line))
-        except Exception as error:  # noqa: BLE001 - told to the other side, which raises it
+        except Exception as error:  # noqa: BLE001 - sent to the parent, which raises it
             reply = {"error": f"{type(error).__qualname__}: {error}"}
         answers.write(json.dumps(reply).encode() + b"\n")
         answers.flush()
 
 
 def main() -> None:
-    """Serve on the standard streams; the only argument is how far the clocks are moved."""
+    """Serve on stdin and stdout. The only argument is the clock offset in seconds."""
     answers = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     offset_s = float(sys.argv[1])

@@ -1,8 +1,9 @@
-"""The first question to a state machine: does the same command on the same state do the same?
+"""Determinism check: the same command on the same state must have the same effect.
 
-Two fresh machines run the same commands in turn. The one that waits must stay as it is, or they
-share something; then it must give the same, or ``apply`` depends on more than its arguments. All
-that is asked later rests on this, and would blame something else.
+Two new state machines take turns applying each command. The idle one must not change; otherwise the
+two share state. It must then return the same result; otherwise ``apply`` depends on more than its
+arguments. This check runs first, because the other checks assume determinism and would report the
+wrong cause.
 """
 
 from __future__ import annotations
@@ -23,25 +24,26 @@ _MEND = "; let each machine make its own in __init__"
 
 
 ROUNDS = 30
-"""For what does not happen at every command."""
+"""The number of repetitions used to catch intermittent nondeterminism."""
 
 
 class Apart:
-    """Asks a state machine without a cluster.
+    """Checks a state machine for nondeterminism and shared state, without a cluster.
 
     Args:
-        factory: Makes it.
+        factory: Creates the state machine.
     """
 
     def __init__(self, factory: Factory) -> None:
         self._factory = factory
         self._outside = Outside(factory())
-        self._sound: list[Ask] | None = None  # what was asked last, and broke nothing
+        self._sound: list[Ask] | None = None  # the last commands that passed
 
     def before(self, run: Callable[[Scenario], Run]) -> Callable[[Scenario], Run]:
-        """Return a way to run scenarios that asks here first, and again if ``run`` finds anything.
+        """Wrap ``run`` so that this check runs before it, and again if ``run`` finds a violation.
 
-        What happens now and then may have been missed, and then breaks any other promise.
+        The first check may miss intermittent nondeterminism, which can then violate any other
+        property.
         """
 
         def run_both(scenario: Scenario) -> Run:
@@ -57,11 +59,12 @@ class Apart:
         return run_both
 
     def run(self, scenario: Scenario, rounds: int = 1) -> Run:
-        """Run the commands of a scenario, up to the first that breaks a promise.
+        """Apply the commands of a scenario until one violates a property.
 
         Args:
-            scenario: Nothing else of it is looked at.
-            rounds: How often at most. Commands that draw random numbers always get ``ROUNDS``.
+            scenario: The scenario. Only its commands are used.
+            rounds: The maximum number of repetitions. Commands that use ``random`` are always
+                repeated up to ``ROUNDS`` times.
         """
         for number in range(ROUNDS):
             run, draws = self._run_once(scenario, number)
@@ -70,7 +73,7 @@ class Apart:
         return run
 
     def _run_once(self, scenario: Scenario, round_: int) -> tuple[Run, bool]:
-        """Return a run, and whether random numbers were drawn."""
+        """Return the run, and whether the state machine used ``random``."""
         asks = asks_of(scenario)
         run = Run(scenario, [Line(0, 0.0, "machine", "two state machines are made")])
         lots = _Lots(round_)
@@ -89,17 +92,17 @@ class Apart:
 
 
 def asks_of(scenario: Scenario) -> list[Ask]:
-    """Return the commands of a scenario, all from one client."""
+    """Return the commands of a scenario, all assigned to client 1."""
     return [Ask(1, step.command) for step in scenario.steps if isinstance(step, Ask)]
 
 
 class _Lots:
-    """Python's random numbers: other ones for each machine, and the same in every run.
+    """Seeds the ``random`` module differently for each state machine, but reproducibly.
 
-    So what draws them differs, and does so again when the story is replayed.
+    A state machine that uses ``random`` therefore diverges, and does so again on replay.
 
     Args:
-        round_: Chooses which.
+        round_: Selects the sequence of seeds.
     """
 
     def __init__(self, round_: int) -> None:
@@ -114,19 +117,19 @@ class _Lots:
         random.setstate(self._before)
 
     def deal(self) -> None:
-        """Let the next numbers be others than any before."""
+        """Reseed ``random`` with a new seed."""
         self.look()
         self._next += 1
         random.seed(self._next)
         self._dealt = random.getstate()
 
     def look(self) -> None:
-        """See whether any were drawn since."""
+        """Record whether ``random`` was used since it was last seeded."""
         self.drawn |= self._dealt is not None and random.getstate() != self._dealt
 
 
 class _Pair:
-    """Two machines in the same state."""
+    """Two state machines in the same state."""
 
     def __init__(self, factory: Factory, outside: Outside, lots: _Lots) -> None:
         self._lots = lots
@@ -139,10 +142,10 @@ class _Pair:
         self._compare_states("two fresh state machines have")
 
     def run(self, command: bytes, at: Stamp, results: list[str]) -> None:
-        """Run a command on both.
+        """Apply a command to both state machines.
 
         Raises:
-            Broken: They share something, or differ.
+            Broken: They share state, or their results or snapshots differ.
         """
         self._lots.deal()
         first = _apply(self._one, command, at, results)
@@ -183,7 +186,7 @@ class _Pair:
             raise Broken(properties.DETERMINISTIC, text)
 
     def _compare_readings(self, state: bytes) -> None:
-        """See that the other machine's snapshot is still ``state``: nothing was applied since."""
+        """Check that a second snapshot of the unchanged state machine still equals ``state``."""
         again = state_of(self._other)
         if again != state:
             one, two = beside(state, again)

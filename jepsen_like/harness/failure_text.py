@@ -1,6 +1,6 @@
-"""A run as a person reads it: which promise broke, what happened step by step, how to see it again.
+"""Plain-text failure reports: the violated property, the steps, and the replay command.
 
-Pure text, made from a run. It knows no test framework.
+The functions here format a ``Run`` and do not depend on a test framework.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ WIDTH = 100
 
 
 def tell(title: str, run: Run, replay: str) -> str:
-    """Return what a failed test prints.
+    """Return the failure report of a test.
 
     Args:
-        title: What was tested.
-        run: The shortest run that breaks a promise.
-        replay: The line that runs it again, or "".
+        title: The name of the state machine.
+        run: The shortest run that violates a property.
+        replay: The command that replays the run, or "".
     """
     parts = [
         f"{title} breaks a promise: {run.promise}",
@@ -34,13 +34,13 @@ def tell(title: str, run: Run, replay: str) -> str:
 
 
 def tell_kept(title: str, run: Run) -> str:
-    """Return what a replay shows that broke nothing."""
+    """Return the report for a replay that passed."""
     setting = _setting(run)
     return f"{title} keeps every promise in this story, {setting}:\n{steps(run)}"
 
 
 def steps(run: Run) -> str:
-    """Return a run's numbered steps, and what each answered."""
+    """Format the numbered steps of a run, with their results."""
     lines = [_step(line) for line in run.lines if line.number]
     lines += [_step(line) for line in run.lines if not line.number and line.wrong]
     return "\n".join(lines)
@@ -78,16 +78,16 @@ def _wrap(text: str, first: str, others: str) -> str:
     )
 
 
-# --- what many runs prove -------------------------------------------------------------------------
+# --- coverage -------------------------------------------------------------------------------------
 
 
 def shortfalls(tally: Tally, *, asks: bool, faults: bool) -> list[str]:
-    """Return why runs prove nothing, a sentence each; none if they prove something.
+    """Return the reasons why the runs are inconclusive, or an empty list if coverage suffices.
 
     Args:
-        tally: What they did.
-        asks: Whether questions were to be asked.
-        faults: Whether faults were to strike.
+        tally: The statistics of the runs.
+        asks: Whether the test has queries.
+        faults: Whether the test injects faults.
     """
     why = []
     if tally.commands == 0:
@@ -104,14 +104,14 @@ def shortfalls(tally: Tally, *, asks: bool, faults: bool) -> list[str]:
 
 
 def tell_nothing(title: str, lacking: Sequence[str], tally: Tally) -> str:
-    """Return what a test prints that fails because it proves nothing."""
+    """Return the report for a test that fails because of insufficient coverage."""
     reasons = "\n".join(f"  {reason}" for reason in lacking)
     did = _wrap(f"({sum_up(tally)})", "  ", "  ")
     return f"unknown: the test of {title} proves nothing\n{reasons}\n{did}"
 
 
 def sum_up(tally: Tally) -> str:
-    """Return what runs did, in a line."""
+    """Return a one-line summary of the statistics."""
     effects = " ".join(f"{name.replace(' ', '-')}={n}" for name, n in sorted(tally.effects.items()))
     return (
         f"{_count(tally.runs, 'run')}, {tally.commands} commands, {tally.reads} reads,"

@@ -1,7 +1,7 @@
-"""The fault steps of a scenario, carried out on a simulated cluster.
+"""Fault injection for the steps of a scenario, on a simulated cluster.
 
-It strikes nodes, links and clocks, says in the story's words what it did, and counts what had an
-effect: a fault that changed nothing proves nothing. It knows neither clients nor state machines.
+``Faults`` crashes and pauses nodes, partitions the network and shifts clocks. It describes each
+fault for the failure report. Only faults that had an effect count toward coverage.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from jepsen_like.sim.partitions import between, links
 from jepsen_like.sim.schedule import Episode, Spell
 
 Link = tuple[int, int]
-"""(from, to)."""
+"""A directed link: (sender, receiver)."""
 FaultStep = Restart | Kill | PowerCut | Cut | Mend | Pause | Resume | ClockJump
 
 _SHAPES: dict[Shape, str] = {
@@ -48,10 +48,10 @@ _MODES = {
 
 
 class Faults:
-    """Strikes one cluster.
+    """Injects faults into one cluster.
 
     Args:
-        cluster: Which.
+        cluster: The simulated cluster.
         start: Starts a node.
     """
 
@@ -61,21 +61,21 @@ class Faults:
         self._cluster = cluster
         self._start = start
         self._cuts: list[tuple[list[Link], network.Cut]] = []
-        self._began: dict[tuple[str, int], float] = {}  # by kind and node: since when
+        self._began: dict[tuple[str, int], float] = {}  # start time by (fault type, node)
 
     def leader(self) -> SimNode | None:
-        """Return who leads, by the highest ballot if several think so."""
+        """Return the leader. If several nodes claim to lead, the highest ballot wins."""
         leaders = [node for node in self._cluster.nodes if node.leading]
         return max(leaders, key=lambda node: node.replica.proposer.ballot, default=None)
 
     def node(self, number: int) -> SimNode:
-        """Return the node that a step means."""
+        """Resolve a step's node number, which may be ``LEADER``."""
         if number == LEADER:
             return self.leader() or self._cluster.nodes[0]
         return self._cluster.nodes[number - 1]
 
     def strike(self, step: FaultStep) -> str:
-        """Carry out a step. Returns what was done."""
+        """Inject the fault of a step, and return its description."""
         match step:
             case Restart():
                 return self._restart(self.node(step.node))
@@ -95,7 +95,7 @@ class Faults:
                 return self._jump(self.node(step.node), step.seconds)
 
     def heal(self) -> None:
-        """End every fault: all nodes run, all links carry, nothing befalls messages."""
+        """End all faults: start and resume all nodes, heal partitions, and stop message faults."""
         self._mend()
         self._cluster.network.heal([node.voter.node for node in self._cluster.nodes])
         for node in self._cluster.nodes:
@@ -190,7 +190,7 @@ class Faults:
 
 
 def links_of(shape: Shape, node: int, nodes: int) -> list[Link]:
-    """Return the links that a partition cuts, of a cluster with nodes 1 to ``nodes``."""
+    """Return the links that a partition cuts in a cluster of nodes 1 to ``nodes``."""
     every = range(1, nodes + 1)
     if shape == "halves":
         cut = between(every[:node], every[node:])

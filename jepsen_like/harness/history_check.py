@@ -1,7 +1,7 @@
-"""The recorded history of a run, judged by the general checker, which knows nothing of the log.
+"""A second linearizability check of a run, using the general history checker.
 
-The witness has proved already that the log explains every answer. This is another proof, of what
-clients saw alone, by other code: a bug in one of the two shows as a difference between them.
+``log_check`` has already verified every response against the decided log. This check uses only the
+client-visible history and separate code, so a bug in either checker shows up as a disagreement.
 """
 
 from __future__ import annotations
@@ -19,15 +19,16 @@ from jepsen_like.harness.scenario import Scenario
 from jepsen_like.history import Entry
 
 BUDGET = Budget(seconds=1.0)
-"""Histories are short. What takes longer is left to the witness."""
+"""The time limit of the check. Histories are short; if it expires, the log check alone decides."""
 
 
 def judge(history: Sequence[Entry], factory: Factory) -> Result:
-    """Return whether an order of all operations explains what clients saw.
+    """Check a history for linearizability against the user's state machine.
 
     Args:
-        history: Values are text of one character per byte. Other operations are left out.
-        factory: Makes the state machine, whose answers must not depend on stamps.
+        history: Entries whose values are bytes decoded as Latin-1. Only commands and linearizable
+            reads are checked.
+        factory: Creates the state machine, whose results must not depend on the ``Stamp``.
     """
     verbs = {APPLY: Verb(_encode, _decode), QUERY: Verb(_encode, _decode, is_query=True)}
     model = StateMachineModel(factory, verbs)
@@ -35,9 +36,9 @@ def judge(history: Sequence[Entry], factory: Factory) -> Result:
 
 
 def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
-    """Whether a log gives the same answers and state when every command has the same stamp.
+    """Return whether the log gives the same results and states with a constant ``Stamp``.
 
-    A history does not tell stamps: only then does it tell enough.
+    A history does not record stamps, so it can be checked only if they do not matter.
     """
     machine = factory()
     for logged in log:
@@ -48,13 +49,13 @@ def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
 
 
 class HistoryCheck:
-    """Runs scenarios, and judges their histories as a stage of its own.
+    """Runs scenarios, and checks their histories in a separate stage.
 
-    The checker goes back and forth by snapshots: it is asked only when they are known to be whole.
+    The checker backtracks by restoring snapshots, so its stage runs after snapshots are verified.
 
     Args:
-        factory: Makes the state machine.
-        invariant: What must hold of it after every command.
+        factory: Creates the state machine.
+        invariant: The user's invariant, checked after every command.
     """
 
     def __init__(self, factory: Factory, invariant: Invariant | None = None) -> None:
@@ -63,7 +64,7 @@ class HistoryCheck:
         self._last: Run | None = None
 
     def run(self, scenario: Scenario) -> Run:
-        """Run a scenario."""
+        """Run a scenario, and cache the run for ``judge``."""
         self._last = run_scenario(scenario, self._factory, invariant=self._invariant)
         return self._last
 

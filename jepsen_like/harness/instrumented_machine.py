@@ -1,9 +1,9 @@
-"""The user's state machine as the cluster hosts it: watched at every call.
+"""Wrappers that check every call to the user's state machine in a simulated cluster.
 
-``Reference`` runs the log once, in order, without restart or snapshot: what it answers is right by
-definition. ``Hosted`` stands between a replica and one node's copy, which must answer the same and
-be in the same state after every command. A command carries a number in front, which makes two equal
-commands of a user two different ones to the checkers of "exactly once".
+``Reference`` applies the log once, in order, with no restart or restore; its results are correct by
+definition. ``Hosted`` wraps each node's state machine, which must match the reference in result and
+state after every command. Each command is prefixed with a unique number, so that the exactly-once
+checks can distinguish identical commands.
 """
 
 from __future__ import annotations
@@ -29,23 +29,23 @@ from paxos.core.state_machine import (
 Factory = Callable[[], StateMachine]
 
 MACHINE = "machine"
-"""The name under which a cluster of the harness hosts the user's state machine."""
+"""The name of the user's state machine in the simulated cluster."""
 
 _NUMBER_BYTES = 4
 
 
 def numbered(number: int, command: bytes) -> bytes:
-    """Return ``command`` with its number in front."""
+    """Return ``command`` prefixed with ``number``."""
     return number.to_bytes(_NUMBER_BYTES, "big") + command
 
 
 def unnumbered(data: bytes) -> tuple[int, bytes]:
-    """Return what ``numbered`` was given."""
+    """Split the output of ``numbered`` into the number and the command."""
     return int.from_bytes(data[:_NUMBER_BYTES], "big"), data[_NUMBER_BYTES:]
 
 
 class Answer(NamedTuple):
-    """What a state machine made of a command, query or watch. A failed one's data is the reason."""
+    """The result of a command, query or watch. If it failed, ``data`` is the error message."""
 
     data: bytes
     failed: bool
@@ -55,7 +55,7 @@ class Answer(NamedTuple):
 
 
 class Logged(NamedTuple):
-    """One command of the log, as the reference ran it."""
+    """A command in the log, with the reference's result and resulting state."""
 
     number: int
     command: bytes
@@ -65,19 +65,19 @@ class Logged(NamedTuple):
 
 
 def state_of(machine: StateMachine) -> bytes:
-    """Return a state machine's whole state as one byte string.
+    """Return the snapshot of a state machine as one byte string.
 
     Raises:
-        Broken: It has no snapshot.
+        Broken: Taking the snapshot failed.
     """
     return b"".join(chunks_of(machine))
 
 
 def chunks_of(machine: StateMachine) -> list[bytes]:
-    """Return a state machine's snapshot.
+    """Return the snapshot of a state machine as a list of chunks.
 
     Raises:
-        Broken: It has none.
+        Broken: ``snapshot`` raised, or produced a chunk that is not bytes.
     """
     try:
         chunks = list(machine.snapshot())
@@ -90,10 +90,10 @@ def chunks_of(machine: StateMachine) -> list[bytes]:
 
 
 def restored(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
-    """Return a fresh state machine, restored.
+    """Return a new state machine, restored from ``chunks``.
 
     Raises:
-        Broken: It cannot be.
+        Broken: ``restore`` raised.
     """
     machine = factory()
     try:
@@ -105,19 +105,20 @@ def restored(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
 
 
 def call(verb: Callable[..., bytes | None], *arguments: object) -> Answer | None:
-    """Call a state machine as an executor does: every failure is an answer like any other.
+    """Call a state machine method as the executor does, turning exceptions into failed results.
 
-    Each call gets the same room to recurse, as on every replica. None stays None.
+    Every call gets the same available recursion depth, as it does on a replica. A result of None is
+    returned unchanged.
 
     Raises:
-        Broken: It gave neither bytes nor None.
+        Broken: The method returned something other than bytes or None.
     """
     limit = even_recursion_limit()
     try:
         result = verb(*arguments)
     except MemoryError:
         raise
-    except Exception as error:  # noqa: BLE001 - the result, alike on every replica
+    except Exception as error:  # noqa: BLE001 - a replica also turns it into the result
         return Answer(describe_failure(error), True)
     finally:
         sys.setrecursionlimit(limit)
@@ -130,11 +131,11 @@ def call(verb: Callable[..., bytes | None], *arguments: object) -> Answer | None
 
 
 class SlowReading:
-    """A snapshot that is read a chunk at a time, as a node does that saves one under load.
+    """Reads a snapshot one chunk at a time, as a node does while it keeps applying commands.
 
     Args:
-        name: Whose, for the story.
-        machine: Whose snapshot; it is asked for now.
+        name: The node name, for the failure report.
+        machine: The state machine. Its ``snapshot`` method is called immediately.
     """
 
     def __init__(self, name: str, machine: StateMachine) -> None:
@@ -147,10 +148,11 @@ class SlowReading:
             raise Broken(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
 
     def read(self) -> bytes | None:
-        """Return the next chunk; None at the end.
+        """Return the next chunk, or None at the end.
 
         Raises:
-            Broken: It is not a chunk of the snapshot that was asked for, or there are too few.
+            Broken: The chunks differ from the state at the time of the ``snapshot`` call, or end
+                early.
         """
         try:
             chunk = next(self._chunks, None)
@@ -167,27 +169,27 @@ class SlowReading:
 
 
 class Reference:
-    """The state machine as it would run alone: each command of the log once, nothing else.
+    """The reference state machine, which applies each command of the log exactly once.
 
     Args:
-        factory: Makes it.
-        invariant: What must hold of it after every command, on every node.
+        factory: Creates the state machine.
+        invariant: The user's invariant, checked on every node after every command.
     """
 
     def __init__(self, factory: Factory, invariant: Invariant | None = None) -> None:
         self.invariant = invariant
         self.log: list[Logged] = []
-        self.place: dict[int, int] = {}  # of each command's number in the log
+        self.place: dict[int, int] = {}  # log index by command number
         self._factory = factory
         self._machine = factory()
 
     @property
     def watchable(self) -> bool:
-        """Whether the state machine can be watched."""
+        """Whether the state machine supports watches."""
         return isinstance(self._machine, Watchable)
 
     def run(self, number: int, command: bytes, at: Stamp) -> Logged:
-        """Return what a command gives, which the first node that asks for it appends."""
+        """Return the log entry of a command, applying the command if it is not in the log yet."""
         known = self.place.get(number)
         if known is not None:
             return self.log[known]
@@ -201,15 +203,15 @@ class Reference:
         return self.log[-1].state if self.log else state_of(self._machine)
 
     def applied(self, slot: Slot) -> int:
-        """Return how many commands the log holds through a slot."""
+        """Return the number of commands in the log up to and including ``slot``."""
         return bisect_right(self.log, slot, key=lambda logged: logged.at.slot)
 
     def query(self, query: bytes, through: int) -> Answer | None:
-        """Return what a question's answer is after so many commands."""
+        """Return the result of a query after the first ``through`` commands."""
         return call(self._after(through).query, query)
 
     def watch(self, query: bytes, through: int) -> Answer | None:
-        """Return what there is to tell after so many commands, or None."""
+        """Return the result of a watch after the first ``through`` commands, or None."""
         machine = self._after(through)
         return call(machine.watch, query) if isinstance(machine, Watchable) else None
 
@@ -232,12 +234,12 @@ def _command(machine: StateMachine, command: bytes, at: Stamp) -> Answer:
 
 
 class Hosted:
-    """One node's state machine, in one life of the node.
+    """The state machine of one incarnation of a node, checked against the reference.
 
     Args:
-        node: Whose.
-        factory: Makes it.
-        reference: What it must be equal to.
+        node: The node name.
+        factory: Creates the state machine.
+        reference: The reference that it must match.
     """
 
     def __init__(self, node: str, factory: Factory, reference: Reference) -> None:
@@ -246,11 +248,11 @@ class Hosted:
         self._factory = factory
         self._reference = reference
         self._machine = factory()
-        self._past = ""  # what happened to it, if that may explain a difference
-        self._reading: SlowReading | None = None  # a chunk after each command
+        self._past = ""  # notes a restore in failure reports
+        self._reading: SlowReading | None = None  # advances one chunk per command
 
     def apply(self, data: bytes, at: Stamp) -> bytes:
-        """Run a command and compare with the reference."""
+        """Apply a command, and compare the result and state with the reference."""
         number, command = unnumbered(data)
         pass_time(self._machine, at)
         before = state_of(self._machine)
@@ -276,7 +278,7 @@ class Hosted:
         return answer.data
 
     def _ask_invariant(self, invariant: Invariant, command: bytes, state: bytes) -> None:
-        """See that what the user says of the machine holds, and that asking changes nothing."""
+        """Check that the user's invariant holds and does not modify the state."""
         who = f"{self._node}{self._past}"
         trouble = invariant.trouble(self._machine)
         text = "after {} {} has the snapshot {}, and {} {}"
@@ -288,7 +290,7 @@ class Hosted:
         keep(after == state, properties.INVARIANT_CHANGES_NOTHING, text, *facts)
 
     def _read_on(self) -> None:
-        """Take a chunk of a snapshot that was asked for before; begin another one at its end."""
+        """Read one chunk of the pending snapshot, or start a new snapshot if it is finished."""
         if self._reading is None or self._reading.read() is None:
             self._reading = SlowReading(self._node, self._machine)
 
@@ -299,7 +301,7 @@ class Hosted:
         keep(answer == right, broken, text, *facts)
 
     def query(self, query: bytes) -> bytes:
-        """Answer, and see that nothing changed."""
+        """Run a query, and check that it does not modify the state."""
         right, change = self._reference.query, properties.QUERY_CHANGES_NOTHING
         answer = self._look(self._machine.query, right, query, change)
         if answer is None:
@@ -328,12 +330,12 @@ class Hosted:
         return answer.data
 
     def snapshot(self) -> Iterable[bytes]:
-        """Pass on, and see that it is of this moment however late it is read."""
+        """Take a snapshot, and check while it is read that later commands do not affect it."""
         reading = SlowReading(self._node, self._machine)
         return iter(reading.read, None)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state by that of a snapshot, and see that it is the same."""
+        """Restore a new state machine from a snapshot, and check that the snapshot round-trips."""
         kept = list(chunks)
         machine = restored(self._factory, list(kept))
         before, after = b"".join(kept), state_of(machine)
@@ -345,17 +347,17 @@ class Hosted:
         self._past = ", restored from its snapshot,"
 
     def renew(self) -> bytes:
-        """Go on with a fresh machine, restored from this one's snapshot. Returns the snapshot."""
+        """Replace the state machine with one restored from its snapshot; return the snapshot."""
         chunks = chunks_of(self._machine)
         self.restore(chunks)
         return b"".join(chunks)
 
 
 class HostedWatchable(Hosted):
-    """The same, of a state machine that can be watched."""
+    """A ``Hosted`` state machine that supports watches."""
 
     def watch(self, query: bytes) -> bytes | None:
-        """Tell, and see that nothing changed."""
+        """Poll a watch, and check that it does not modify the state."""
         machine = self._machine
         if not isinstance(machine, Watchable):
             raise CommandFailed("it cannot be watched any more")
@@ -364,6 +366,6 @@ class HostedWatchable(Hosted):
 
 
 def host(node: str, factory: Factory, reference: Reference) -> Hosted:
-    """Return a state machine for a node, watchable if the user's is."""
+    """Return a node's wrapped state machine, which supports watches if the user's does."""
     kind = HostedWatchable if reference.watchable else Hosted
     return kind(node, factory, reference)

@@ -1,7 +1,4 @@
-"""What the user says must always hold of a state machine: a function that is shown it.
-
-It knows no cluster: whoever applies commands asks it after each of them.
-"""
+"""A user-supplied invariant: a predicate on the state machine, checked after every command."""
 
 from __future__ import annotations
 
@@ -14,15 +11,15 @@ nothing, so that a function may consist of ``assert`` alone."""
 
 
 LINES_MAX = 2
-"""Of what an exception says: what the user wrote, and what was compared."""
+"""The number of exception message lines to report: the user's message and the comparison."""
 
 
 class Invariant:
-    """One such function.
+    """A named invariant function.
 
     Attributes:
-        name: Of the function, for stories.
-        promise: What it holds, in one line.
+        name: The function's name, for failure reports.
+        promise: The name of the property that it checks.
     """
 
     def __init__(self, holds: Holds) -> None:
@@ -32,11 +29,11 @@ class Invariant:
         self._holds = holds
 
     def trouble(self, machine: object) -> str:
-        """Return what the function says against the state of a machine, or nothing."""
+        """Evaluate the invariant. Return a description of the violation, or "" if it holds."""
         try:
             answer = self._holds(machine)
-        except Exception as error:  # noqa: BLE001 - that is how it says no
-            # pytest adds lines with a plus: where each part of an assertion comes from.
+        except Exception as error:  # noqa: BLE001 - any exception is a violation
+            # Drop the "+ where ..." lines that pytest's assertion rewriting adds.
             lines = [line.strip() for line in str(error).splitlines()]
             said = [line for line in lines if line and not line.startswith("+")]
             return ": ".join([f"raises {type(error).__qualname__}", *said[:LINES_MAX]])

@@ -1,8 +1,8 @@
-"""Whether what clients were told is true, with the decided log as the witness.
+"""A linear-time linearizability check that uses the decided log as the witness.
 
-An operation takes effect at its slot. So a history is linearizable if every answer is the log's at
-its slot, and no operation's slot lies below that of one that had ended before it began: the log
-itself is the order that linearizability asks for, found in linear time.
+Each operation takes effect at its slot, so the log is the candidate linearization. A history is
+linearizable if every response matches the log at its slot, and no operation has a lower slot than
+an operation that completed before it started.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from paxos.core.ids import Slot
 
 
 class Witness:
-    """Judges answers as clients get them.
+    """Checks each response against the log when the client receives it.
 
     Args:
-        reference: The log and what is right by it.
+        reference: The log and its expected results.
     """
 
     def __init__(self, reference: Reference) -> None:
@@ -26,13 +26,13 @@ class Witness:
         self._refused: list[tuple[int, bytes]] = []
 
     def begins(self) -> Slot:
-        """An operation begins. Returns the slot it must not reflect less than."""
+        """Return the lowest slot that an operation starting now may observe."""
         return self._ended_through
 
     def done(
         self, client: str, number: int, command: bytes, floor: Slot, slot: Slot, answer: Answer
     ) -> None:
-        """A client is told that its command ran."""
+        """Check the response to a command that was applied."""
         place = self._reference.place.get(number)
         text = "{} is told that {} ran in slot {}, but no node has run it"
         known = place is not None
@@ -47,13 +47,13 @@ class Witness:
         self._ended_through = max(self._ended_through, slot)
 
     def refused(self, number: int, command: bytes) -> None:
-        """A client is told that its command did not and will not run."""
+        """Record a command that was refused, and so must never be applied."""
         self._refused.append((number, command))
 
     def read(
         self, client: str, query: bytes, floor: Slot, slot: Slot, answer: Answer, *, latest: bool
     ) -> None:
-        """A question is answered with the state at ``slot``; ``floor`` is its level's bound."""
+        """Check a read of the state at ``slot``. Its consistency level requires ``floor``."""
         text = "{}'s read of {} reflects slot {}, but it must see slot {}"
         keep(slot >= floor, properties.LINEARIZABLE, text, client, Asked(query), slot, floor)
         right = self._reference.query(query, self._reference.applied(slot))
@@ -66,20 +66,20 @@ class Witness:
             self._ended_through = max(self._ended_through, slot)
 
     def told(self, client: str, query: bytes, slot: Slot, answer: Answer) -> None:
-        """A watch is answered with the state at ``slot``."""
+        """Check a watch event that reflects the state at ``slot``."""
         right = self._reference.watch(query, self._reference.applied(slot))
         text = "{} watches {} and is told {} at slot {}; a machine that ran the same log says {}"
         facts = (client, Asked(query), answer, slot, right or "nothing yet")
         keep(answer == right, properties.WATCHES_TELL, text, *facts)
 
     def still_watches(self, client: str, query: bytes) -> None:
-        """All is done, and a watch was told nothing."""
+        """Check that a watch which is still pending at the end of the run has missed no event."""
         right = self._reference.watch(query, len(self._reference.log))
         text = "{} watches {} and is told nothing, though there is {} to tell"
         keep(right is None, properties.WATCHES_TELL, text, client, Asked(query), right)
 
     def finished(self) -> None:
-        """No client waits any more: what was refused for good has not run."""
+        """Check, at the end of the run, that no refused command was applied."""
         for number, command in self._refused:
             text = "{} was refused for good, and ran"
             ran = number in self._reference.place

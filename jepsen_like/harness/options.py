@@ -1,7 +1,6 @@
-"""What a test run asks of all cluster tests: seed, replay, report, budget.
+"""Options shared by all cluster tests in a session: seed, replay, report and budget.
 
-Plain values and how they are read from a command line. No imports beyond the standard library: the
-plugin loads this at the start of every test run of everyone who has the package installed.
+This module imports only the standard library, because the pytest plugin may load it at startup.
 """
 
 from __future__ import annotations
@@ -11,16 +10,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 EXAMPLES_MANY = 1_000_000
-"""For a budget of time alone: more than any run gets to."""
+"""An effectively unlimited number of examples, used with a time budget."""
 
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """How much is tried.
+    """The limits of a search.
 
     Attributes:
-        examples: At most so many scenarios, or None for the test's own number.
-        seconds: For at most so long, or None for as long as it takes.
+        examples: The maximum number of scenarios, or None for the test's own setting.
+        seconds: The time limit, or None for no limit.
     """
 
     examples: int | None = None
@@ -32,14 +31,15 @@ class Budget:
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What one test is run with.
+    """The options of one cluster test.
 
     Attributes:
-        seed: Decides everything that is drawn, or None for chance.
-        replay: A token, a scenario, or the name of a file that holds one; "" to draw.
-        report: Where reports of failures go, or None for none.
-        budget: How much is tried.
-        test: The test's name as its framework knows it, for the line that replays.
+        seed: The seed for generating scenarios, or None for a random seed.
+        replay: A replay token, a scenario in JSON, or the path of a file that contains either. If
+            empty, scenarios are generated.
+        report: The directory for HTML failure reports, or None to write none.
+        budget: The limits of the search.
+        test: The test ID, used in the replay command.
     """
 
     seed: int | None = None
@@ -50,10 +50,10 @@ class Options:
 
 
 def read_budget(text: str) -> Budget:
-    """Read "200" or "200 examples", or "30s".
+    """Parse a budget: "200", "200 examples" or "30s".
 
     Raises:
-        ValueError: It is neither.
+        ValueError: The text is not a valid budget.
     """
     match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?(s|examples)?", text.strip())
     if match is None:

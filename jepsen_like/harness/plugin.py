@@ -1,9 +1,8 @@
-"""The pytest plugin: options for cluster tests, and failures that are stories.
+"""The pytest plugin, which adds the ``--paxos-*`` options and formats cluster test failures.
 
-Every test run loads it where the package is installed, also of projects that use nothing else of
-it, with the pytest that they have. So it imports nothing but pytest until there is a cluster test
-or an option to act on, does nothing to other tests, and uses no more of pytest than releases from
-7 on have.
+Wherever this library is installed, every pytest run loads the plugin, even in unrelated projects.
+The plugin therefore imports the harness only when a cluster test or option needs it, leaves other
+tests alone, and uses only APIs that are available from pytest 7 on.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ _OPTIONS = ("paxos_seed", "paxos_replay", "paxos_report", "paxos_budget")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options of cluster tests."""
+    """Register the cluster test options."""
     group = parser.getgroup("paxos", "cluster tests (jepsen_like.harness)")
     group.addoption(
         "--paxos-seed",
@@ -66,7 +65,7 @@ def _budget(text: str) -> Budget:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Refuse at the start what would fail every test."""
+    """Reject at startup any option that would make every cluster test fail."""
     replay: str | None = config.getoption("paxos_replay")
     if replay:
         from jepsen_like.harness.scenario import BadScenario, read_scenario
@@ -84,7 +83,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
-    """Say what was asked for: a run is to be repeated by what it printed."""
+    """Show the given options in the header, so that the run can be reproduced from its output."""
     given = {name: config.getoption(name) for name in _OPTIONS}
     words = [
         f"{name.removeprefix('paxos_')} {value}"
@@ -95,7 +94,7 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Hand a cluster test its options."""
+    """Pass the options to a cluster test."""
     test = _cluster_test(item)
     if test is None:
         return
@@ -111,12 +110,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     )
 
 
-# The older kind of wrapper: with the newer one pluggy before 1.2 ends every test run.
+# An old-style hook wrapper: the new style makes every test run fail with pluggy before 1.2.
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, Any, None]:
-    """Show a cluster test's story and nothing around it, and what it did if all is well."""
+    """Show the failure report without a traceback, or attach statistics if the test passed."""
     outcome = yield
     test = _cluster_test(item)
     if test is None or call.when != "call":
@@ -136,5 +135,5 @@ def pytest_runtest_makereport(
 
 
 def _cluster_test(item: pytest.Item) -> ClusterTest | None:
-    # The name is clustertest.ATTRIBUTE: to import that would load all there is, for every test.
+    # Same as clustertest.ATTRIBUTE. Importing it would load the whole harness in every test run.
     return getattr(getattr(item, "obj", None), "paxos_cluster_test", None)

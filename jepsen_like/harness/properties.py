@@ -1,7 +1,7 @@
-"""What a replicated state machine promises, each in one line, and how a broken one is told.
+"""The properties that a replicated state machine must satisfy, and helpers to report violations.
 
-The promises of the protocol itself are the numbered invariants of docs/invariants.md; those here
-are the state machine's own. It knows neither a cluster nor a test framework.
+Each constant is the one-line name of a property, as it appears in failure reports. The invariants
+of the Paxos protocol itself are listed separately, in docs/invariants.md.
 """
 
 from __future__ import annotations
@@ -37,23 +37,23 @@ _SAME_RUN = (SAME_RUN_SAME_ANSWERS, SAME_RUN_SAME_STATE, SNAPSHOT_IS_ALL)
 
 
 def alike(one: str, other: str) -> bool:
-    """Whether two promises are of one kind, so that a bug that breaks one may as well the other.
+    """Return whether two properties are equal, or so related that one bug can violate either.
 
-    A node that differs after a restore may differ without it too: which it is, the shortest story
-    tells.
+    For example, a node that diverges after a restore may also diverge without one. Shrinking shows
+    which is the case.
     """
     return one == other or (one in _SAME_RUN and other in _SAME_RUN)
 
 
 class Broken(BaseException):
-    """A promise was broken.
+    """A property was violated.
 
-    Not an Exception: it is often seen from inside a state machine, where a replica turns every
-    Exception into a result.
+    This is a ``BaseException`` because it is often raised inside ``apply``, where the replica turns
+    any ``Exception`` into a command result.
 
     Attributes:
-        promise: Which, in one line.
-        text: What was seen.
+        promise: The name of the property.
+        text: A description of the violation.
     """
 
     def __init__(self, promise: str, text: str, way: str = "") -> None:
@@ -64,7 +64,7 @@ class Broken(BaseException):
 
     @property
     def way(self) -> str:
-        """In which of several ways it was broken: each may be a bug of its own."""
+        """The failure mode, which distinguishes different bugs that violate one property."""
         return self._way if self.__cause__ is None else raised_by(self.__cause__)
 
 
@@ -74,22 +74,22 @@ def keep(condition: bool, promise: str, text: str, *facts: object) -> None:
         raise Broken(promise, text.format(*facts), text)
 
 
-# --- bytes in a story -----------------------------------------------------------------------------
+# --- formatting bytes -----------------------------------------------------------------------------
 
 WHOLE_BYTES_MAX = 4096
-"""What is longer would hide the story: it is cut, and ``--paxos-report`` saves it whole."""
+"""Longer values are truncated in failure reports. ``--paxos-report`` saves the full scenario."""
 BESIDE_BYTES_MAX = 200
-"""Of two states that differ, so much is shown round the first difference."""
+"""The number of bytes shown around the first difference between two states."""
 
 Describe = Callable[[bytes], object]
-"""Makes a text of a command or query."""
+"""Formats a command or query for failure reports."""
 
 _DESCRIBE: ContextVar[Describe | None] = ContextVar("describe", default=None)
 
 
 @contextmanager
 def described_by(describe: Describe | None) -> Iterator[None]:
-    """Let stories tell commands and queries in the state machine's own words."""
+    """Use ``describe`` to format commands and queries within this context."""
     before = _DESCRIBE.set(describe)
     try:
         yield
@@ -98,14 +98,14 @@ def described_by(describe: Describe | None) -> Iterator[None]:
 
 
 def shown(data: bytes) -> str:
-    """Return bytes as a story shows them: whole, as Python writes them."""
+    """Return the ``repr`` of ``data``, truncated after ``WHOLE_BYTES_MAX`` bytes."""
     if len(data) <= WHOLE_BYTES_MAX:
         return repr(data)
     return f"{data[:WHOLE_BYTES_MAX]!r}... ({len(data)} bytes)"
 
 
 class Asked(NamedTuple):
-    """A command or query, which a story tells in the words of its state machine, or as bytes."""
+    """A command or query, formatted with the user's ``describe`` function if there is one."""
 
     data: bytes
 
@@ -115,13 +115,13 @@ class Asked(NamedTuple):
             return shown(self.data)
         try:
             text = str(describe(self.data))
-        except Exception as error:  # noqa: BLE001 - some commands mean nothing; the story goes on
+        except Exception as error:  # noqa: BLE001 - a command may be malformed on purpose
             return f"{shown(self.data)} (not described: {type(error).__qualname__})"
         return f'"{text}"' if text.isprintable() else repr(text)
 
 
 class Beside(NamedTuple):
-    """Bytes, long ones shown from just before they differ from others."""
+    """A byte string that, if long, is shown from just before it first differs from ``other``."""
 
     data: bytes
     other: bytes
@@ -137,12 +137,12 @@ class Beside(NamedTuple):
 
 
 def beside(one: bytes, other: bytes) -> tuple[Beside, Beside]:
-    """Return two byte strings to be shown so that a reader sees where they differ."""
+    """Wrap two byte strings so that formatting them shows where they differ."""
     return Beside(one, other), Beside(other, one)
 
 
 def shown_result(result: bytes) -> str:
-    """Return a result that the conformance suite marked as done, failed or raised."""
+    """Format a result that the conformance suite tagged as done, failed or raised."""
     verb, _, data = result.partition(b" ")
     if verb == b"done":
         return shown(data)

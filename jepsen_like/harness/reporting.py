@@ -1,7 +1,7 @@
-"""A failed cluster test as a report's facts, and the files that are written for it.
+"""HTML reports and saved scenarios for failed cluster tests.
 
-It translates, and runs the scenario once more with a trace for the message diagram; how a report
-looks is not its business.
+This module converts a ``Run`` to ``Facts``, which ``jepsen_like.report`` renders. It reruns the
+scenario with tracing enabled to get the message diagram.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from jepsen_like.report import trace
 from jepsen_like.report.facts import Facts, Step
 
 ARROWS_LINES = 600
-"""Trace lines at the end of a run that the message diagram is drawn from."""
+"""The number of trailing trace lines used for the message diagram."""
 
 
 def write(
@@ -30,18 +30,18 @@ def write(
     factory: Factory,
     invariant: Invariant | None = None,
 ) -> tuple[str, str]:
-    """Write a report and the scenario beside it.
+    """Write the HTML report and the scenario file.
 
     Args:
-        directory: Made if it is not there.
-        title: What was tested; files are named after it.
-        run: The shortest run that breaks a promise.
-        replay: The line that runs it again.
-        factory: Makes the state machine.
-        invariant: What was to hold of it after every command.
+        directory: The output directory, which is created if necessary.
+        title: The test name, also used for the file names.
+        run: The shortest run that violates a property.
+        replay: The command that replays the run.
+        factory: Creates the state machine.
+        invariant: The user's invariant, checked after every command.
 
     Returns:
-        The paths of the report and of the scenario.
+        The paths of the report and the scenario file.
     """
     directory.mkdir(parents=True, exist_ok=True)
     name = re.sub(r"\W+", "-", title).strip("-")
@@ -55,7 +55,7 @@ def write(
 def facts_of(
     title: str, run: Run, replay: str, factory: Factory, invariant: Invariant | None = None
 ) -> Facts:
-    """Return what a report tells of a run."""
+    """Build the report data for a run."""
     lines: list[str] = []
     run_scenario(run.scenario, factory, lines.append, invariant)
     story = [

@@ -1,7 +1,6 @@
-"""What one run of a scenario came to: its story, its history, and what it proves.
+"""The result of running a scenario: its steps, history and coverage statistics.
 
-Plain values that the runner fills in and that stories, reports and verdicts are made from. It
-knows no cluster.
+The runner fills in these plain data classes. Failure reports and verdicts are derived from them.
 """
 
 from __future__ import annotations
@@ -16,21 +15,23 @@ from jepsen_like.history import Entry
 from jepsen_like.report.facts import Band, Slots
 
 APPLY, QUERY, WATCH = "apply", "query", "watch"
-"""Operations in a history: commands, linearizable reads, watches. Weaker reads name their level in
-front: "local query"."""
+"""The operation names in a history: commands, linearizable reads and watches.
+
+Weaker reads are prefixed with their consistency level, as in "local query".
+"""
 
 
 @dataclass(slots=True)
 class Line:
-    """One step of the story.
+    """One step in a failure report.
 
     Attributes:
-        number: From 1; 0 for what is no step of the scenario.
-        time_s: When it began, in virtual time.
-        who: A node or client, or "nemesis".
-        text: What was done.
-        results: What came of it, in order; may come much later.
-        wrong: Whether a promise was seen broken while this was the last step.
+        number: The one-based step number, or 0 for a line that is not a scenario step.
+        time_s: The start time, in virtual seconds.
+        who: The name of a node or client, or "nemesis".
+        text: A description of the step.
+        results: The results of the step, in order. They may arrive during later steps.
+        wrong: Whether the violation was detected during this step.
     """
 
     number: int
@@ -43,19 +44,19 @@ class Line:
 
 @dataclass(slots=True)
 class Tally:
-    """What runs did, one or many: whether they prove anything.
+    """Coverage statistics of one or more runs.
 
     Attributes:
-        runs: How many.
-        commands: Commands that are known to have run.
-        refusals: Those of them that the state machine refused.
-        reads: Questions answered.
-        reads_of_writes: Those of them that came after a command.
-        told: Watches that were told something.
-        unknown: Commands of which nobody can say whether they ran.
-        effects: By fault: how often it changed something.
-        in_flight: The same, of those that struck while an operation was under way.
-        deliveries: Messages handed over.
+        runs: The number of runs.
+        commands: Commands that are known to have been applied.
+        refusals: Applied commands that the state machine rejected.
+        reads: Completed reads.
+        reads_of_writes: Reads that completed after at least one command was applied.
+        told: Watches that received an event.
+        unknown: Commands with an unknown outcome.
+        effects: The number of faults that had an effect, by fault type.
+        in_flight: Like ``effects``, but only faults injected while an operation was in flight.
+        deliveries: Delivered messages.
     """
 
     runs: int = 0
@@ -70,7 +71,7 @@ class Tally:
     deliveries: int = 0
 
     def add(self, other: Tally) -> None:
-        """Add what other runs did."""
+        """Add the statistics of other runs."""
         self.runs += other.runs
         self.commands += other.commands
         self.refusals += other.refusals
@@ -83,7 +84,7 @@ class Tally:
         self.deliveries += other.deliveries
 
     def counts(self) -> Mapping[str, int]:
-        """Return the figures by name, for a report."""
+        """Return the counters by display name, for a report."""
         return {
             "runs": self.runs,
             "commands done": self.commands,
@@ -100,16 +101,16 @@ class Run:
     """One run of a scenario.
 
     Attributes:
-        scenario: What was run.
-        lines: The story.
-        tally: What it did.
-        promise: Which promise was broken, or "".
-        text: What was seen then.
-        way: In which of several ways it was broken, or "" where there is but one.
-        log: The commands that ran, in order.
-        history: What was asked and answered.
-        bands: The faults that last, over time.
-        slots: Which node holds what, if a promise was broken on a cluster.
+        scenario: The scenario that was run.
+        lines: The steps, for the failure report.
+        tally: Coverage statistics.
+        promise: The name of the violated property, or "".
+        text: A description of the violation.
+        way: The failure mode, or "" if the property has only one.
+        log: The applied commands, in order.
+        history: The client-visible history.
+        bands: The time intervals of the faults.
+        slots: Each node's log contents, if the violation occurred on a cluster.
     """
 
     scenario: Scenario

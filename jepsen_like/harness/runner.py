@@ -1,8 +1,8 @@
-"""Runs a scenario: the production replica and client in the simulator, step after step.
+"""The scenario runner, which drives the production replica and client in the simulator.
 
-A run is a function of the scenario and the state machine, and of nothing else. Clients, faults and
-judges meet here; every promise is checked as soon as it can be seen broken. In the end all faults
-end, every request must be finished, and all nodes must be equal.
+A run depends only on the scenario and the state machine. Each property is checked as soon as a
+violation could be observed. After the last step, all faults are healed; every request must then
+complete, and all nodes must converge to the same state.
 """
 
 from __future__ import annotations
@@ -52,15 +52,18 @@ from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
 
 GAP_S = 0.01
-"""Between a step that does not wait and the next: a few round trips."""
+"""The delay after a non-blocking step: a few network round trips."""
 WAIT_S = 2.0
-"""How long a client that waits holds up the next step: time for an election and a retry."""
+"""How long a blocking request may delay the next step: enough for an election and a retry."""
 SOON_S = 0.2
-"""The deadline of a request that is given up."""
+"""The timeout of a request whose ``patience`` is "gives up"."""
 PATIENCE_S = 3600.0
-"""The deadline of the others: beyond the end of any run."""
+"""The timeout of all other requests, which is longer than any run."""
 PROGRESS_S = 10.0
-"""A healed cluster that gets nothing done for so long is stuck: an election takes about one."""
+"""A healed cluster is considered stuck after this long without progress.
+
+An election takes about one second.
+"""
 _LEVELS = {
     "linearizable": Level.LINEARIZABLE,
     "session": Level.SESSION,
@@ -75,7 +78,7 @@ _TIMING = Timing(
 
 
 def plan_of(scenario: Scenario) -> Plan:
-    """Return a plan with nothing in it that the scenario does not say."""
+    """Return a simulator plan that contains only the faults named in the scenario."""
     weather, majority = scenario.weather, scenario.nodes // 2 + 1
     return replace(
         draw_plan(0),
@@ -109,7 +112,7 @@ def plan_of(scenario: Scenario) -> Plan:
 
 @dataclass(slots=True)
 class _Operation:
-    """What a client waits for."""
+    """A client operation and its state."""
 
     client: str
     process: int
@@ -117,7 +120,7 @@ class _Operation:
     text: bytes
     floor: Slot
     line: Line
-    number: int = 0  # of a command
+    number: int = 0  # the command number
     latest: bool = False  # whether it is a linearizable read
     ended: bool = False
 
@@ -128,13 +131,13 @@ def run_scenario(
     sink: Sink | None = None,
     invariant: Invariant | None = None,
 ) -> Run:
-    """Run a scenario to its end, or to the first broken promise.
+    """Run a scenario to its end, or until a property is violated.
 
     Args:
-        scenario: What happens.
-        factory: Makes the user's state machine.
-        sink: Takes the simulator's trace, line by line.
-        invariant: What must hold of the state machine after every command.
+        scenario: The scenario to run.
+        factory: Creates the user's state machine.
+        sink: Receives each line of the simulator trace.
+        invariant: The user's invariant, checked after every command.
     """
     runner = _Runner(scenario, factory, sink, invariant)
     try:
@@ -148,7 +151,7 @@ def run_scenario(
 
 
 class _Runner:
-    """One run under way."""
+    """The state of a run in progress."""
 
     def __init__(
         self,
@@ -186,11 +189,11 @@ class _Runner:
         node.start()
 
     def play(self) -> None:
-        """Let everything happen.
+        """Start the cluster, run all steps, then heal the faults and run the final checks.
 
         Raises:
-            Broken: A promise of the state machine.
-            Violation: An invariant of the protocol.
+            Broken: A property of the state machine was violated.
+            Violation: An invariant of the protocol was violated.
         """
         for node in self._cluster.nodes:
             self._start(node)
@@ -209,7 +212,7 @@ class _Runner:
             self._line.results.append(f"{leads} leads")
 
     def _until(self, longest_s: float, reached: Callable[[], bool]) -> bool:
-        """Let time pass until something is reached. Returns whether it was."""
+        """Advance time until ``reached()`` is true. Return False after ``longest_s`` seconds."""
         world = self._world
         stop = world.now + longest_s
         world.at(stop, _nothing)
@@ -239,7 +242,7 @@ class _Runner:
 
     @contextmanager
     def _fault(self, number: int, who: str) -> Iterator[None]:
-        """Count what struck, and whether anything was under way then."""
+        """Record the fault injected in this context, and whether an operation was in flight."""
         before = self._faults.struck.copy()
         self._line = self._say(number, who, "")
         waiting = any(not operation.ended for operation in self._operations)
@@ -305,7 +308,7 @@ class _Runner:
         return operation
 
     def _free_process(self, client: int) -> int:
-        """A process asks one thing at a time: a client is as many as it has requests open."""
+        """Return an idle process ID. A client needs one for each of its concurrent requests."""
         busy = {operation.process for operation in self._operations if not operation.ended}
         process, clients = client - 1, self._scenario.clients
         while process in busy:
@@ -319,7 +322,7 @@ class _Runner:
         else:
             self._until(GAP_S, _never)
 
-    # --- answers ---
+    # --- responses ---
 
     def _on_end(self, operation: _Operation) -> Callable[[Outcome], None]:
         return lambda outcome: self._ends(operation, outcome)
@@ -372,7 +375,7 @@ class _Runner:
             tally.told += 1
             witness.told(client, text, slot, answer)
 
-    # --- the end ---
+    # --- final checks ---
 
     def _heal(self) -> None:
         self._at_end = True
@@ -391,11 +394,11 @@ class _Runner:
         self._witness.finished()
 
     def _lacking(self) -> str:
-        """Return what is still owed, or nothing. A watch is owed what there is to tell."""
+        """Describe the outstanding work, or return "". A watch counts only if it has an event."""
         for operation in self._operations:
             if not operation.ended and not (operation.f == WATCH and self._quiet(operation)):
                 return f"{operation.client} waits for {Asked(operation.text)}"
-        # Right after a power cut all nodes are equal, and have not yet applied again what they did.
+        # Just after a power cut, all nodes are equal but have not yet reapplied the log.
         log, nodes = self._reference.log, self._cluster.nodes
         last = log[-1].at.slot if log else 0
         for node in nodes:
@@ -424,7 +427,7 @@ class _Runner:
             facts = (node.voter, *beside(state, right))
             properties.keep(state == right, properties.SAME_RUN_SAME_STATE, text, *facts)
 
-    # --- what is told ---
+    # --- recording ---
 
     def _say(self, number: int, who: str, text: str) -> Line:
         line = Line(number, self._world.now, who, text)
@@ -438,13 +441,13 @@ class _Runner:
         return Entry(process, type_, f, None, value, time, error)  # type: ignore[arg-type]
 
     def break_off(self, promise: str, text: str, way: str) -> None:
-        """A promise was seen broken: nothing more happens."""
+        """Record the violation that ends the run."""
         self._run.promise, self._run.text, self._run.way = promise, text, way
         self._line.wrong = True
         self._run.slots = self._slots()
 
     def _slots(self) -> Slots:
-        """Return which node holds what at this moment."""
+        """Return the current log contents of each node."""
         nodes = self._cluster.nodes
         up = [node for node in nodes if node.up]
         known = [node.replica.acceptor for node in up]
@@ -461,14 +464,14 @@ class _Runner:
         return Slots([str(node.voter) for node in nodes], rows)
 
     def sum_up(self) -> Run:
-        """Return what the run came to."""
+        """Complete and return the ``Run``."""
         run, effects = self._run, self._world.effects
         run.log = self._reference.log
         run.bands = sorted(self._faults.bands, key=lambda band: band.start_s)
         run.tally.deliveries = self._world.deliveries
         struck = self._faults.struck
         struck.update({name: effects[name] for name in self._scenario.weather})
-        run.tally.effects = +struck  # without those that changed nothing
+        run.tally.effects = +struck  # drop zero counts
         return run
 
 
@@ -483,7 +486,7 @@ def _answer(outcome: Done | Failed) -> Answer:
 
 
 def _nothing() -> None:
-    """Give time a point at which to stop."""
+    """Do nothing. Scheduling this event makes the simulation stop at a given time."""
 
 
 def _never() -> bool:

@@ -1,7 +1,7 @@
-"""What happens in one example: a cluster, its clients, and steps in order, as plain data.
+"""Scenarios: plain data that describes a cluster, its clients and a sequence of steps.
 
-A scenario is the whole of what an example depends on: two runs of one are equal, byte for byte. So
-it can be drawn, shrunk, printed, saved and run again. It knows no cluster and no test framework.
+A scenario fully determines a run: two runs of the same scenario are identical, byte for byte.
+Scenarios can therefore be generated, shrunk, printed, saved and replayed.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from paxos.input.json_document import parse_json
 from paxos.input.text import InputInvalid, read_text
 
 LEADER = 0
-"""As a node: whoever leads at that moment, or the first node if nobody does."""
+"""A node number that means the current leader, or the first node if there is no leader."""
 
 NODES_MAX = 7
 CLIENTS_MAX = 9
 WAIT_MS_MAX = 60_000
 PREFIX = "p1-"
-"""What a token begins with; the number is that of the format."""
+"""The prefix of a replay token. The digit is the format version."""
 TOKEN_BYTES_MAX = 1 << 20
 
 Patience = Literal["waits", "goes on", "gives up"]
@@ -35,23 +35,29 @@ that and has the request end, answered or not, after a moment."""
 
 LevelName = Literal["linearizable", "session", "local"]
 Shape = Literal["isolate", "mute", "deaf", "halves", "bridge", "ring"]
-"""Forms of a partition around a node: it alone against the rest; nothing it sends arrives; nothing
-arrives at it; the nodes up to it against those above; two halves that only it reaches; each node
-reaches its two neighbours only."""
+"""The shape of a network partition, relative to one node.
+
+- "isolate": the node is cut off in both directions.
+- "mute": messages from the node do not arrive.
+- "deaf": messages to the node do not arrive.
+- "halves": the nodes up to and including it are cut off from the higher-numbered nodes.
+- "bridge": the node is the only connection between the lower- and higher-numbered nodes.
+- "ring": each node reaches only its two neighbors.
+"""
 Mode = Literal["drop", "hold", "break"]
-"""What a cut link does: lose messages, keep them until it is mended, or close connections."""
+"""How a cut link behaves: it drops messages, holds them until healed, or closes connections."""
 Weather = Literal["loss", "duplication", "delay", "reordering"]
-"""What happens to some of all messages, all the time."""
+"""A network fault that affects a fraction of all messages throughout the scenario."""
 WEATHERS: tuple[Weather, ...] = get_args(Weather)
 
 
 class BadScenario(PaxosError):
-    """A saved scenario cannot be read; the text says where it is wrong."""
+    """A saved scenario is invalid. The message describes the problem."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """A client has a command applied."""
+    """A client submits a command."""
 
     client: int
     command: bytes
@@ -60,7 +66,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """A client asks a question."""
+    """A client sends a query."""
 
     client: int
     query: bytes
@@ -70,7 +76,7 @@ class Read:
 
 @dataclass(frozen=True, slots=True)
 class Watch:
-    """A client waits, beside whatever else it does, until there is something to tell."""
+    """A client starts a watch, which stays pending alongside its other requests until an event."""
 
     client: int
     query: bytes
@@ -78,33 +84,33 @@ class Watch:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A node goes on with a fresh state machine, restored from the snapshot of its old one."""
+    """A node's state machine is replaced with a new one, restored from its snapshot."""
 
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """A node is killed, if it is up, and starts again."""
+    """A node is killed, if it is running, and then started."""
 
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """A node is killed, and stays down."""
+    """A node is killed and stays down."""
 
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class PowerCut:
-    """All nodes lose power at once, with all writes not yet synced, and start again."""
+    """All nodes lose power at once, lose the writes that were not yet fsynced, and restart."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """Links between nodes are cut, until they are mended."""
+    """The network is partitioned until the next ``Mend`` step."""
 
     node: int
     shape: Shape = "isolate"
@@ -113,26 +119,26 @@ class Cut:
 
 @dataclass(frozen=True, slots=True)
 class Mend:
-    """All cut links carry again."""
+    """All network partitions are healed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """A node stops for a while without noticing."""
+    """A node is suspended, as if by SIGSTOP."""
 
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class Resume:
-    """A paused node goes on."""
+    """A paused node resumes."""
 
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class ClockJump:
-    """A node's wall clock is set."""
+    """A node's wall clock jumps by ``seconds``."""
 
     node: int
     seconds: int
@@ -140,7 +146,7 @@ class ClockJump:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Nothing is done for a while."""
+    """Virtual time advances by ``milliseconds``."""
 
     milliseconds: int
 
@@ -186,20 +192,20 @@ _CHOICES: Mapping[str, tuple[str, ...]] = {
 
 
 def word_of(step: Step) -> str:
-    """Return the word that stands for a step's kind, here and in saved scenarios."""
+    """Return the name of a step's type, as used in saved scenarios."""
     return _NAMES[type(step)]
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """One example.
+    """One test case.
 
     Attributes:
-        nodes: How many voters; they are numbered from 1.
-        clients: How many clients; they are numbered from 1.
-        steps: What happens, in order.
-        weather: What befalls messages all the time.
-        seed: Decides latencies, time-outs and which messages the weather strikes.
+        nodes: The number of voters, which are numbered from 1.
+        clients: The number of clients, which are numbered from 1.
+        steps: The steps, in order.
+        weather: The network faults that are active throughout the scenario.
+        seed: Determines latencies, timeouts, and which messages ``weather`` affects.
     """
 
     nodes: int
@@ -210,12 +216,12 @@ class Scenario:
 
     @property
     def size(self) -> tuple[int, int, int, int, int]:
-        """What shrinking makes smaller, in order of worth."""
+        """The sort key that shrinking minimizes, most significant component first."""
         length = sum(len(str(step)) for step in self.steps)
         return (len(self.steps), self.nodes, self.clients, len(self.weather), length)
 
     def document(self) -> dict[str, Any]:
-        """Return it as JSON's types. Bytes become text, a character for each byte."""
+        """Return the scenario as a JSON-compatible dict. Bytes are decoded as Latin-1."""
         return {
             "format": 1,
             "nodes": self.nodes,
@@ -226,7 +232,7 @@ class Scenario:
         }
 
     def token(self) -> str:
-        """Return it as one short word that is safe on a command line."""
+        """Return the scenario as a compact replay token that needs no shell quoting."""
         packed = [self.nodes, self.clients, self.weather, self.seed, *map(_as_list, self.steps)]
         text = json.dumps(packed, separators=(",", ":"))
         data = zlib.compress(text.encode(), 9, -zlib.MAX_WBITS)
@@ -243,10 +249,10 @@ def _as_list(step: Step) -> list[Any]:
 
 
 def read_scenario(text: str) -> Scenario:
-    """Read a token, a scenario's document, or the name of a file that holds one of them.
+    """Parse a replay token or a scenario in JSON, or read one from the file at path ``text``.
 
     Raises:
-        BadScenario: It is none of these.
+        BadScenario: ``text`` is none of these.
     """
     text = text.strip()
     if text.startswith(PREFIX):

@@ -1,8 +1,8 @@
-"""Looks for a scenario that breaks a promise, and makes what it finds small.
+"""The search for a scenario that violates a property, followed by shrinking.
 
-Hypothesis draws, and files what failed for the next time; nothing of it is shown. A candidate for
-a smaller scenario counts only if it breaks the same promise as the first find in the same way, or
-one like it, so that shrinking ends at the bug it began with.
+Hypothesis generates the scenarios and saves failing ones in its example database; its own output is
+suppressed. During shrinking, a smaller scenario is accepted only if it violates the same property
+in the same way, or a closely related property. This keeps shrinking from drifting to another bug.
 """
 
 from __future__ import annotations
@@ -24,40 +24,40 @@ from jepsen_like.harness.scenario import Scenario
 from jepsen_like.harness.shrinking import Sources, shrink
 
 SHRINK_S = 20.0
-"""What has been found is told after this long, however small it is by then."""
+"""The time limit for shrinking, after which the smallest scenario so far is reported."""
 
 
 class _OutOfTimeError(BaseException):
-    """The budget is spent. Not an Exception: Hypothesis lets it through at once."""
+    """The time budget is used up. As a ``BaseException``, it stops Hypothesis immediately."""
 
 
 class _BrokenError(Exception):
-    """Tells Hypothesis that a scenario breaks the promise that is looked for."""
+    """Signals to Hypothesis that a scenario violates a property."""
 
 
 class Stage(NamedTuple):
-    """One way to try a scenario.
+    """One of the checks that are run for each scenario.
 
     Attributes:
-        derive: Returns the part of a scenario that it looks at, as a scenario.
-        run: Runs what ``derive`` returned.
+        derive: Reduces a scenario to the part that this stage checks.
+        run: Runs the derived scenario.
     """
 
     derive: Callable[[Scenario], Scenario]
     run: Callable[[Scenario], Run]
 
     def try_out(self, scenario: Scenario) -> Run:
-        """Run what this stage looks at of a scenario."""
+        """Derive this stage's scenario and run it."""
         return self.run(self.derive(scenario))
 
 
 class Found(NamedTuple):
-    """The smallest scenario that breaks a promise.
+    """The smallest failing run that was found.
 
     Attributes:
-        run: What happened.
-        tried: How many scenarios were run until the first that broke it.
-        shrunk: How many more to make it small.
+        run: The failing run.
+        tried: The number of scenarios run up to the first failure.
+        shrunk: The number of additional runs used for shrinking.
     """
 
     run: Run
@@ -67,22 +67,22 @@ class Found(NamedTuple):
 
 @dataclass(slots=True)
 class _Search:
-    """One search under way."""
+    """The state of a search in progress."""
 
     stages: Sequence[Stage]
     simpler: Callable[[Scenario], Iterable[Scenario]]
     seconds: float | None
     tally: Tally = field(default_factory=Tally)
     best: Run | None = None
-    stage: Stage | None = None  # the one that shows what was found best
-    known: dict[Scenario, bool] = field(default_factory=dict)  # whether it breaks the promise
+    stage: Stage | None = None  # the stage that reproduces ``best``
+    known: dict[Scenario, bool] = field(default_factory=dict)  # True if the scenario failed
     tried: int = 0
     shrunk: int = 0
     began: float = field(default_factory=time.monotonic)
     found: float = 0.0
 
     def consider(self, scenario: Scenario) -> bool:
-        """Run a drawn scenario, unless it has been. Returns whether it breaks a promise."""
+        """Return whether a generated scenario violates a property. The result is cached."""
         if scenario in self.known:
             return self.known[scenario]
         self.tried += 1
@@ -93,7 +93,7 @@ class _Search:
         for stage in self.stages:
             run = stage.try_out(scenario)
             if stage is self.stages[0]:
-                self.tally.add(run.tally)  # of what was drawn
+                self.tally.add(run.tally)  # count only the scenario as generated
             if run.promise:
                 self.found = time.monotonic()
                 self.best, self.stage = self._simplest(run, stage)
@@ -101,23 +101,23 @@ class _Search:
         return False
 
     def _simplest(self, found: Run, stage: Stage) -> tuple[Run, Stage]:
-        """Return the first way to see the same that is simpler than a drawn cluster."""
+        """Try to reproduce a cluster failure with a simpler scenario; return the run and stage."""
         cluster, resumed = self.stages[:2]
         if stage in (cluster, resumed):
             for simpler in self.simpler(found.scenario):
                 run = cluster.run(simpler)
                 if _is_same(run, found):
                     return run, cluster
-            stage = cluster  # a scenario of its own by now
+            stage = cluster  # the derived scenario can now run as it is
         return found, stage
 
     def hurry(self) -> None:
-        """Raise ``_OutOfTimeError`` if the budget is spent."""
+        """Raise ``_OutOfTimeError`` if the time budget is used up."""
         if self.seconds is not None and time.monotonic() - self.began > self.seconds:
             raise _OutOfTimeError
 
     def shrink(self, sources: Sources) -> None:
-        """Make what was found small."""
+        """Shrink the failing scenario."""
         best, stage = self.best, self.stage
         assert best is not None
         assert stage is not None
@@ -138,7 +138,7 @@ class _Search:
 
 
 def _is_same(one: Run, other: Run) -> bool:
-    """Whether what one run broke is, as far as can be told, the bug that broke the other."""
+    """Return whether two runs appear to fail because of the same bug."""
     if one.promise == other.promise and one.way and other.way:
         return one.way == other.way
     return properties.alike(one.promise, other.promise)
@@ -153,19 +153,20 @@ def search(
     examples: int | None,
     options: Options,
 ) -> tuple[Found | None, Tally]:
-    """Look for a scenario that breaks a promise.
+    """Search for a scenario that violates a property, and shrink it.
 
     Args:
-        name: Of the test: what Hypothesis files its examples under.
-        strategy: Draws scenarios.
-        sources: Draw what clients say in them.
-        stages: Ways to try one, in order: first as it was drawn, then ways that are simpler.
-        simpler: Returns scenarios that are simpler than a drawn one and may show the same.
-        examples: How many are tried unless the options say so, or None for the profile's number.
-        options: Seed and budget.
+        name: The test name, used as the key in Hypothesis's example database.
+        strategy: Generates scenarios.
+        sources: The strategies for commands, queries and watches, used for shrinking.
+        stages: The checks to run on each scenario, in order. The first runs it unchanged.
+        simpler: Returns simpler variants of a scenario that may reproduce its failure.
+        examples: The number of scenarios, or None for the Hypothesis profile's setting. A budget in
+            ``options`` takes precedence.
+        options: The seed and the budget.
 
     Returns:
-        The smallest find, or None, and what all runs up to the first find did.
+        The smallest failure or None, and the statistics of all runs up to the first failure.
     """
     under_way = _Search(stages, simpler, options.budget.seconds)
 
@@ -179,7 +180,7 @@ def search(
     try:
         _settle(test, options.budget.examples or examples, options)()
     except (_BrokenError, _OutOfTimeError):
-        pass  # what there is to know stands in the search
+        pass  # the result is recorded in the _Search object
     if under_way.best is not None:
         under_way.shrink(sources)
     found = under_way.best
@@ -189,7 +190,7 @@ def search(
 
 
 def _settle(test: Callable[[], None], examples: int | None, options: Options) -> Callable[[], None]:
-    """Let Hypothesis run quietly, by the profile that is in force, for what the options say."""
+    """Apply the active Hypothesis profile and the options, and silence Hypothesis's output."""
     profile = settings()
     seeded = options.seed is not None
     if seeded:

@@ -1,8 +1,8 @@
-"""Finds what a state machine keeps outside of itself: where all machines of a process meet.
+"""Detection of mutable state that is shared between instances of a state machine.
 
-An attribute of a class, the default of an argument, a global variable. On a cluster each node has
-its own, so that nodes differ; in one process machines spoil one another. It only looks, and tells
-only what changed: a table that nobody writes to may be shared.
+Examples are class attributes, default arguments and global variables. In production, each node has
+its own copy, so the nodes diverge. In one process, the instances corrupt each other. Only values
+that changed are reported, so sharing a read-only table is fine.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from typing import Any, Final
 
 DEPTH_MAX: Final = 4
 ITEMS_MAX: Final = 200
-"""Of what is kept, so much is compared: a change that hides deeper is not named."""
+"""Limits on the depth and number of items compared. A change beyond them is not identified."""
 
 _NO_STATE = (type, ModuleType, FunctionType, staticmethod, classmethod, property)
 _IMMUTABLE = (*_NO_STATE, type(None), int, float, str, bytes, tuple, frozenset)
 
 
 class Outside:
-    """What a state machine's code reaches beside the machine, as it is at this moment.
+    """A fingerprint of the class attributes, defaults and globals that a state machine uses.
 
     Args:
-        machine: One that the code made.
+        machine: An instance of the state machine.
     """
 
     def __init__(self, machine: object) -> None:
@@ -35,7 +35,7 @@ class Outside:
         self._before = self._pictures()
 
     def changed(self) -> str:
-        """Return the name of something that is different by now, or nothing."""
+        """Describe a shared value that changed since the fingerprint was taken, or return ""."""
         after = self._pictures().items()
         return next((name for name, picture in after if picture != self._before.get(name)), "")
 
@@ -45,7 +45,7 @@ class Outside:
 
 
 def kept_by_both(one: object, other: object) -> str:
-    """Return the name of something changeable that two machines hold in common, or nothing."""
+    """Describe a mutable attribute value that two instances share, or return ""."""
     others = _attributes(other)
     for name, value in _attributes(one).items():
         if value is others.get(name) and not isinstance(value, _IMMUTABLE):
@@ -58,7 +58,7 @@ def _attributes(thing: object) -> dict[str, Any]:
 
 
 def _reached_by(kind: type) -> Iterator[tuple[str, object]]:
-    """Yield what stands outside of the objects of a class, by the name that a person knows."""
+    """Yield (description, value) for each value that all instances of a class share."""
     for cls in kind.__mro__:
         if cls.__module__.partition(".")[0] in sys.stdlib_module_names:
             continue
@@ -80,7 +80,7 @@ def _behind(method: str, function: FunctionType) -> Iterator[tuple[str, object]]
 
 
 def _picture(value: Any, depth: int) -> object:
-    """Return something that stays equal as long as nothing in ``value`` changes."""
+    """Return a fingerprint that compares equal as long as ``value`` is unchanged."""
     if isinstance(value, _NO_STATE) or depth == 0:
         return id(value)
     if isinstance(value, Mapping):

@@ -1,9 +1,9 @@
-"""Makes a scenario that breaks a promise small: fewer steps, nodes, clients, faults, then commands.
+"""Shrinking of a failing scenario: fewer steps, nodes, clients and faults, then simpler commands.
 
-Steps are taken out in ever smaller groups, then whatever else can be simpler is made so, until
-nothing can (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002).
-What clients say is the user's to draw: Hypothesis shrinks it, in the few steps that are left.
-Working on the scenario rather than on the draws behind it costs a tenth of the runs.
+Steps are removed in successively smaller groups, and the rest is simplified until nothing changes
+(delta debugging: Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002).
+Commands and queries come from the user's strategies, so Hypothesis shrinks them in the remaining
+steps. Shrinking the scenario directly takes fewer runs than shrinking Hypothesis's random choices.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ from jepsen_like.harness.scenario import (
 )
 
 Breaks = Callable[[Scenario], bool]
-"""Whether a scenario still breaks the promise."""
+"""Returns whether a scenario still violates the property."""
 Sources = Mapping[type[Step], st.SearchStrategy[bytes] | None]
-"""What draws the text of each kind of step."""
+"""The strategy that generates the payload of each step type."""
 
 PAIRS_STEPS_MAX = 12
-"""Up to so many steps, any two are tried together too: at most 66 runs."""
+"""Removal of step pairs is tried only up to this many steps, which takes at most 66 runs."""
 TEXT_EXAMPLES = 100
-"""How many other texts are tried for the steps that are left."""
+"""The number of alternative payloads tried for the remaining steps."""
 
 
 def shrink(scenario: Scenario, breaks: Breaks, sources: Sources) -> Scenario:
-    """Return the smallest scenario found that still breaks.
+    """Return the smallest failing scenario that can be found.
 
     Args:
-        scenario: One that does.
-        breaks: Runs another.
-        sources: Draw other texts for its steps.
+        scenario: A failing scenario.
+        breaks: Runs a candidate and returns whether it still fails.
+        sources: The strategies that generate alternative payloads.
     """
     smaller = _shorten(scenario, breaks)
     worded = _reword(smaller, breaks, sources)
@@ -54,7 +54,7 @@ def shrink(scenario: Scenario, breaks: Breaks, sources: Sources) -> Scenario:
 
 
 def _shorten(scenario: Scenario, breaks: Breaks) -> Scenario:
-    """Take out and simplify until nothing can be, one thing at a time."""
+    """Remove steps and simplify the scenario, one change at a time, until no change fails."""
     scenario = _drop_steps(scenario, breaks)
     again = True
     while again:
@@ -79,7 +79,7 @@ def _drop_steps(scenario: Scenario, breaks: Breaks) -> Scenario:
 
 
 def _drop_pair(scenario: Scenario, breaks: Breaks) -> Scenario | None:
-    """Take out any two steps that can go only together; None if there are none."""
+    """Remove two steps that can only be removed together. Return None if there is no such pair."""
     steps = scenario.steps
     if len(steps) > PAIRS_STEPS_MAX:
         return None
@@ -92,7 +92,7 @@ def _drop_pair(scenario: Scenario, breaks: Breaks) -> Scenario | None:
 
 
 def _drop_groups(scenario: Scenario, length: int, breaks: Breaks) -> tuple[Scenario, bool]:
-    """Take out groups of steps, the last first: what comes after the break never matters."""
+    """Remove groups of steps, starting at the end, since steps after the failure are irrelevant."""
     start, dropped = len(scenario.steps) - length, False
     while start > -length:
         steps = scenario.steps
@@ -104,11 +104,11 @@ def _drop_groups(scenario: Scenario, length: int, breaks: Breaks) -> tuple[Scena
     return scenario, dropped
 
 
-# --- simpler in one thing -------------------------------------------------------------------------
+# --- single simplifications -----------------------------------------------------------------------
 
 
 def _simpler(scenario: Scenario) -> Iterator[Scenario]:
-    """Yield scenarios that are simpler in one thing, the most worthwhile first."""
+    """Yield scenarios with one simplification each, the most valuable first."""
     steps = scenario.steps
     plain = tuple(_plain(step) for step in steps)
     yield from _if_other(scenario, Scenario(1, 1, plain))
@@ -134,7 +134,7 @@ def _if_other(one: Scenario, other: Scenario) -> Iterator[Scenario]:
 
 
 def _plain(step: Step) -> Step:
-    """Return a step with everything about it as simple as can be."""
+    """Return the simplest form of a step."""
     simplest = _fold(step, 1, 1)
     while (simpler := next(_simpler_step(simplest), None)) is not None:
         simplest = simpler
@@ -142,7 +142,7 @@ def _plain(step: Step) -> Step:
 
 
 def _fold(step: Step, nodes: int, clients: int) -> Step:
-    """Return a step that refers only to the first nodes and clients."""
+    """Renumber a step's node or client to fit the given numbers of nodes and clients."""
     if isinstance(step, Ask | Read | Watch):
         return replace(step, client=1 + (step.client - 1) % clients)
     if isinstance(step, PowerCut | Mend | Wait) or step.node == LEADER:
@@ -169,11 +169,11 @@ def _simpler_step(step: Step) -> Iterator[Step]:
         yield replace(step, node=1)
 
 
-# --- what clients say -----------------------------------------------------------------------------
+# --- payloads -------------------------------------------------------------------------------------
 
 
 def _reword(scenario: Scenario, breaks: Breaks, sources: Sources) -> Scenario:
-    """Let Hypothesis look for simpler texts in the same steps."""
+    """Use Hypothesis to find simpler payloads for the same steps."""
     texts = [_text(step) for step in scenario.steps]
     drawn = st.tuples(
         *(
@@ -205,16 +205,16 @@ def _reword(scenario: Scenario, breaks: Breaks, sources: Sources) -> Scenario:
     try:
         quietly(hypothesis.given(drawn)(explore))()
     except _StillBreaksError:
-        pass  # raised once more at the end, for the smallest
+        pass  # Hypothesis re-raises it for the smallest example
     return best
 
 
 class _StillBreaksError(Exception):
-    """Tells Hypothesis that other texts break the promise too."""
+    """Signals to Hypothesis that the scenario still fails with these payloads."""
 
 
 def _other(source: st.SearchStrategy[bytes] | None, text: bytes) -> st.SearchStrategy[bytes]:
-    # What was drawn first is what is left if nothing simpler will do.
+    # Keep the original payload as a fallback, in case no simpler one fails.
     return st.just(text) if source is None else source | st.just(text)
 
 

@@ -1,7 +1,7 @@
-"""What can be asked of a state machine without a cluster, put as promises and a story.
+"""Checks of a state machine that need no cluster.
 
-The checks are those of ``paxos.testing.state_machine_suite``; this turns what they say into a run
-like any other, with the commands that led to it as the steps of its story.
+The checks come from ``paxos.testing.state_machine_suite``. This module converts their failures into
+a ``Run`` whose steps are the commands, so they are shrunk and reported like cluster failures.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from paxos.testing.state_machine_suite import (
 
 _CHECK = Callable[[], None]
 _COMMAND = re.compile(r"\bcommand ([0-9]+)")
-"""How the suite names a command, counted from 0; stories count from 1."""
+"""Matches a command index in a suite message. The suite counts from 0, and reports from 1."""
 
 
 def asked_of(scenario: Scenario) -> tuple[list[bytes], list[bytes]]:
@@ -40,7 +40,7 @@ def asked_of(scenario: Scenario) -> tuple[list[bytes], list[bytes]]:
 
 
 def without_cluster(scenario: Scenario) -> Scenario:
-    """Return what can be tried without a cluster: commands, queries and watches, in order."""
+    """Reduce a scenario to its commands, queries and watches, on one node with one client."""
     asks = [step for step in scenario.steps if isinstance(step, Ask | Read | Watch)]
     return Scenario(1, 1, tuple(_plainly(step) for step in asks))
 
@@ -52,13 +52,13 @@ def _plainly(step: Ask | Read | Watch) -> Step:
 
 
 def resumed_half_way(scenario: Scenario) -> Scenario:
-    """Return the same commands and queries on one node that starts from its snapshot half way."""
+    """Return a one-node scenario with the same commands and queries, and a restore halfway."""
     commands, _ = asked_of(scenario)
     return _resumed(scenario, (len(commands) + 1) // 2)
 
 
 def resumed_anywhere(scenario: Scenario) -> Iterator[Scenario]:
-    """Yield the same, with the snapshot before, between and behind the commands."""
+    """Yield a one-node scenario for each possible position of a restore among the commands."""
     commands, _ = asked_of(scenario)
     for through in range(len(commands) + 1):
         yield _resumed(scenario, through)
@@ -72,12 +72,12 @@ def _resumed(scenario: Scenario, through: int) -> Scenario:
 
 
 def run_alone(scenario: Scenario, factory: Factory, address: Address | None) -> Run:
-    """Put a state machine through the commands and queries of a scenario, without a cluster.
+    """Run the conformance checks on the commands and queries of a scenario, without a cluster.
 
     Args:
-        scenario: Its commands and queries are used, in order.
-        factory: Makes the state machine.
-        address: Where other processes find it, or None to stay in this one.
+        scenario: Supplies the commands and queries, in order.
+        factory: Creates the state machine.
+        address: The factory's import location, or None to skip the cross-process check.
     """
     commands, queries = asked_of(scenario)
     run = Run(scenario)
@@ -88,7 +88,7 @@ def run_alone(scenario: Scenario, factory: Factory, address: Address | None) -> 
             run.promise = promise
             _tell_suite(run, factory, commands, queries, str(broken))
             return run
-        except Exception as error:  # noqa: BLE001 - whatever snapshot or restore raised
+        except Exception as error:  # noqa: BLE001 - raised by snapshot or restore
             run.promise, run.text = properties.SNAPSHOT_WORKS, f"it raised {error!r}"
             run.way = raised_by(error)
             _tell(run, commands, [None] * len(commands), ())
@@ -119,10 +119,10 @@ def _checks(factory: Factory, commands: Sequence[bytes]) -> list[tuple[str, _CHE
 def _tell_suite(
     run: Run, factory: Factory, commands: Sequence[bytes], queries: Sequence[bytes], text: str
 ) -> None:
-    """Tell what the suite found in the words of the story."""
+    """Record a suite failure in ``run``, renumbering commands to match the report's steps."""
     given = list(commands)
     named = _COMMAND.search(text)
-    if named is not None and int(named[1]) >= len(given):  # it was nonsense of the suite's own
+    if named is not None and int(named[1]) >= len(given):  # one of the suite's malformed commands
         given.append(MALFORMED[int(named[1]) - len(given)])
         run.text = _COMMAND.sub(f"command {len(given)}", text)
     else:
@@ -142,7 +142,7 @@ def _tell(
     results: Sequence[bytes | None],
     queries: Sequence[bytes],
 ) -> None:
-    """Tell a story without a cluster: the commands in order, then the queries."""
+    """Set the steps of a run without a cluster: the commands in order, then the queries."""
     run.lines.clear()
     for number, (command, result) in enumerate(zip(commands, results, strict=True), 1):
         line = Line(number, 0.0, "machine", f"a machine alone is given {Asked(command)}")

@@ -1,8 +1,8 @@
-"""How scenarios are drawn, so that Hypothesis can make them smaller.
+"""Hypothesis strategies that generate scenarios.
 
-Each example is a swarm of its own: about half of the kinds of fault are left out of it (Groce et
-al., "Swarm Testing", 2012). What a step refers to is drawn without regard to how many nodes and
-clients there are, and folded into what there is: with fewer of them the other draws still stand.
+Each example omits about half of the fault types (Groce et al., "Swarm Testing", 2012). Node and
+client numbers are generated independently of the cluster size and then reduced modulo that size, so
+the steps remain valid when the cluster shrinks.
 """
 
 from __future__ import annotations
@@ -42,11 +42,14 @@ FAULTS = (
     *("snapshot", "restart", "kill", "power cut", "partition", "pause", "clock jump"),
     *WEATHERS,
 )
-"""Every kind of fault that can be drawn. ``snapshot`` is one too: a state machine that is replaced
-by another, made from its snapshot, should not be told from the first."""
+"""All fault types.
+
+``snapshot`` counts as a fault: it replaces a state machine with one restored from its snapshot,
+which must behave identically.
+"""
 
 _KINDS: tuple[tuple[str, str], ...] = (
-    # (step, the fault it belongs to); the simplest first, the frequent ones several times
+    # (step, fault type), simplest first; repetition sets the weight
     *([("ask", "")] * 12),
     *([("read", "")] * 6),
     *([("watch", "")] * 2),
@@ -64,12 +67,12 @@ _KINDS: tuple[tuple[str, str], ...] = (
 WAITS_MS = (10, 100, 400, 1500)
 JUMPS_S = (1, -1, 3600, -3600, 10**8)
 
-# Steps come in rounds, which may be empty: more of them on average than one list would have.
+# Steps are generated in rounds, which may be empty. This yields more steps than a single list.
 ROUNDS_MIN, ROUNDS_MAX = 3, 9
 ROUND_STEPS_MAX = 10
 
 
-# Made once: that is half of what a draw costs.
+# Built once, because constructing a strategy for every draw is slow.
 _COIN = st.booleans()
 _ANY_CLIENT = st.integers(0, CLIENTS_MAX - 1)
 _ANY_NODE = st.integers(0, NODES_MAX)
@@ -93,16 +96,16 @@ def scenarios(
     nodes_max: int = 5,
     clients_max: int = 3,
 ) -> Scenario:
-    """Draw what happens in one example.
+    """Generate one scenario.
 
     Args:
-        draw: Hypothesis hands it in.
-        commands: Draws what ``apply`` gets.
-        queries: Draws what ``query`` gets, if anything is to be asked.
-        watches: Draws what ``watch`` gets, if anything is to be watched.
-        faults: Those of ``FAULTS`` that may happen.
-        nodes_max: The largest cluster.
-        clients_max: The most clients.
+        draw: Supplied by Hypothesis.
+        commands: The strategy for the commands passed to ``apply``.
+        queries: The strategy for the queries passed to ``query``, or None for no reads.
+        watches: The strategy for the queries passed to ``watch``, or None for no watches.
+        faults: The fault types to inject, from ``FAULTS``.
+        nodes_max: The maximum cluster size.
+        clients_max: The maximum number of clients.
     """
     nodes = draw(st.integers(1, nodes_max))
     clients = draw(st.integers(1, clients_max))

@@ -1,7 +1,7 @@
-"""What a cluster test raises: a broken promise, or a run that proves nothing.
+"""The exceptions that a cluster test raises: a violated property, or insufficient coverage.
 
-Both are AssertionErrors, so that every test framework counts them as failures of the test and not
-as errors of the harness. Their text is all that is to be shown; the plugin leaves out the rest.
+Both are subclasses of ``AssertionError``, so test frameworks count them as test failures rather
+than errors. The message is the complete report, and the pytest plugin hides the traceback.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from jepsen_like.harness.run import Run
 
 
 class ClusterTestFailed(AssertionError):
-    """Why a cluster test fails."""
+    """The base class of cluster test failures."""
 
 
 class PromiseBroken(ClusterTestFailed):
-    """A promise does not hold; the text tells the shortest story found.
+    """A property was violated. The message describes the shortest failing scenario found.
 
     Attributes:
-        run: That story's run.
+        run: The run of that scenario.
     """
 
     def __init__(self, text: str, run: Run) -> None:
@@ -26,4 +26,4 @@ class PromiseBroken(ClusterTestFailed):
 
 
 class ProvedNothing(ClusterTestFailed):
-    """Nothing broke, but too little happened: whether the promises hold is unknown."""
+    """No property was violated, but coverage was too low for the test to be conclusive."""
