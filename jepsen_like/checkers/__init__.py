@@ -1,1 +1,1 @@
-"""Judges of recorded histories. Pure: a history in, a verdict out."""
+"""History checkers: pure functions that take a recorded history and return a verdict."""

@@ -1,4 +1,4 @@
-"""Models that hold many elements: a list that only grows, a set, a queue."""
+"""Models of collections: an append-only list, a grow-only set and a FIFO queue."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from jepsen_like.checkers.values import key_of
 
 
 class Chain:
-    """A list as its last element and the list before it.
+    """An immutable, interned linked list.
 
-    A list of n elements costs as much as the one before it and a pair. There is only one object for
-    each list that grew from the same empty one, so two lists are equal when they are the same.
+    Each list shares its prefix, so appending takes constant memory. Lists built from the same empty
+    ``Chain`` are interned, so equal lists are the same object.
     """
 
     __slots__ = ("_before", "_longer", "length")
@@ -31,21 +31,21 @@ class Chain:
         self.length: int = 0 if before is None else before.length + 1
 
     def and_then(self, element: Hashable) -> Chain:
-        """Return this list with one more element."""
+        """Return this list with ``element`` appended."""
         longer = self._longer.get(element)
         if longer is None:
             longer = self._longer[element] = Chain(self)
         return longer
 
     def begins(self, other: Chain) -> bool:
-        """Tell whether the other list is this one, or begins with it."""
+        """Return whether this list is a prefix of ``other``, or equal to it."""
         while other.length > self.length and other._before is not None:
             other = other._before
         return other is self
 
 
 class AppendList:
-    """A list that is appended to and read whole; empty at first."""
+    """An append-only list, initially empty. A read returns the whole list."""
 
     name = "append"
     split_by_key = True
@@ -56,7 +56,7 @@ class AppendList:
         self.initial = Chain()
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does."""
+        """Return the action for an operation; see ``Model.action``."""
         if f == "append":
             element = key_of(argument)
             return Action(lambda state: state.and_then(element), Kind.BLIND)
@@ -71,7 +71,7 @@ class AppendList:
 
 
 class GrowingSet:
-    """A set that is added to and read whole, as a list in any order; empty at first."""
+    """A grow-only set, initially empty. A read returns all elements, as a list in any order."""
 
     name = "set"
     initial: frozenset[Hashable] = frozenset()
@@ -80,7 +80,7 @@ class GrowingSet:
     told = frozenset({"read"})
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does. A read that saw an element twice saw no set."""
+        """Return the action for an operation. A read that contains duplicates is impossible."""
         if f == "add":
             added = frozenset({key_of(argument)})
             return Action(lambda state: state | added, Kind.BLIND)
@@ -95,7 +95,7 @@ class GrowingSet:
 
 
 class Queue:
-    """A queue, first in, first out; empty at first."""
+    """A FIFO queue, initially empty."""
 
     name = "queue"
     initial: tuple[Hashable, ...] = ()
@@ -104,7 +104,7 @@ class Queue:
     told = frozenset({"dequeue"})
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does."""
+        """Return the action for an operation; see ``Model.action``."""
         if f == "enqueue":
             if argument is None:
                 raise BadOperation("null cannot be enqueued: it is the answer of an empty queue")

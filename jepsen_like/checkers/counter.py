@@ -8,12 +8,12 @@ from jepsen_like.checkers.models import NEVER, Action, BadOperation, Kind, read_
 
 
 def is_number(value: Any) -> bool:
-    """Tell whether it is a number of JSON."""
+    """Return whether ``value`` is a JSON number. Booleans are not."""
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
 class Counter:
-    """A number that is added to and read; 0 at first."""
+    """A counter with ``add`` and ``read``, initially 0."""
 
     name = "counter"
     initial = 0
@@ -22,10 +22,10 @@ class Counter:
     told = frozenset({"read"})
 
     def __init__(self) -> None:
-        self._falls = False  # whether something negative is added anywhere
+        self._falls = False  # whether any add in the history is negative
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does."""
+        """Return the action for an operation; see ``Model.action``."""
         if f == "add":
             if not is_number(argument):
                 raise BadOperation(f"add takes a number, not {argument!r}")

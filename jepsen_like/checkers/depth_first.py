@@ -1,9 +1,9 @@
-"""Depth-first search with undo and memo.
+"""Depth-first search for a linearization, with backtracking and memoization.
 
-It walks from answer to answer and decides only where one has to be made possible; a choice that
-leads nowhere is undone, and no situation is entered twice (Wing and Gong, "Testing and verifying
-concurrent objects", 1993; the memo is Lowe's, "Testing for linearizability", 2017). It finds an
-order fast where there are many. It may look for very long where there is none.
+The search advances from one response to the next, and branches only when an open operation must be
+linearized to make a response valid (Wing and Gong, "Testing and verifying concurrent objects",
+1993). It never visits the same search state twice (Lowe, "Testing for linearizability", 2017). It
+is fast when many linearizations exist, but can take very long when there is none.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.search_frames import Frame, Frames
 
 QUANTUM = 100
-"""Situations that a search looks into between two looks at the clock."""
+"""The number of search states explored between two checks of the time and memory limits."""
 
 SITUATION_BYTES = 240
-"""What one remembered situation costs: three numbers, a tuple, and a place in a set."""
+"""The estimated size of one memoized search state: three ints, a tuple and a set entry."""
 
 
 class Ending(NamedTuple):
-    """How a search ended.
+    """The result of a search.
 
     Attributes:
-        possible: Whether an order explains the results.
-        answer: If none does: the number of the first answer that none explains.
+        possible: Whether a linearization exists.
+        answer: If none exists, the index of the first response that the search could not get past.
     """
 
     possible: bool
@@ -35,18 +35,18 @@ class Ending(NamedTuple):
 
 
 Search = Generator[None, None, Ending]
-"""Yields after each quantum of work."""
+"""A search in progress, which yields after each quantum of work."""
 
 
 def depth_first(ground: Frames, account: Account) -> Search:  # one loop, kept flat for speed
-    """Search one key."""
+    """Search for a linearization of one key's operations."""
     table, classes = ground.table, ground.operations.classes
     steps, step = table.steps, table.step
     frames, alone, count = ground.frames, ground.alone, len(classes)
     undo: list[tuple[int, int, int]] = []
     seen: set[tuple[int, int, int]] = set()
     answer = state = marks = deepest = work = 0
-    arriving = True  # whether what was invoked before this answer is still to be opened
+    arriving = True  # whether operations invoked before this response are yet to be opened
     while True:
         while answer < count:
             if alone[answer]:
@@ -99,10 +99,10 @@ def depth_first(ground: Frames, account: Account) -> Search:  # one loop, kept f
 
 
 class _Preference:
-    """Guesses which choice is right, the smallest first: it changes how soon, never what is found.
+    """A sort key that ranks promising choices lowest. It affects speed, never the result.
 
-    Best is what makes the next answer possible that needs some state; worst is what does not even
-    settle the answer at hand.
+    The best choice satisfies the next response that depends on the state. The worst choice does not
+    even settle the current response.
     """
 
     def __init__(self, ground: Frames, answer: int, frame: Frame) -> None:

@@ -1,16 +1,17 @@
-"""Answers without a search, where the data type tells its own order. Near linear time.
+"""Near-linear-time linearizability checks for data types whose results reveal the order.
 
-Each function here answers True or False only where that is proven for the case at hand, and None
-where it is not (elements that come twice, sums of different size, ...): then the search decides. A
-naive search over all orders is compared with each of them on thousands of small histories.
+Each ``decide_*`` function returns True or False only if its algorithm is proven for the given
+history. Otherwise (for example, with duplicate elements or unequal increments) it returns None, and
+the general search decides. The tests compare each function with a brute-force search on thousands
+of small histories.
 
-Positions in the history are times. Of two operations the first is *before* the second if it was
-answered before the second was invoked. Every order has to keep to that, and no more.
+Positions in the history serve as times. Operation A *precedes* B if A completed before B was
+invoked. This is the only real-time constraint on a linearization.
 
-What several of them share is ``ranks_agree``: the data type gives each operation a rank, such that
-an order explains the results exactly if it goes up in rank; within a rank any order will do. Such
-an order exists if no operation of higher rank is before one of lower rank: sort by rank, and within
-a rank by time; two operations in the wrong order would be that pair.
+Several checks share ``ranks_agree``. The data type assigns each operation a rank, such that an
+order is valid if and only if ranks never decrease along it. Such an order exists if no operation
+precedes one of lower rank: sort by rank, and by time within a rank. Any real-time violation in that
+order would be exactly such a pair.
 """
 
 from __future__ import annotations
@@ -34,9 +35,9 @@ from jepsen_like.checkers.values import key_of
 
 
 class Span(NamedTuple):
-    """One operation: when it was open, what was asked, what was answered.
+    """An operation with its interval, argument and result.
 
-    ``answered`` is infinite where the outcome is unknown.
+    ``answered`` is infinite if the outcome is unknown.
     """
 
     invoked: int
@@ -45,7 +46,7 @@ class Span(NamedTuple):
 
 
 def may_decide(operations: Operations, table: Table) -> bool:
-    """Tell in short whether a register is worth a closer look; other types always are."""
+    """Quickly rule out register histories that contain a cas or write a value twice."""
     counts = Counter(operations.classes)
     return not any(
         table.signatures[class_].f == "cas" or (count > 1 and table.kinds[class_] is Kind.OVERWRITE)
@@ -54,10 +55,10 @@ def may_decide(operations: Operations, table: Table) -> bool:
 
 
 class Ranked(NamedTuple):
-    """An operation with its place in the only order that explains the results.
+    """An operation with its rank in the order that the results require.
 
-    ``holds`` is false for an operation that may as well come later, because it changes nothing
-    there: it is kept behind what is before it, and keeps nothing back.
+    ``holds`` is False for an operation that changes nothing at this rank and so may also be
+    linearized later. It must follow its predecessors, but does not constrain its successors.
     """
 
     rank: float
@@ -70,7 +71,7 @@ Decide = Callable[[list[Span]], bool | None]
 
 
 def spans_of(operations: Operations, table: Table) -> list[Span]:
-    """Return the operations of one key with what they asked; known ones first."""
+    """Return the operations of one key as spans, those with a known outcome first."""
     signatures = table.signatures
     known = zip(operations.invoked, operations.answered, operations.classes, strict=True)
     spans = [Span(start, end, signatures[class_]) for start, end, class_ in known]
@@ -79,9 +80,9 @@ def spans_of(operations: Operations, table: Table) -> list[Span]:
 
 
 def out_of_rank(ranked: Iterable[Ranked]) -> Ranked | None:
-    """Return an operation that was answered before one of lower rank was invoked, if there is."""
-    latest: float = -1  # the last invoke among lower ranks
-    latest_here: float = -1  # and among these and the rank at hand
+    """Return an operation that completed before one of lower rank was invoked, or None."""
+    latest: float = -1  # the latest invocation among lower ranks
+    latest_here: float = -1  # the same, including the current rank
     rank: float = -inf
     for each in sorted(ranked):
         if each.rank > rank:
@@ -94,15 +95,16 @@ def out_of_rank(ranked: Iterable[Ranked]) -> Ranked | None:
 
 
 def ranks_agree(ranked: Iterable[Ranked]) -> bool:
-    """Tell whether no operation is before one of lower rank."""
+    """Return whether no operation precedes one of lower rank."""
     return out_of_rank(ranked) is None
 
 
 def decide_list(spans: list[Span]) -> bool | None:
-    """Judge a list that is appended to. Undecided if an element was appended twice.
+    """Check an append-only list. Returns None if an element was appended twice.
 
-    All reads must be beginnings of the longest one. That one tells the order of the elements it
-    holds; an append that it lacks comes after every read, or did not happen if nobody knows.
+    Every read must be a prefix of the longest read, which fixes the order of its elements. An
+    append that is missing from it must follow all reads, unless its outcome is unknown, in which
+    case it may not have happened.
     """
     appends: dict[Hashable, Span] = {}
     reads: list[tuple[Span, list[Hashable]]] = []
@@ -132,12 +134,12 @@ def decide_list(spans: list[Span]) -> bool | None:
 
 
 def decide_set(spans: list[Span]) -> bool | None:
-    """Judge a set that is added to. Always decided.
+    """Check a grow-only set. Always returns a result.
 
-    Reads must be subsets of one another, so their sizes are their ranks, and an element's rank is
-    just below the first read that has it. If it was added more than once, the add that was invoked
-    first does it (the earliest is the one that the fewest operations are before); another may come
-    at any time after that read's rank begins, and there it changes nothing.
+    The reads must form a chain of subsets, so the size of a read is its rank. An add ranks just
+    below the first read that contains its element. If an element was added several times, the add
+    that was invoked first takes that rank, because it has the fewest predecessors. The other adds
+    change nothing, and may be linearized at any later point.
     """
     adds: dict[Hashable, list[Span]] = {}
     reads: list[tuple[Span, frozenset[Hashable]]] = []
@@ -149,7 +151,7 @@ def decide_set(spans: list[Span]) -> bool | None:
             return False
         seen = frozenset(map(key_of, span.signature.result))
         if len(seen) < len(span.signature.result):
-            return False  # an element that is there twice
+            return False  # a duplicate element
         reads.append((span, seen))
     reads.sort(key=lambda read: len(read[1]))
     ranked = []
@@ -176,14 +178,13 @@ def decide_set(spans: list[Span]) -> bool | None:
 
 
 def decide_counter(spans: list[Span]) -> bool | None:
-    """Judge a counter to which one and the same positive number is added. Else undecided.
+    """Check a counter whose increments are all the same positive integer; else return None.
 
-    The reads' values are their ranks, and say exactly how many adds lie between two of them. Each
-    add may lie in any gap that real time leaves it, from the first to the last; those gaps are
-    adjacent. Filling the gaps in order, each with those of the open adds whose last gap comes first
-    and unknown outcomes last, fills all of them and places all known adds, if that can be done
-    (jobs of unit length with release times and deadlines). Adds are alike, so among themselves they
-    can always be put in the order of real time.
+    The value of a read is its rank, and fixes the number of adds in each gap between reads. Real
+    time restricts each add to a contiguous range of gaps. This is scheduling of unit-length jobs
+    with release times and deadlines, which earliest-deadline-first solves: fill the gaps in order,
+    preferring the adds whose range ends first, and using adds with an unknown outcome last. The
+    adds are interchangeable, so they can always be ordered by real time among themselves.
     """
     adds = [span for span in spans if span.signature.f == "add"]
     reads = [span for span in spans if span.signature.f == "read"]
@@ -204,7 +205,7 @@ def decide_counter(spans: list[Span]) -> bool | None:
 
 
 def _gaps_can_be_filled(adds: list[Span], counts: list[int], reads: list[Span]) -> bool:
-    """Tell whether the adds can be put between the reads; gap i lies before the i-th count."""
+    """Return whether the adds fit between the reads. Gap i precedes the i-th distinct count."""
     levels = sorted(set(counts))
     level_of = {count: level for level, count in enumerate(levels)}
     first_answer: list[float] = [inf] * len(levels)
@@ -213,12 +214,12 @@ def _gaps_can_be_filled(adds: list[Span], counts: list[int], reads: list[Span]) 
         level = level_of[count]
         first_answer[level] = min(first_answer[level], span.answered)
         last_invoke[level] = max(last_invoke[level], span.invoked)
-    # Both rise with the level: the first answer at this level or above, the last invoke up to it.
+    # Make both monotonic: the first response from this level up, the last invocation up to it.
     first_answer = list(accumulate(reversed(first_answer), min))[::-1]
     last_invoke = list(accumulate(last_invoke, max))
     jobs = []
     for span in adds:
-        begin = bisect_left(first_answer, span.invoked)  # behind each level that was before it
+        begin = bisect_left(first_answer, span.invoked)  # after all levels that precede it
         end = inf if span.answered == inf else bisect_right(last_invoke, span.answered)
         jobs.append((begin, end))
     demands = [level - before for before, level in pairwise([0, *levels])]
@@ -226,7 +227,7 @@ def _gaps_can_be_filled(adds: list[Span], counts: list[int], reads: list[Span]) 
 
 
 def _fill(jobs: list[tuple[int, float]], demands: list[int]) -> bool:
-    """Tell whether jobs, each with its first and last gap, can meet each gap's demand exactly."""
+    """Return whether the jobs, given as (first gap, last gap), can meet each demand exactly."""
     waiting: list[float] = []
     upcoming = 0
     for gap, demand in enumerate(demands):
@@ -243,20 +244,20 @@ def _fill(jobs: list[tuple[int, float]], demands: list[int]) -> bool:
 
 
 def decide_register(spans: list[Span]) -> bool | None:
-    """Judge a register that is read and written. Undecided if a value was written twice, or cas.
+    """Check a read/write register. Returns None if there is a cas or a value is written twice.
 
-    After Gibbons and Korach, "Testing shared memories" (1997), section 4. A write and its reads
-    must lie together in the order. Let f be the first answer among them and s the last invoke. If
-    f < s the register certainly held the value from f to s, and two values cannot be held at once.
-    Otherwise all of them were open from s to f, and can be put anywhere in there; that fails only
-    if some other value was certainly held all that time.
+    This follows Gibbons and Korach, "Testing shared memories" (1997), section 4. A write and the
+    reads of its value must be contiguous in the linearization. Let f be the first response in such
+    a group, and s the last invocation. If f < s, the register must hold the value from f to s, and
+    two such intervals must not overlap. Otherwise the whole group is open from s to f and can be
+    linearized anywhere in between, unless another value must be held for that entire interval.
     """
     writes = [span for span in spans if span.signature.f == "write"]
     reads = [span for span in spans if span.signature.f == "read"]
     groups = {key_of(span.signature.argument): [span] for span in writes}
     if len(groups) < len(writes) or len(writes) + len(reads) < len(spans) or None in groups:
         return None
-    groups[None] = [Span(-1, -1, Signature("write", None, None))]  # its first value
+    groups[None] = [Span(-1, -1, Signature("write", None, None))]  # the initial value
     for span in reads:
         group = groups.get(key_of(span.signature.result))
         if group is None or span.answered < group[0].invoked:
@@ -266,7 +267,7 @@ def decide_register(spans: list[Span]) -> bool | None:
 
 
 def _values_can_be_held(groups: Iterable[list[Span]]) -> bool:
-    """Tell whether a register can hold one value after the other, each for its group."""
+    """Return whether the groups, each a write with its reads, can be ordered one after another."""
     held, free = [], []
     for group in groups:
         first_answer = min(span.answered for span in group)
@@ -287,17 +288,19 @@ def _values_can_be_held(groups: Iterable[list[Span]]) -> bool:
 
 
 def decide_queue(spans: list[Span]) -> bool | None:
-    """Judge a queue. Undecided if a value was enqueued twice.
+    """Check a FIFO queue. Returns None if a value was enqueued twice.
 
-    After Henzinger, Sezgin and Vafeiadis, "Aspect-oriented linearizability proofs" (2013): where
-    each value is enqueued once, there is an order unless a value was dequeued that was not there,
-    or twice; or a was enqueued before b, and b dequeued before a, or a never; or the queue was
-    seen empty although at each moment of that dequeue something was certainly in it.
+    This follows Henzinger, Sezgin and Vafeiadis, "Aspect-oriented linearizability proofs" (2013).
+    If values are unique, a history is linearizable unless one of these occurs:
 
-    A dequeue of unknown outcome may have taken a value that nobody else took. That only helps, the
-    more so the earlier it was invoked. Of two values it helps the one whose enqueue was answered
-    first: the other must be gone no sooner, and has not been in the queue for longer. So the n-th
-    of those dequeues takes the n-th of those values.
+    - A value is dequeued twice, or without having been enqueued.
+    - a is enqueued before b, but b is dequeued before a, or b is dequeued and a never is.
+    - A dequeue finds the queue empty, although it must have been non-empty throughout that dequeue.
+
+    A dequeue with an unknown outcome may have removed a value that no other dequeue returned.
+    Assuming so can only help, and helps more the earlier the dequeue was invoked. The value whose
+    enqueue completed first benefits most, because it has been in the queue longest and must leave
+    first. The n-th such dequeue is therefore matched with the n-th such value.
     """
     puts = [span for span in spans if span.signature.f == "enqueue"]
     put = {key_of(span.signature.argument): span for span in puts}
@@ -313,22 +316,22 @@ def decide_queue(spans: list[Span]) -> bool | None:
         elif span.signature.result is None:
             nothing.append(span)
         elif taken.setdefault(key_of(span.signature.result), span) is not span:
-            return False  # put once, taken twice
+            return False  # enqueued once, dequeued twice
     for value, span in taken.items():
         if value not in put or span.answered < put[value].invoked:
             return False
     stayed = [value for value, span in put.items() if span.answered < inf and value not in taken]
     stayed.sort(key=lambda value: put[value].answered)
-    taken.update(zip(stayed, spare, strict=False))  # spans of unknown outcome are in order
+    taken.update(zip(stayed, spare, strict=False))  # spare is in invocation order
     put = {value: span for value, span in put.items() if span.answered < inf or value in taken}
     return _first_in_first_out(put, taken) and _was_empty(put, taken, nothing)
 
 
 def _first_in_first_out(put: dict[Hashable, Span], taken: dict[Hashable, Span]) -> bool:
-    """Tell whether nothing was taken before what was put before it."""
+    """Return whether values were dequeued in an order consistent with their enqueues."""
     by_invoke = sorted(put, key=lambda value: put[value].invoked)
     starts = [put[value].invoked for value in by_invoke]
-    # From each position on: the first answer of a dequeue of those values.
+    # Suffix minima of the dequeue completion times.
     answers = [taken[value].answered if value in taken else inf for value in by_invoke]
     answers = [*list(accumulate(reversed(answers), min))[::-1], inf]
     for value, span in put.items():
@@ -339,7 +342,7 @@ def _first_in_first_out(put: dict[Hashable, Span], taken: dict[Hashable, Span]) 
 
 
 def _was_empty(put: dict[Hashable, Span], taken: dict[Hashable, Span], nothing: list[Span]) -> bool:
-    """Tell whether no dequeue that saw nothing was covered by values certainly in the queue."""
+    """Return whether the queue could have been empty during each dequeue that returned null."""
     covered: list[list[float]] = []
     certain = (
         (span.answered, taken[value].invoked if value in taken else inf)
@@ -366,4 +369,4 @@ DECIDERS: Mapping[type, Decide] = {
     CounterModel: decide_counter,
     Queue: decide_queue,
 }
-"""By the exact type of the model: of another type nothing is known."""
+"""The fast path for each model, by exact type: a subclass may have different semantics."""

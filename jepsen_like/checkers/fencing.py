@@ -1,8 +1,8 @@
-"""Does a fencing token fence? Whoever took a lock later shuts out all who had it before.
+"""A checker for fencing tokens: a new lock holder must shut out all earlier holders.
 
-A lock's token is the revision of the store at which it was taken. What a holder writes on condition
-that the lock is still its own may go through only until somebody else has taken it, however long
-the holder slept and whatever it believes.
+A lock's fencing token is the store revision at which it was acquired. A write that is conditional
+on the token must not succeed once another client has acquired the lock, even if the writer was
+paused and still believes that it holds the lock.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from jepsen_like.history import Entry, answers
 
 @dataclass(slots=True)
 class Fence:
-    """What the holders of one lock were told, in any order.
+    """The acknowledged acquisitions and writes of one lock, which may be added in any order.
 
     Attributes:
-        taken: The revisions at which it is known to have been taken, in order.
-        written: What went through: the revision that a write made, and its writer's token.
+        taken: The sorted revisions at which the lock is known to have been acquired.
+        written: (revision, writer's token) for each successful write.
     """
 
     taken: list[int] = field(default_factory=list)
     written: list[tuple[int, int]] = field(default_factory=list)
 
     def takes(self, token: int) -> None:
-        """Somebody was told that the lock is his, with this token."""
+        """Record that the lock was acquired with this token."""
         insort(self.taken, token)
 
     def writes(self, revision: int, token: int) -> None:
-        """Somebody was told that his write made this revision."""
+        """Record that a write with ``token`` succeeded at ``revision``."""
         self.written.append((revision, token))
 
     def trouble(self) -> str:
-        """Return what is wrong, or nothing."""
+        """Describe a violation, or return "" if there is none."""
         for before, token in zip(self.taken, self.taken[1:], strict=False):
             if before == token:
                 return f"two holders were given the token {token}"
@@ -51,7 +51,7 @@ class Fence:
 
 
 def check_fencing(history: Sequence[Entry]) -> Judgement:
-    """Judge a history of the workload ``locks``; its words are told there."""
+    """Check a history of the ``locks`` workload; see ``workload.locks`` for its operations."""
     fence = Fence()
     for _, began, entry in answers(history, "take", "write"):
         if entry.value.get("done"):

@@ -1,6 +1,6 @@
-"""Does a lease last as long as its holder believes, and do all see the same one elected?
+"""Checkers for lease expiry and leader election.
 
-Judges histories of the workloads ``leases`` and ``elections``; see ``workload.locks``.
+They check histories of the ``leases`` and ``elections`` workloads; see ``workload.locks``.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from jepsen_like.checkers.watches import Judgement
 from jepsen_like.history import Entry, answers
 
 BELIEVED = 0.9
-"""A holder counts on this share of its lease, from when it asked for it or renewed it."""
+"""The fraction of a lease's TTL that its holder relies on, from the grant or renewal request."""
 
 
 def check_leases(history: Sequence[Entry]) -> Judgement:
-    """Judge that no lease runs out while it is believed in, and none comes back once it is over."""
+    """Check that no lease expires early, and that no expired lease is renewed."""
     given_up = {e.value["lease"]: e.time for e in reversed(history) if _gives_up(e)}
     believed_ns: dict[int, float] = {}
     renewed: dict[int, int] = {}
@@ -45,7 +45,7 @@ def _gives_up(entry: Entry) -> bool:
 
 
 def check_elections(history: Sequence[Entry]) -> Judgement:
-    """Judge that a term has one leader, and nobody is told of it once a later one is known."""
+    """Check that each term has one leader, and that observed terms never go backward."""
     leaders: dict[int, str] = {}
     known, looks = Rising(), 0
     for position, began, ended in answers(history, "take", "leader"):

@@ -1,12 +1,14 @@
-"""Judges whether a history is linearizable: whether one order explains every answer.
+"""The linearizability checker.
 
-The order has to keep to real time: what was answered before something else was invoked comes before
-it (Herlihy and Wing, 1990). It is enough to look at each key alone. The answer is "yes" or "no"
-only if that was shown; where time or memory do not suffice it is "unknown", and says which.
+A history is linearizable if some sequential order of its operations produces every result and
+respects real time: an operation that completed before another was invoked must come first (Herlihy
+and Wing, 1990). Each key can be checked independently. The verdict is "yes" or "no" only if it was
+proven. If the time or memory limit is reached, the verdict is "unknown" and the reason names the
+limit.
 
-Where the data type tells its own order, ``direct`` decides. Elsewhere the keys take turns to be
-searched, with turns that grow: one hard key cannot keep the others from being refuted. The first
-"no" ends it.
+``fast_paths`` decides the keys that it can. The remaining keys are searched round-robin with
+growing time slices, so that one hard key cannot hide a violation in another. The check stops at the
+first violation.
 """
 
 from __future__ import annotations
@@ -42,21 +44,22 @@ MODELS: Mapping[str, Callable[[], Model]] = {
     "queue": Queue,
     "mutex": Mutex,
 }
-"""By name. A model may remember what it was asked, so each check makes its own."""
+"""Model factories by name. A model may keep state, so each check creates a new one."""
 
 LOCATE_QUANTA = 200
 LOCATE_BYTES = 50_000_000
-"""What may be spent on where a refutation lies that took no search, for each step of halving."""
+"""The search limits for each bisection step when locating a violation found by a fast path."""
 
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """What a check may cost.
+    """The resource limits of a check.
 
     Attributes:
-        seconds: Of searching. Reading the history is not counted, and takes time in proportion.
-        memory_bytes: For what the searches remember, by careful guess; the history and the
-            interpreter come on top.
+        seconds: The time limit of the search. It excludes reading the history, which takes linear
+            time.
+        memory_bytes: The limit on the search's estimated memory use. It excludes the history and
+            the interpreter.
     """
 
     seconds: float = 60.0
@@ -65,18 +68,19 @@ class Budget:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What was found.
+    """The result of a check. It is truthy if the verdict is "yes".
 
     Attributes:
-        verdict: Whether one order explains every answer.
-        model: The model's name.
-        operations: How many were begun, by clients.
-        unknown_outcome: How many of them ended ``info`` or never.
-        keys: How many objects there were.
-        seconds: How long it took.
-        reason: Why, in one sentence.
-        key: Of "no": the key. (None also where there is one object.)
-        entry: Of "no": the position in the history of the first answer that no order explains.
+        verdict: Whether the history is linearizable.
+        model: The name of the model.
+        operations: The number of operations that clients invoked.
+        unknown_outcome: The number of operations that ended with ``info`` or never completed.
+        keys: The number of keys.
+        seconds: The duration of the check.
+        reason: A one-sentence explanation of the verdict.
+        key: If the verdict is "no", the offending key. None if the model has a single object.
+        entry: If the verdict is "no", the history position of the first response that cannot be
+            linearized.
     """
 
     verdict: Verdict
@@ -103,20 +107,19 @@ class _Finding:
 
 
 def check(history: Sequence[Entry], model: Model | str, budget: Budget | None = None) -> Result:
-    """Judge a history.
+    """Check a history for linearizability.
 
     Args:
-        history: Entries in the order of real time; those of the nemesis are skipped.
-        model: A name of ``MODELS``, or a model made for this check.
-        budget: What it may cost at most.
+        history: The entries, in real-time order. Nemesis entries are skipped.
+        model: A key of ``MODELS``, or a new model instance.
+        budget: The time and memory limits.
 
     Returns:
-        The verdict with its reason. A history in which nothing was answered shows nothing, and is
-        "unknown".
+        The verdict and its reason. A history with no successful operation is "unknown".
 
     Raises:
-        HistoryError: If no run can have recorded it, or the model lacks an operation of it.
-        LookupError: If no model has that name.
+        HistoryError: If the history is malformed, or has an operation that the model lacks.
+        LookupError: If there is no model with that name.
     """
     began = perf_counter()
     if isinstance(model, str):
@@ -142,7 +145,7 @@ def check(history: Sequence[Entry], model: Model | str, budget: Budget | None = 
 
 @contextmanager
 def _without_collector() -> Iterator[None]:
-    """Keep Python from looking for cycles: a check makes none, and there is much to look at."""
+    """Disable the cyclic garbage collector: a check creates many objects and no cycles."""
     was_on = gc.isenabled()
     gc.disable()
     try:
@@ -182,10 +185,11 @@ def _refuted(history: Sequence[Entry], key: str | None, entry: int) -> _Finding:
 def _first_impossible(
     operations: Operations, table: Table, decide: Decide, patience: Patience
 ) -> int:
-    """Return the first answer with which the history is refuted; without it, it is not.
+    """Return the index of the first response that makes the history non-linearizable.
 
-    A beginning of a linearizable history is linearizable: what has no answer yet is of unknown
-    outcome then. So halving finds it. A beginning may be undecided where the whole is not.
+    Every prefix of a linearizable history is linearizable, if operations still pending are given an
+    unknown outcome, so bisection works. The fast path may be unable to decide a prefix, in which
+    case a limited search is used.
     """
     possible, impossible = 0, len(operations.answered)
     while impossible - possible > 1:
@@ -203,7 +207,7 @@ def _first_impossible(
 
 
 def _take_turns(history: Sequence[Entry], contests: list[Contest], patience: Patience) -> _Finding:
-    """Let the keys search in turns until one is refuted, all are explained, or patience ends."""
+    """Search the keys round-robin until one fails, all pass, or a limit is reached."""
     waiting = deque(contests)
     while waiting:
         contest = waiting.popleft()

@@ -1,10 +1,10 @@
-"""How much memory a check takes, and how much it may."""
+"""Memory accounting for the linearizability search."""
 
 from __future__ import annotations
 
 
 class Meter:
-    """Counts bytes by careful guesses: too many rather than too few."""
+    """Tracks memory use against a limit. Sizes are conservative estimates."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -12,26 +12,26 @@ class Meter:
 
     @property
     def full(self) -> bool:
-        """Whether as much was taken as there may be."""
+        """Whether the limit has been reached."""
         return self._taken >= self._limit
 
     def add(self, size: int) -> None:
-        """Take some, or give some back if negative."""
+        """Add ``size`` bytes, or release them if ``size`` is negative."""
         self._taken += size
 
 
 class Account:
-    """What one part of a check took, so that all of it can be given back at once."""
+    """Tracks the share of one search in a ``Meter``, so that it can be released all at once."""
 
     def __init__(self, meter: Meter) -> None:
         self._meter = meter
         self._taken = 0
 
     def add(self, size: int) -> None:
-        """Take some, or give some back if negative."""
+        """Add ``size`` bytes, or release them if ``size`` is negative."""
         self._taken += size
         self._meter.add(size)
 
     def close(self) -> None:
-        """Give everything back."""
+        """Release all bytes of this account."""
         self.add(-self._taken)

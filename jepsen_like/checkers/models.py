@@ -1,11 +1,11 @@
-"""What a model is: an initial state, and what each operation does to a state.
+"""The model interface: a sequential specification with an initial state and operations.
 
-A model is sequential and knows nothing of time or clients. Its states are hashable and immutable;
-equal states are equal values, or the search visits them twice. An operation becomes an ``Action``
-once, however often it was asked; the search only ever runs actions.
+A model has no notion of time or clients. Its states must be hashable and immutable, and equivalent
+states should compare equal, or the search visits them twice. Each distinct operation is converted
+to an ``Action`` once, and the search runs only actions.
 
-A result of a wrong type is an answer that no order explains, so it is an action that is never
-possible. An argument of a wrong type is the recorder's fault: ``BadOperation``.
+A result of the wrong type is a bug in the system under test, so it becomes an action that is never
+possible. An argument of the wrong type is a bug in the recorder, and raises ``BadOperation``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from paxos.core.errors import PaxosError
 
 
 class BadOperation(PaxosError):
-    """The history asks for what the model does not have, or with an argument it cannot take."""
+    """The history contains an operation or argument that the model does not support."""
 
 
 class Impossible:
@@ -28,36 +28,36 @@ class Impossible:
 
 
 IMPOSSIBLE: Final = Impossible()
-"""What an action returns where the recorded result could not have been given."""
+"""Returned by an action if the recorded result is not possible in the given state."""
 
 Step = Callable[[Any], Any]
-"""From a state to the next one, or to ``IMPOSSIBLE``. It must not change the state it is given."""
+"""Maps a state to the next state, or to ``IMPOSSIBLE``. It must not modify its argument."""
 
 
 class Kind(Enum):
-    """What the search may take for granted about an action.
+    """A guarantee about an action that the search uses for pruning.
 
-    Each is a promise about *every* state; ``CONDITIONAL`` promises nothing and is always right.
+    The guarantee must hold in *every* state. ``CONDITIONAL`` guarantees nothing and is always safe.
     """
 
     CONDITIONAL = "conditional"
-    """May be impossible in some states, or lead to a state that depends on the one before."""
+    """May be impossible in some states, and the next state may depend on the current one."""
     READ = "read"
-    """Leaves the state as it is, wherever it is possible."""
+    """Never changes the state, but may be impossible in some states."""
     BLIND = "blind"
     """Possible in every state."""
     OVERWRITE = "overwrite"
-    """Possible in every state, and leads to the same state from each."""
+    """Possible in every state, and always leads to the same state."""
 
 
 class Action(NamedTuple):
-    """One operation with its result, as the search sees it.
+    """An operation and its result, as a state transition.
 
     Attributes:
-        step: What it does.
-        kind: What holds in every state.
-        within: Of a read: whether a state may still become the one it saw, by actions that are no
-            overwrite. None where one cannot tell: then any state may.
+        step: The transition function.
+        kind: The guarantee that holds in every state.
+        within: For a read, a predicate that returns whether a state can still reach the observed
+            state without an overwrite. None means that any state might.
     """
 
     step: Step
@@ -66,65 +66,65 @@ class Action(NamedTuple):
 
 
 class Model(Protocol):
-    """What the search asks of a model.
+    """The interface that the linearizability checker requires of a model.
 
     Attributes:
-        name: What the command line calls it.
-        initial: The first state.
-        split_by_key: Whether each key is an object of its own. Only then may a history be checked
-            key by key.
-        functions: The operations it has.
-        told: Those of them whose result says something. Of the others no result is looked at: a
-            write that was answered is a write, whatever the answer.
+        name: The name of the model on the command line.
+        initial: The initial state.
+        split_by_key: Whether keys are independent objects, and so can be checked separately.
+        functions: The names of the supported operations.
+        told: The operations whose result is checked. The results of other operations, such as
+            writes, are ignored.
     """
 
     @property
     def name(self) -> str:
-        """What the command line calls it."""
+        """The name of the model on the command line."""
 
     @property
     def initial(self) -> Hashable:
-        """The first state."""
+        """The initial state."""
 
     @property
     def split_by_key(self) -> bool:
-        """Whether each key is an object of its own."""
+        """Whether keys are independent objects."""
 
     @property
     def functions(self) -> frozenset[str]:
-        """The operations it has."""
+        """The names of the supported operations."""
 
     @property
     def told(self) -> frozenset[str]:
-        """Those whose result says something."""
+        """The operations whose result is checked."""
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does.
+        """Return the state transition for an operation.
 
         Args:
-            f: One of ``functions``.
-            argument: The value on ``invoke``.
-            result: The value on ``ok``; None if the outcome is unknown or ``f`` not in ``told``.
-            known: Whether there is a result. Otherwise the action is what happens if it happens,
-                whatever was answered.
+            f: The operation name, one of ``functions``.
+            argument: The value of the ``invoke`` entry.
+            result: The value of the ``ok`` entry. None if the outcome is unknown or ``f`` is not in
+                ``told``.
+            known: Whether the outcome is known. If not, the action must describe the operation's
+                effect for any possible result.
 
         Returns:
-            The action, or None if its outcome is unknown and it could change nothing.
+            The action, or None if the outcome is unknown and the operation cannot change the state.
 
         Raises:
-            BadOperation: If the model cannot take the argument.
+            BadOperation: If the argument is invalid for this model.
         """
 
 
 NEVER = Action(lambda _: IMPOSSIBLE)
-"""Impossible in every state."""
+"""An action that is impossible in every state."""
 
 
 def read_of(value: Hashable) -> Action:
-    """Return a read that saw exactly the state ``value``."""
+    """Return a read that observed exactly the state ``value``."""
     return Action(lambda state: state if state == value else IMPOSSIBLE, Kind.READ)
 
 
 def overwrite_by(value: Hashable) -> Action:
-    """Return a write of the whole state."""
+    """Return a write that replaces the whole state with ``value``."""
     return Action(lambda _: value, Kind.OVERWRITE)

@@ -1,8 +1,8 @@
 """The model of a lock with fencing tokens.
 
-Every acquire is granted with a token greater than all before it, and a release names the token that
-it gives back. A holder that never learned its token cannot name it; but the token may be given back
-by one who learned it otherwise, and this model lets it: no order is refused that a lock allows.
+Each acquire returns a token greater than all earlier ones, and a release must present the holder's
+token. If an acquire has an unknown outcome, its token is unknown too. The model then accepts a
+release with any token that the acquire could have returned, so it never rejects a valid history.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from jepsen_like.checkers.models import IMPOSSIBLE, NEVER, Action, BadOperation
 
 
 class Lock(NamedTuple):
-    """What a lock knows.
+    """The state of a lock.
 
     Attributes:
-        held: Whether somebody has it.
-        token: The holder's token; None while nobody has it, or nobody knows which it is.
-        floor: Every later token is greater. None before the first.
+        held: Whether the lock is held.
+        token: The holder's token, or None if the lock is free or the token is unknown.
+        floor: All future tokens are greater than this. None until a token has been observed.
     """
 
     held: bool = False
@@ -27,7 +27,7 @@ class Lock(NamedTuple):
 
 
 class Mutex:
-    """A lock; free at first."""
+    """A lock with fencing tokens, initially free."""
 
     name = "mutex"
     initial = Lock()
@@ -36,7 +36,7 @@ class Mutex:
     told = frozenset({"acquire"})
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does."""
+        """Return the action for an operation; see ``Model.action``."""
         if f == "acquire":
             return _acquire(result) if known else Action(_acquire_unseen)
         if not _is_token(argument):
@@ -61,7 +61,7 @@ def _acquire(token: Any) -> Action:
 
 
 def _acquire_unseen(lock: Lock) -> Any:
-    """Take it with a token that nobody saw: a whole number above the floor."""
+    """Acquire the lock with an unknown token, which must be an integer above the floor."""
     if lock.held:
         return IMPOSSIBLE
     return Lock(True, None, None if lock.floor is None else lock.floor + 1)

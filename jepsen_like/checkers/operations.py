@@ -1,8 +1,9 @@
-"""From entries to operations: what was asked, between when and when, and what is known of it.
+"""Pairing of history entries into operations, grouped by key, for the linearizability search.
 
-An ``ok`` took effect between its invoke and its answer. A ``fail`` did not happen, and is dropped:
-a read that timed out, a compare-and-set that was answered "no", a refusal. An ``info``, and an
-invoke that was never answered, stays open to the end: it may have happened at any time since.
+An ``ok`` operation took effect between its invocation and its response. A ``fail`` operation had no
+effect and is dropped; examples are a read that timed out, a failed compare-and-set and a refused
+request. An ``info`` operation, or one that never completed, stays open until the end of the
+history, because it may take effect at any time after its invocation.
 """
 
 from __future__ import annotations
@@ -15,18 +16,18 @@ from jepsen_like.checkers.transition_cache import Table
 from jepsen_like.history import NEMESIS, Entry, HistoryError
 
 Opened = tuple[int, str, str | None, Any]
-"""Position of the invoke, function, key, argument."""
+"""A pending invocation: history position, operation name, key and argument."""
 
 
 class Operations(NamedTuple):
-    """The operations of one key; known ones in the order of their answers.
+    """The operations of one key. The first three lists are parallel, in completion order.
 
     Attributes:
-        invoked: By known operation: position in the history of its invoke.
-        answered: By known operation: position in the history of its answer; it rises.
-        classes: By known operation: its number in the table.
-        unknown: Of each operation of unknown outcome: position of its invoke, and number in the
-            table; in the order of their invokes.
+        invoked: The history position of each completed operation's invocation.
+        answered: The history position of each completed operation's response.
+        classes: The class of each completed operation; see ``Table.class_of``.
+        unknown: (invocation position, class) for each operation with an unknown outcome, in
+            invocation order.
     """
 
     invoked: list[int]
@@ -36,15 +37,15 @@ class Operations(NamedTuple):
 
 
 class Recorded:
-    """The operations of a history, by key.
+    """The operations of a history, grouped by key.
 
     Attributes:
         history: The entries.
-        keys: The operations of each key, in the order in which the keys come up, also of those
-            where nothing happened; a history whose model is one object has the single key None.
-        operations: How many were begun, by clients.
-        answered: How many were answered ``ok``.
-        unknown_outcome: How many ended ``info`` or never.
+        keys: The operations of each key, including keys on which every operation failed. If the
+            model has a single object, the only key is None.
+        operations: The number of operations that clients invoked.
+        answered: The number of operations that ended with ``ok``.
+        unknown_outcome: The number of operations that ended with ``info`` or never completed.
     """
 
     def __init__(self, history: Sequence[Entry], model: Model, table: Table) -> None:
@@ -58,7 +59,7 @@ class Recorded:
         self._pair()
 
     def _pair(self) -> None:
-        """Put each answer to its invoke. This loop sees every entry: it is kept lean."""
+        """Match each completion with its invocation. This is a hot loop, so it is kept flat."""
         opened: dict[int | str, Opened] = {}
         unknown: list[Opened] = []
         functions, class_of, keys = self._model.functions, self._table.class_of, self.keys
@@ -116,7 +117,7 @@ class Recorded:
 
 
 def beginning(operations: Operations, answers: int, table: Table) -> Operations:
-    """Return the history up to its first answers; what has none by then is of unknown outcome."""
+    """Return the prefix with ``answers`` responses. Pending operations get an unknown outcome."""
     end = operations.answered[answers - 1] if answers else -1
     unknown = [each for each in operations.unknown if each[0] < end]
     for number in range(answers, len(operations.answered)):
@@ -134,10 +135,10 @@ def beginning(operations: Operations, answers: int, table: Table) -> Operations:
 
 
 def is_exact(operations: Operations, table: Table) -> bool:
-    """Tell whether a search that went past an answer has looked at nothing that came later.
+    """Return whether a failed search stops exactly at the first invalid response.
 
-    It looks ahead where reads bound the states, and where something open has a result that says
-    what it did.
+    The search can stop earlier if it looks ahead, either by pruning on later reads or by using the
+    result of a state-changing operation that is still open.
     """
     return not any(
         table.bounds(class_)

@@ -1,15 +1,15 @@
-"""Looks ahead: tells early that a state can never become what a later read saw.
+"""Lookahead pruning: discards states that can never lead to what a later read observed.
 
-A read of some types bounds what came before it: while nothing overwrites the state, a list that is
-read later must begin with what it holds now, and a sum that only grows cannot exceed it. So of the
-reads that still are to be served, the one that is answered first is looked at. A state that is not
-within it is hopeless, unless an overwrite may yet come before that answer that leads to such a
-state. Whether that overwrite was already taken is not looked at: hope is kept rather than given up.
+Some reads constrain earlier states. Unless the state is overwritten, a list must be a prefix of any
+later read, and a counter that only grows cannot exceed one. The search looks at the next read to
+complete that is not yet linearized. A state that cannot reach that read's value is pruned, unless a
+suitable overwrite could come before the read completes. The check ignores whether that overwrite
+was already used, so it errs on the side of keeping a state.
 
-A state that only an overwrite can save is *unseen*, if no other read that was invoked before that
-answer could see it, or what grows from it, before the overwrite. Then it does not matter which
-state it is, as long as everything that is not a read is possible in every state; so all such states
-are taken for one. So are all states behind the last read.
+A state that needs such an overwrite is *unseen* if no other read, invoked before that response,
+could observe it or one of its successors first. If all operations other than reads are possible in
+every state, unseen states are equivalent, so they are merged into one. So are all states after the
+last read.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from jepsen_like.checkers.transition_cache import NOWHERE, UNSEEN, Table
 
 
 class Bounds:
-    """The look ahead of one key."""
+    """The lookahead data of one key."""
 
     def __init__(self, operations: Operations, table: Table) -> None:
         self._operations = operations
         self._table = table
         classes = set(operations.classes)
         self.exist = any(table.bounds(class_) for class_ in classes)
-        """Whether any read bounds anything."""
+        """Whether any read of this key constrains earlier states."""
         every = classes.union(class_ for _, class_ in operations.unknown)
         self._may_be_unseen = all(
             table.bounds(class_) if table.reads[class_] else table.blind[class_] for class_ in every
@@ -41,18 +41,18 @@ class Bounds:
     def _prepare(self) -> None:
         invoked, answered, classes, unknown = self._operations
         table, count = self._table, len(answered)
-        self._next = [count] * (count + 1)  # by answer: the next read that bounds states
+        self._next = [count] * (count + 1)  # by response: the next constraining read
         for number in range(count - 1, -1, -1):
             bounds = table.bounds(classes[number])
             self._next[number] = number if bounds else self._next[number + 1]
         kinds = table.kinds
         self._overwrites = [n for n in range(count) if kinds[classes[n]] is Kind.OVERWRITE]
-        # In the order of their invokes, last first: position, answer (or count), class.
+        # Overwrites, last invoked first: (invocation position, response index or count, class).
         coming = [(invoked[n], n, classes[n]) for n in self._overwrites]
         coming += [(at, count, cls) for at, cls in unknown if kinds[cls] is Kind.OVERWRITE]
         coming.sort(reverse=True)
-        self._open: dict[int, set[int]] = {}  # by read: classes of overwrites open at its answer
-        self._beside: dict[int, list[int]] = {}  # by read: the other reads open at its answer
+        self._open: dict[int, set[int]] = {}  # by read: overwrite classes open at its response
+        self._beside: dict[int, list[int]] = {}  # by read: other reads open at its response
         reads = [n for n in range(count) if table.bounds(classes[n])]
         reads.sort(key=invoked.__getitem__, reverse=True)
         opened: list[tuple[int, int]] = []
@@ -67,15 +67,15 @@ class Bounds:
             if table.bounds(classes[number]):
                 self._open[number] = {class_ for _, class_ in opened}
                 self._beside[number] = opened_reads
-        self._hope: dict[int, tuple[int, int]] = {}  # by read: last helping answer, looked down to
+        self._hope: dict[int, tuple[int, int]] = {}  # by read: (last useful overwrite, scanned to)
 
     def prospect(self, answer: int, state: int, is_due: Callable[[int], bool]) -> int:
-        """Return what a state is good for at an answer: itself, ``UNSEEN``, or ``NOWHERE``.
+        """Return the state to continue with: ``state``, ``UNSEEN``, or ``NOWHERE`` if pruned.
 
         Args:
-            answer: The answer at hand.
-            state: The state there.
-            is_due: Tells of a read whether it still is to be served.
+            answer: The index of the current response.
+            state: The current state.
+            is_due: Returns whether a read has yet to be linearized.
         """
         count = len(self._operations.answered)
         read = self._next[answer]
@@ -96,7 +96,7 @@ class Bounds:
         return UNSEEN
 
     def _last_help(self, read: int, answer: int) -> int:
-        """Return the last answer, from this one on, of an overwrite that helps the read."""
+        """Return the index of the last overwrite, from ``answer`` on, that suits ``read``."""
         found, looked = self._hope.get(read, (-1, read))
         if read not in self._hope and any(map(self._helper(read), self._open[read])):
             found = len(self._operations.answered)

@@ -1,4 +1,4 @@
-"""Registers: one value that is read, written, and exchanged if it is the expected one."""
+"""Models of registers: a single value with read, write and compare-and-set, or append."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from jepsen_like.checkers.values import key_of
 
 
 class CasRegister:
-    """A register with compare-and-set, null at first."""
+    """A register with compare-and-set, initially null."""
 
     name = "cas-register"
     initial = None
@@ -26,7 +26,7 @@ class CasRegister:
     told = frozenset({"read"})
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does."""
+        """Return the action for an operation; see ``Model.action``."""
         if f == "read":
             return read_of(key_of(result)) if known else None
         if f == "write":
@@ -35,20 +35,20 @@ class CasRegister:
 
 
 class KeyValue(CasRegister):
-    """A register with compare-and-set under each key; an absent one is null."""
+    """A key-value store: one compare-and-set register per key. An absent key reads as null."""
 
     name = "kv"
     functions = frozenset({"read", "write", "cas", "delete"})
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does."""
+        """Return the action for an operation; see ``Model.action``."""
         if f == "delete":
             return overwrite_by(None)
         return super().action(f, argument, result, known)
 
 
 def exchange(argument: Any) -> Action:
-    """Return a compare-and-set that was done; one that was answered "no" did not happen."""
+    """Return the action of a successful compare-and-set. Failed ones are dropped earlier."""
     if not isinstance(argument, list | tuple) or len(argument) != 2:
         raise BadOperation(f"cas takes [old, new], not {argument!r}")
     old, new = map(key_of, argument)
@@ -56,7 +56,7 @@ def exchange(argument: Any) -> Action:
 
 
 class TextRegister:
-    """A text that is replaced or grows at the end, empty at first."""
+    """A string with ``get``, ``put`` and ``append``, initially empty."""
 
     name = "kv-append"
     initial = ""
@@ -65,7 +65,7 @@ class TextRegister:
     told = frozenset({"get"})
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does."""
+        """Return the action for an operation; see ``Model.action``."""
         if f == "get":
             if not known:
                 return None

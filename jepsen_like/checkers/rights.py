@@ -1,9 +1,9 @@
-"""Did anybody do what the log at that slot did not allow, or was refused what it allowed?
+"""An ACL checker: each request must be allowed if and only if the grants at its slot permit it.
 
-The rights are worked out anew, from what administrators were told of each grant and revocation, by
-the plainest rule that there is: a path lies below another if its segments begin with the other's.
-What nobody knows the outcome of may have happened in any slot, or in none, and so may what stands
-in the very slot of a deed.
+The checker recomputes permissions independently, from the acknowledged grants and revocations. A
+grant on a path covers every path that starts with the same segments. A change with an unknown
+outcome may have taken effect in any slot, or never. A change in the same slot as a request may have
+come before or after it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ ADMINISTER = "administer"
 
 
 class Right(NamedTuple):
-    """What may be granted: to whom, what, and below which path."""
+    """A permission: a principal, an action and a path prefix."""
 
     who: str
     right: str
@@ -25,7 +25,7 @@ class Right(NamedTuple):
 
 
 class Deed(NamedTuple):
-    """What somebody did, or was refused, and the slot that it was judged at."""
+    """A request: its slot, the permission that it needs, and whether it was allowed."""
 
     slot: int
     right: Right
@@ -34,12 +34,13 @@ class Deed(NamedTuple):
 
 @dataclass(slots=True)
 class Charter:
-    """The grants and the deeds of one run.
+    """The ACL changes and the requests of one run.
 
     Attributes:
-        changes: Grants (true) and revocations (false) that are known to have been made, by slot.
-        doubtful: Those of which nobody knows.
-        deeds: What was done or refused.
+        changes: The acknowledged changes, as (slot, True for a grant or False for a revocation,
+            permission).
+        doubtful: The changes with an unknown outcome.
+        deeds: The requests that were allowed or denied.
     """
 
     changes: list[tuple[int, bool, Right]] = field(default_factory=list)
@@ -47,7 +48,7 @@ class Charter:
     deeds: list[Deed] = field(default_factory=list)
 
     def trouble(self) -> str:
-        """Return what is wrong, or nothing."""
+        """Describe a violation, or return "" if there is none."""
         given: dict[str, list[_Given]] = {}
         rights = [*(right for _, _, right in self.changes), *(right for _, right in self.doubtful)]
         for one in dict.fromkeys(rights):
@@ -75,29 +76,29 @@ class Charter:
 
 
 class _Given(NamedTuple):
-    """One right, and what became of it: by slot, whether it was granted or revoked."""
+    """The grants (True) and revocations (False) of one permission, by slot."""
 
     right: Right
     known: list[tuple[int, bool]]
     doubts: set[bool]
 
     def may_stand(self, slot: int) -> bool:
-        """Whether it may have stood at some place of a slot."""
+        """Return whether the permission may have been in effect at some point in the slot."""
         return True in self.doubts or True in self._verbs(slot)
 
     def must_stand(self, slot: int) -> bool:
-        """Whether it must have stood all over a slot."""
+        """Return whether the permission was certainly in effect throughout the slot."""
         return False not in self.doubts and False not in self._verbs(slot)
 
     def _verbs(self, slot: int) -> set[bool]:
-        """Return what was last done before a slot, or in it. Of one slot the order is not told."""
+        """Return the last changes before the slot and those in it, whose order is unknown."""
         before = bisect_left(self.known, (slot, False))
         last = self.known[before - 1][0] if before else 0
         return {verb for at, verb in [(0, False), *self.known] if last <= at <= slot}
 
 
 def covers(granted: Right, needed: Right) -> bool:
-    """Whether one right includes the other."""
+    """Return whether the granted permission includes the needed one."""
     if granted.who != needed.who:
         return False
     if granted.right == ADMINISTER:

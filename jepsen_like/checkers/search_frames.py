@@ -1,40 +1,41 @@
-"""What is open at each answer of one key, and what a search may do there.
+"""Frames and moves of the linearizability search for one key.
 
-A search goes from answer to answer, in real time, and at each it only has to know which operations
-are open there: invoked before this answer, not answered before it. That is a *frame*. Where nothing
-else is open (most answers of a history over many keys), there is no frame to make.
+The search advances from response to response in real-time order. At each response it needs only the
+*open* operations: those invoked before that response and not completed before it. This set is a
+*frame*. No frame is built if no other operation is open, which is the common case in a history with
+many keys. An operation is open at its own response.
 
-The intervals are closed: an operation is open at its own answer, and one that is invoked after an
-answer comes after it.
+Each open operation has two bits in an integer, the *marks* of the search:
 
-An open operation has a place of two bits in a number, the *marks* of a search:
+- *taken*: the operation has been linearized.
+- *owed*: it has not, and must be linearized before its response.
 
-    taken  it has been put in the order
-    owed   it has not, and it must be before its answer
+Having neither bit is the most flexible status: the operation may still be linearized, but need not
+be. An operation with an unknown outcome starts in this status.
 
-Neither is the best of the three: the operation may still be used, and nothing is owed to it. An
-operation of unknown outcome starts there. What a search may leave out, and why no order is lost by
-it, nor one found that is none (the twin in the tests compares each with trying every order):
+The following reductions neither lose a valid order nor admit an invalid one. The tests compare them
+with a brute-force search.
 
-*Just in time.* Nothing is taken but at an answer that is not settled, and then only until it is. An
-operation that an order puts elsewhere can be moved back to the next answer that is not settled:
-nothing is answered in between that is not already in the order, so real time still agrees. The
-answer of an operation to which nothing is owed is the last moment to take it: both are tried.
+*Just-in-time linearization.* Operations are taken only at a response that is not yet settled, and
+only until it is. An operation that a valid order takes elsewhere can be delayed until the next
+unsettled response. Every operation that completes in between is already linearized, so real time is
+still respected. The response of an operation that is not owed is the last chance to take it, so the
+search tries both taking and dropping it.
 
-*Standing still.* An open operation that is possible and would not change the state can be put into
-the order right now, and nobody sees it. So nothing is owed to it any more. It is not taken either:
-it may be used later all the same, in place of being put here. Every read is served like that.
+*No-ops.* An open operation that is possible and leaves the state unchanged can be linearized now
+with no visible effect, so it is no longer owed. It is not marked as taken, because it may be more
+useful later. All reads are handled this way.
 
-*Hiding.* An open operation that is possible in every state can be put right before an overwrite,
-and nobody sees it, as the state after the overwrite is the same. So when an overwrite is taken,
-nothing is owed any more to the open operations of that kind. They are not taken either, as above.
+*Hidden operations.* An open operation that is possible in every state can be linearized just before
+an overwrite with no visible effect. When an overwrite is taken, all such operations are therefore
+no longer owed. As above, they are not marked as taken.
 
-*Alike.* Of open operations of one class with the same mark, that which is answered first is taken
-first. If an order takes another one b now and this one a later, exchange them: a is open now, and b
-is open at a's place, because that is before a's answer, which is before b's. After an overwrite
-nothing is owed to either (hiding), so there it does not matter which of them was owed.
+*Symmetry.* Among open operations with the same class and status, the one that completes first is
+taken first. Suppose that a completes before b, and a valid order takes b now and a later. They can
+be swapped: a is open now, and b is still open at a's position, which precedes both responses. After
+an overwrite neither is owed (see above), so their status does not matter there.
 
-*Bounds.* See the module of that name.
+*Lookahead.* See ``pruning``.
 """
 
 from __future__ import annotations
@@ -51,23 +52,23 @@ from jepsen_like.checkers.transition_cache import STEP_BYTES, UNSEEN, Table
 
 FRAME_BYTES = 500
 OPEN_BYTES = 220
-"""What a frame costs, and each operation that is open in it."""
+"""The estimated size of a frame, and of each open operation in it."""
 
 
 class Frame(NamedTuple):
-    """What is open at one answer.
+    """The operations that are open at one response.
 
     Attributes:
-        taken: The taken mark of the operation that is answered.
-        owed: Its owed mark.
-        moves: Whether it may change the state.
-        fresh: Owed marks of what was invoked since the answer before.
-        movers: What may change the state, by class: the class, whether it overwrites, and the taken
-            marks of its open operations, the one answered first in front, unknown outcomes last.
-        hidden: Owed marks of open operations that are possible in every state.
-        known: By class: the owed marks of its open operations of known outcome.
-        still: By state: owed marks of all open operations that would not change that state.
-            Filled in by ``Frames.still`` when asked.
+        taken: The taken bit of the operation that completes.
+        owed: Its owed bit.
+        moves: Whether it can change the state.
+        fresh: The owed bits of the operations invoked since the previous response.
+        movers: For each class that can change the state: the class, whether it overwrites, and the
+            taken bits of its open operations in completion order, unknown outcomes last.
+        hidden: The owed bits of the open operations that are possible in every state.
+        known: For each class, the owed bits of its open operations with a known outcome.
+        still: A cache, filled by ``Frames.still``, that maps a state to the owed bits of the open
+            operations that leave it unchanged.
     """
 
     taken: int
@@ -81,11 +82,11 @@ class Frame(NamedTuple):
 
 
 def _alone(operations: Operations) -> list[bool]:
-    """Tell for each answer whether nothing else was open there, nor when it was invoked.
+    """Return, for each response, whether its operation overlaps no other operation.
 
-    That is so where nothing is open behind the answer before, and nothing behind this one. Behind
-    the n-th answer nothing is open if just n operations were invoked by then. What is of unknown
-    outcome stays open for good.
+    This holds if nothing is open after the previous response or after this one. Nothing is open
+    after the n-th response if exactly n operations were invoked by then. An operation with an
+    unknown outcome stays open forever.
     """
     answered, starts = operations.answered, sorted(operations.invoked)
     last = operations.unknown[0][0] if operations.unknown else inf
@@ -101,7 +102,7 @@ Mover = tuple[int, bool, tuple[int, ...]]
 
 
 class Frames:
-    """Makes the frames of one key, in order, when a search gets there."""
+    """Builds the frames of one key lazily, in order, as the search reaches them."""
 
     def __init__(self, operations: Operations, table: Table, account: Account) -> None:
         self.operations = operations
@@ -109,24 +110,24 @@ class Frames:
         self._account = account
         known = len(operations.answered)
         self._order = sorted(range(known), key=operations.invoked.__getitem__)
-        self._opened = 0  # how many of _order were opened
-        self._open: dict[int, int] = {}  # open known operations by number -> taken mark
-        self._unknown_opened = 0  # how many of the unknown were opened
-        self._unknown_marks: dict[int, list[int]] = {}  # by class: taken marks
+        self._opened = 0  # number of operations in _order opened so far
+        self._open: dict[int, int] = {}  # taken bit of each open operation with a known outcome
+        self._unknown_opened = 0  # number of unknown-outcome operations opened so far
+        self._unknown_marks: dict[int, list[int]] = {}  # taken bits by class
         self._unknown_movers: dict[int, Mover] = {}
-        self._free: list[int] = []  # taken marks to use again
-        self._marks = 0  # how many different ones there are
+        self._free: list[int] = []  # taken bits available for reuse
+        self._marks = 0  # number of bit pairs allocated
         self.owed = [0] * known
-        """By known operation: its owed mark, once it was opened."""
+        """The owed bit of each operation with a known outcome, once it has been opened."""
         self.frames: list[Frame | None] = [None] * known
-        """By answer; None where it was not made yet, or is not needed."""
+        """The frame of each response, or None if it is not built yet or not needed."""
         self.alone = _alone(operations)
-        """By answer: whether the operation was never open beside another."""
+        """For each response, whether its operation overlaps no other."""
         self._bounds = Bounds(operations, table)
         self._bounded = self._bounds.exist
 
     def build(self, answer: int) -> Frame:
-        """Make an answer's frame, and keep it. Those before must be made already, or be alone."""
+        """Build and cache a response's frame. Earlier responses must be built or ``alone``."""
         if not self._open:
             self._opened = answer
         fresh = self._open_known(answer)
@@ -174,7 +175,7 @@ class Frames:
         known: dict[int, int] = {}
         hidden = 0
         classes = self.operations.classes
-        for number in sorted(opened):  # in the order of their answers
+        for number in sorted(opened):  # in completion order
             taken, class_ = opened[number], classes[number]
             known[class_] = known.get(class_, 0) | taken << 1
             if not reads[class_]:
@@ -190,7 +191,7 @@ class Frames:
         return Frame(taken, taken << 1, moves, fresh, movers, hidden, [*known.items()], {})
 
     def still(self, frame: Frame, state: int) -> int:
-        """Return the owed marks of all that would not change this state, and remember them."""
+        """Compute and cache the owed bits of the operations that leave ``state`` unchanged."""
         steps, step = self.table.steps, self.table.step
         marks = 0
         for class_, owed in frame.known:
@@ -204,17 +205,17 @@ class Frames:
         return marks
 
     def is_due(self, number: int, answer: int, marks: int) -> bool:
-        """Tell whether a known operation was, at this answer, not yet served or not yet invoked."""
+        """Return whether operation ``number`` is owed or not yet invoked at this response."""
         operations = self.operations
         if operations.invoked[number] > operations.answered[answer]:
             return True
         return bool(marks & self.owed[number])
 
     def choices(self, answer: int, frame: Frame, state: int, marks: int) -> list[tuple[int, int]]:
-        """Return the states and marks that may come next, where this answer is not yet settled.
+        """Return the possible next (state, marks) pairs at a response that is not yet settled.
 
-        Each is the result of taking one open operation. An operation to which nothing is owed may
-        also be let go at its own answer: it is marked as if it had been taken.
+        Each pair results from taking one open operation. An operation that is not owed may also be
+        dropped at its own response, by marking it as taken.
         """
         steps, step = self.table.steps, self.table.step
         found = []
@@ -249,14 +250,14 @@ class Frames:
         return found
 
     def arrive(self, answer: int, frame: Frame, state: int, marks: int) -> tuple[int, int]:
-        """Return the state, ``NOWHERE`` if it is hopeless, and marks at a search's next answer."""
+        """Advance to a response. Return the state (``NOWHERE`` if pruned) and the marks."""
         still = frame.still.get(state)
         if still is None:
             still = self.still(frame, state)
         return self._good_for(answer, frame, state, (marks | frame.fresh) & ~still)
 
     def _good_for(self, answer: int, frame: Frame, state: int, marks: int) -> tuple[int, int]:
-        """Return what the state may be taken for, ``NOWHERE`` if it is hopeless, and its marks."""
+        """Apply lookahead pruning. Return the state (``NOWHERE`` if pruned) and the marks."""
         if not self._bounded:
             return state, marks
         good_for = self._bounds.prospect(

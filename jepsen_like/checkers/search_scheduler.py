@@ -1,6 +1,6 @@
-"""Who searches next, for how long, and until when.
+"""Time slicing and resource limits for the per-key linearizability searches.
 
-A search is looked at after each quantum of work, so that time and memory are kept to.
+A search yields after each quantum of work, and the time and memory limits are checked then.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from jepsen_like.checkers.search_frames import Frames
 from jepsen_like.checkers.transition_cache import Table
 
 TURN_GROWTH = 2
-"""How much longer a key's turn is than its last: the last costs about half of all."""
+"""The factor by which a key's time slice grows after each turn."""
 
 
 LOCATE_FACTOR = 4
 LOCATE_QUANTA_MIN = 20
-"""How much more than the refutation may be spent on where it is, and how much in any case."""
+"""The limit for locating a violation: a multiple of the work spent finding it, plus a minimum."""
 
 
 class Patience:
-    """When a check gives up."""
+    """The time and memory limits of a check."""
 
     def __init__(self, deadline: float, meter: Meter) -> None:
         self._deadline = deadline
@@ -31,22 +31,22 @@ class Patience:
 
     @property
     def time_is_out(self) -> bool:
-        """Whether the deadline, of ``perf_counter``, has come."""
+        """Whether the deadline, a ``perf_counter`` value, has passed."""
         return perf_counter() >= self._deadline
 
     @property
     def memory_is_out(self) -> bool:
-        """Whether all memory of the budget is taken."""
+        """Whether the memory limit has been reached."""
         return self._meter.full
 
     @property
     def is_out(self) -> bool:
-        """Whether either is."""
+        """Whether either limit has been reached."""
         return self.memory_is_out or self.time_is_out
 
 
 class Contest:
-    """The search of one key."""
+    """The resumable search of one key."""
 
     def __init__(self, key: str | None, operations: Operations, table: Table, meter: Meter) -> None:
         self.key = key
@@ -55,12 +55,12 @@ class Contest:
         self._meter = meter
         self._accounts: tuple[Account, ...] = ()
         self._search: Search | None = None
-        self._spent = 0  # quanta
-        # It finds an order after about one situation an answer where that is easy at all.
+        self._spent = 0  # in quanta
+        # An easy history needs about one search state per response.
         self._quanta = 1 + len(operations.answered) // QUANTUM
 
     def take_turn(self, patience: Patience) -> Ending | None:
-        """Search for a while, longer each time. Return how it ended, None if it did not."""
+        """Run the search for one time slice. Return its result, or None if it is unfinished."""
         if self._search is None:
             self._accounts = Account(self._meter), Account(self._meter)
             ground = Frames(self.operations, self._table, self._accounts[0])
@@ -80,13 +80,13 @@ class Contest:
         return None
 
     def locate(self, answer: int, patience: Patience) -> int:
-        """Return the first answer that no order explains, given the last one that was looked at.
+        """Return the first response that cannot be linearized, given where the search stopped.
 
-        A search that sees from a later read, or from the result of something still open, that a
-        state leads nowhere, stops short of that. So from there on, each beginning is judged by
-        itself, where the open operations are of unknown outcome: a beginning that is refuted ends
-        in the answer looked for. That may cost a few times what the refutation has; beyond, or when
-        patience ends, the last answer known to be explained stands in.
+        Lookahead can make a search fail before it reaches the offending response. This method
+        therefore checks successively longer prefixes, starting at ``answer``, until one fails.
+        Operations that are still open in a prefix get an unknown outcome. If this takes several
+        times the work of the original search, or a limit is reached, the method returns the
+        response that it has reached.
         """
         if is_exact(self.operations, self._table):
             return answer
@@ -101,7 +101,7 @@ class Contest:
         return len(self.operations.answered) - 1
 
     def settle(self, quanta: int, patience: Patience) -> Ending | None:
-        """Search until it is decided, or about so much was spent, or patience ends."""
+        """Search until there is a result, about ``quanta`` are spent, or a limit is reached."""
         ending = self.take_turn(patience)
         while ending is None and self._spent < quanta and not patience.is_out:
             ending = self.take_turn(patience)
@@ -109,5 +109,5 @@ class Contest:
 
     @property
     def spent(self) -> int:
-        """Quanta of work that went into it."""
+        """The number of quanta of work spent so far."""
         return self._spent

@@ -1,8 +1,9 @@
-"""Is an answer as young as it says, and does a site keep what it was given?
+"""Checkers for bounded staleness, and for the upload of writes accepted by edges.
 
-Judges histories of the workloads ``ages`` and ``edges``; their words are told there. An age counts
-back from when its answer came, which a history knows only roughly. So it is counted from when the
-read began: a busy machine can hide a small lie then, and never invent one.
+They check histories of the ``ages`` and ``edges`` workloads; see ``workload.staleness``. A response
+reports its age as of its arrival, but a history records the arrival time only roughly. The checker
+therefore measures from the invocation. On a busy machine it may miss a small violation, but it
+never reports a false one.
 """
 
 from __future__ import annotations
@@ -16,26 +17,26 @@ from jepsen_like.checkers.watches import Judgement
 from jepsen_like.history import NEMESIS, Entry, answers
 
 ARRIVED = "arrived"
-"""The run's note of what the cluster has of the sites' writes, once none waits any more."""
+"""The nemesis entry that lists the edge writes in the cluster once no writes are pending."""
 
 
 class Rising:
-    """The highest revision that was told before a moment; moments are noted in order."""
+    """The highest revision observed before any given time. Times must be added in order."""
 
     def __init__(self) -> None:
         self._told: list[tuple[float, int]] = [(float("-inf"), 0)]
 
     def note(self, time: int, revision: int) -> None:
-        """A revision was told."""
+        """Record that ``revision`` was observed at ``time``."""
         self._told.append((time, max(revision, self._told[-1][1])))
 
     def before(self, time: float) -> int:
-        """Return the highest before ``time``; 0 if none was told."""
+        """Return the highest revision observed before ``time``, or 0."""
         return self._told[bisect_left(self._told, time, key=itemgetter(0)) - 1][1]
 
 
 def check_ages(history: Sequence[Entry]) -> Judgement:
-    """Judge reads: each shows what was written, is as young as it says, and no edge goes back."""
+    """Check that reads return written values, meet their age limit, and are monotonic per edge."""
     written = {each.value for each in history if (each.type, each.f) == ("invoke", "write")}
     written -= {each.value for each in history if (each.type, each.f) == ("fail", "write")}
     values: dict[int, int | None] = {0: None}
@@ -68,7 +69,7 @@ def check_ages(history: Sequence[Entry]) -> Judgement:
 
 
 def check_outboxes(history: Sequence[Entry]) -> Judgement:
-    """Judge writes at edges: each that was taken is applied or kept as a conflict, and once."""
+    """Check that each accepted edge write was applied or saved as a conflict, exactly once."""
     found = next((e.value for e in history if (e.process, e.f) == (NEMESIS, ARRIVED)), None)
     if found is None:
         return Judgement("unknown", "the edges did not get all their writes to the cluster")

@@ -1,12 +1,11 @@
-"""A model made from any state machine: what is replicated is also what judges the history.
+"""An adapter that uses any state machine as the model for a linearizability check.
 
-One machine runs every step. A state is a snapshot of it, and going back is restoring one, which is
-left out while the machine already stands where it is wanted. So a step costs a snapshot; a machine
-with a large state is checked slower than by a model made for it.
+One instance runs every step. A model state is a snapshot, and backtracking restores one, unless the
+instance is already in that state. Each command therefore costs a snapshot, so a state machine with
+a large state is slower to check than a purpose-built model.
 
-The machine must keep its promises: the same command in the same state gives the same answer, and
-equal states give equal snapshots. A machine whose answers depend on the stamp (its time, its slot)
-cannot be judged this way, because a history does not tell it.
+The state machine must be deterministic, and equal states must give equal snapshots. Its results
+must not depend on the ``Stamp`` (time or slot), because a history does not record stamps.
 """
 
 from __future__ import annotations
@@ -20,18 +19,18 @@ from jepsen_like.checkers.values import key_of
 from paxos.core.state_machine import Stamp, StateMachine
 
 ORIGIN = Stamp(slot=1, position=0, time=0)
-"""The stamp of every command, unless another is asked for."""
+"""The default stamp, with which every command is applied."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verb:
-    """How an operation of the history is said to the machine.
+    """The mapping from one history operation to a command or query.
 
     Attributes:
-        encode: From the recorded argument to the command or query.
-        decode: From the machine's answer to the result as it is recorded; None if no result is
-            recorded, or it says nothing.
-        is_query: Whether it is a query: it changes nothing.
+        encode: Converts the recorded argument to a command or query.
+        decode: Converts the state machine's response to the recorded form. None if the result is
+            not checked.
+        is_query: Whether the operation is a read-only query.
     """
 
     encode: Callable[[Any], bytes]
@@ -40,7 +39,7 @@ class Verb:
 
 
 class StateMachineModel:
-    """The model of one state machine. Made for one check, like every model."""
+    """A model backed by a state machine. Create a new one for each check."""
 
     def __init__(
         self,
@@ -51,15 +50,15 @@ class StateMachineModel:
         split_by_key: bool = False,
         stamp: Stamp = ORIGIN,
     ) -> None:
-        """Make the model.
+        """Create the model.
 
         Args:
-            factory: Makes a machine in its first state.
-            verbs: By operation, how it is said to the machine.
-            name: What results call the model.
-            split_by_key: Whether each key of the history is a machine of its own. Only right if no
-                command touches more than its key.
-            stamp: What every command is applied with.
+            factory: Creates a state machine in its initial state.
+            verbs: The mapping for each operation name.
+            name: The model name to use in results.
+            split_by_key: Whether to check each key as a separate state machine. This is valid only
+                if no command accesses more than its own key.
+            stamp: The stamp with which every command is applied.
         """
         self.name = name
         self.split_by_key = split_by_key
@@ -69,10 +68,10 @@ class StateMachineModel:
         self._stamp = stamp
         self._machine = factory()
         self.initial: tuple[bytes, ...] = tuple(self._machine.snapshot())
-        self._at: tuple[bytes, ...] | None = self.initial  # the machine's state, None if unsure
+        self._at: tuple[bytes, ...] | None = self.initial  # its current state, or None if unknown
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does."""
+        """Return the action for an operation; see ``Model.action``."""
         verb = self._verbs[f]
         try:
             said = verb.encode(argument)
@@ -85,7 +84,7 @@ class StateMachineModel:
         def step(state: tuple[bytes, ...]) -> Any:
             answer = self._run(said, verb.is_query, state)
             if answer is None:
-                return IMPOSSIBLE  # it was refused, and nothing happened
+                return IMPOSSIBLE  # the state machine rejected it
             if known and verb.decode is not None and key_of(verb.decode(answer)) != expected:
                 return IMPOSSIBLE
             return state if verb.is_query else self._stand()
@@ -93,7 +92,7 @@ class StateMachineModel:
         return Action(step, Kind.READ if verb.is_query else Kind.CONDITIONAL)
 
     def _run(self, said: bytes, is_query: bool, state: tuple[bytes, ...]) -> bytes | None:
-        """Run it in a state; None if the machine refused it, as it may with any exception."""
+        """Run a command or query in ``state``. Return None if the state machine raises."""
         if self._at is not state:
             self._machine.restore(state)
         self._at = None
@@ -103,10 +102,10 @@ class StateMachineModel:
                 self._at = state
                 return answer
             return self._machine.apply(said, self._stamp)
-        except Exception:  # noqa: BLE001 - a careless machine refuses by raising; the port says so
+        except Exception:  # noqa: BLE001 - the interface treats any exception as a rejection
             return None
 
     def _stand(self) -> tuple[bytes, ...]:
-        """Return the state in which the machine stands."""
+        """Take a snapshot and record it as the current state."""
         self._at = tuple(self._machine.snapshot())
         return self._at

@@ -1,9 +1,9 @@
-"""What changes a task log is known to have made, by revision, from what its clients were answered.
+"""The changes that a task log is known to have made, derived from client responses.
 
-An answer that names the revision which its operation made says what became of a task there. Reads
-and watches that speak of the same revision must say the same. A submission or a completion that is
-repeated is answered like the first one; cancellations are left out, for they may change nothing and
-do not say so. It judges nothing itself.
+A response that includes a revision shows the state of a task at that revision. Other checkers
+verify that reads and watches of the same revision agree. A repeated submission or completion gets
+the same response as the first one. Cancellations are excluded, because their response does not show
+whether they changed anything.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from jepsen_like.checkers.task_records import Records, Spell, Task, Told
 from jepsen_like.checkers.values import key_of
 
 OPEN = frozenset({"blocked", "waiting", "ready"})
-"""States of a task that nobody has and that is not at its end."""
+"""The states of a task that is neither claimed nor finished."""
 
 
 class Change(NamedTuple):
-    """One change of a task.
+    """One change to a task.
 
     Attributes:
-        revision: That it made.
-        id: The task.
-        states: In which of them it left the task.
-        token: Of the task afterwards; None if that is not known.
-        spell: Of the operation that made it.
+        revision: The revision of the change.
+        id: The task ID.
+        states: The possible states of the task after the change.
+        token: The task's token after the change, or None if it is unknown.
+        spell: The interval of the operation that made the change.
     """
 
     revision: int
@@ -38,7 +38,7 @@ class Change(NamedTuple):
 
 
 def changes(records: Records) -> list[Change]:
-    """Return the known changes in the order of their revisions."""
+    """Return the known changes, ordered by revision."""
     found = [
         Change(revision, id_, states, token, spell)
         for id_, task in records.tasks.items()
@@ -67,6 +67,6 @@ def _same(one: Told, other: Told) -> bool:
 
 
 def _first(spells: Sequence[Spell]) -> Spell:
-    """Return when the first of equal operations happened: others are answered like that one."""
+    """Return the interval in which the first of several identical requests took effect."""
     invoked = min((spell.invoked for spell in spells), default=0)
     return Spell(invoked, min((spell.answered for spell in spells), default=inf))

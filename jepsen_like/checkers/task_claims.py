@@ -1,7 +1,7 @@
-"""Judges what was claimed: that it was there, and due, and nobody else's.
+"""Rules for task claims: a claimed task must exist, be due, and not be held by another worker.
 
-Each function is a rule over a whole history; it returns what is wrong and where, or None. Rules of
-tokens and results are in ``tasks``, the order of claims in ``task_order``.
+Each rule checks a whole history, and returns a violation or None. The rules for tokens and results
+are in ``tasks``, and the rule for claim order is in ``task_order``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from jepsen_like.checkers.task_records import (
 
 
 def submitted_first(records: Records) -> Wrong | None:
-    """A task is told of only once its submission was asked for."""
+    """Check that no task is observed before its submission was invoked."""
     for id_, task in records.tasks.items():
         asked = min((each.spell.invoked for each in task.submits), default=inf)
         seen = [each.spell for each in task.claims]
@@ -34,7 +34,7 @@ def submitted_first(records: Records) -> Wrong | None:
 
 
 def dependencies_done(records: Records) -> Wrong | None:
-    """A task is claimed only when all that it depends on may be done."""
+    """Check that a task is claimed only after all its dependencies may have completed."""
     for id_, task in records.tasks.items():
         if not task.claims:
             continue
@@ -48,7 +48,7 @@ def dependencies_done(records: Records) -> Wrong | None:
 
 
 def _may_be_done(task: Task, claimed: Claimed) -> bool:
-    """Whether some completion that is not known to be refused may have come before a claim."""
+    """Return whether an accepted or unknown-outcome completion may precede the claim."""
     return any(
         told.spell.invoked < claimed.spell.answered
         and (told.revision is None or told.revision < claimed.token)
@@ -58,11 +58,11 @@ def _may_be_done(task: Task, claimed: Claimed) -> bool:
 
 
 def leases_last(records: Records) -> Wrong | None:
-    """A task is given away again only when the lease on it, or on its node, is over.
+    """Check that a task is claimed again only after its lease, or its node's lease, has expired.
 
-    It was given at ``until - lease`` of the later claim, in replicated time. A failure, a
-    cancellation, and a node that leaves or registers anew, give it away at once; an extension may
-    let it end earlier, too.
+    The later claim took effect at ``until - lease`` on the replicated clock. A task is released
+    immediately if it fails or is canceled, or if its node leaves or registers again. An extension
+    can also shorten a lease.
     """
     for id_, task in records.tasks.items():
         claims = sorted(task.claims, key=lambda each: each.token)
@@ -76,9 +76,9 @@ def leases_last(records: Records) -> Wrong | None:
 
 
 def _until(task: Task, first: Claimed, later: Claimed) -> int:
-    """Return when a lease ended, at the earliest; 0 if that is not known.
+    """Return the earliest possible expiry time of a claim's lease, or 0 if it is unknown.
 
-    The last extension decides; which that was is not known of those that were open at once.
+    The last extension determines the expiry. Among concurrent extensions, any may be the last.
     """
     holds = [told for told in task.holds if told.token == first.token and told.taken is not False]
     sure = [told for told in holds if told.spell.answered < later.spell.invoked]
@@ -91,16 +91,16 @@ def _until(task: Task, first: Claimed, later: Claimed) -> int:
 
 
 def _time(claimed: Claimed) -> int:
-    """Return the replicated time at which it was given."""
+    """Return the time of a claim on the replicated clock."""
     assert claimed.until is not None
     return claimed.until - claimed.lease
 
 
 def _let_go(records: Records, task: Task, first: Claimed, later: Claimed) -> bool:
-    """Whether something else than the lease's end may have taken it from its holder."""
+    """Return whether something other than lease expiry may have released the first claim."""
     by_hand = [told.spell for told in task.fails if told.taken is not False]
     by_hand += [told.spell for told in (*task.cancels, *task.retries) if told.taken is not False]
-    until = -1  # of the node's registration, at the least
+    until = -1  # lower bound on the expiry of the node's registration
     for each in records.registrations:
         if each.node != first.node or each.spell.invoked > later.spell.answered:
             continue
@@ -118,7 +118,7 @@ def _let_go(records: Records, task: Task, first: Claimed, later: Claimed) -> boo
 
 
 def claims_fit(records: Records) -> Wrong | None:
-    """A claim keeps to what was asked of the task, as far as that was written down."""
+    """Check that claims respect the recorded constraints: node, attempts, start and deadline."""
     times = _Times(records)
     for id_, task in records.tasks.items():
         for asked in task.submits[:1]:
@@ -130,7 +130,7 @@ def claims_fit(records: Records) -> Wrong | None:
 
 
 class _Times:
-    """Between which replicated times something was done, by the claims before and after it."""
+    """Bounds on the replicated time of an operation, from the claims before and after it."""
 
     def __init__(self, records: Records) -> None:
         claims = {
@@ -141,18 +141,18 @@ class _Times:
         }
         self._answered = sorted((spell.answered, time) for spell, time in claims.items())
         self._invoked = sorted((spell.invoked, time) for spell, time in claims.items())
-        # Time never goes back: what was told before something was is no later than it.
+        # The replicated clock is monotonic, so it agrees with the real-time order.
         self._earliest = list(accumulate((time for _, time in self._answered), max))
         latest = accumulate((time for _, time in reversed(self._invoked)), min)
         self._latest = list(latest)[::-1]
 
     def earliest(self, spell: Spell) -> float:
-        """Return a time at or before that of an operation."""
+        """Return a lower bound on the replicated time of an operation."""
         before = bisect_left(self._answered, (spell.invoked, -inf))
         return self._earliest[before - 1] if before else -inf
 
     def latest(self, spell: Spell) -> float:
-        """Return a time at or after that of an operation."""
+        """Return an upper bound on the replicated time of an operation."""
         after = bisect_right(self._invoked, (spell.answered, inf))
         return self._latest[after] if after < len(self._latest) else inf
 
@@ -176,8 +176,8 @@ def _unfit(asked: Submitted, claimed: Claimed, times: _Times) -> str:
 
 
 def registrations_fence(records: Records) -> Wrong | None:
-    """Once a node has registered again, its earlier registration claims and holds nothing."""
-    known: dict[str, list[tuple[int, float]]] = {}  # by node: registrations, and when answered
+    """Check that a superseded node registration can neither claim nor keep tasks."""
+    known: dict[str, list[tuple[int, float]]] = {}  # by node: (registration, response position)
     for each in records.registrations:
         if each.registration is not None and not each.renews:
             known.setdefault(each.node, []).append((each.registration, each.spell.answered))
@@ -203,7 +203,7 @@ def registrations_fence(records: Records) -> Wrong | None:
 
 
 def _repeats(task: Task, told: Told) -> bool:
-    """Whether a completion may be the repetition of an earlier one, which is always answered."""
+    """Return whether a completion may repeat an earlier one, and so is accepted at any time."""
     return told in task.completes and any(
         each.spell.invoked < told.spell.invoked and each.taken is not False
         for each in task.completes

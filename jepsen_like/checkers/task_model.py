@@ -1,16 +1,16 @@
-"""The model of one task of a task log, and the history of each task alone.
+"""The model of a single task, and the projection of a task log history onto each task.
 
-A claim names several tasks. But an order that explains a whole history explains what it says of
-each task too; so each task is judged by itself, as an object of its own, by the searches that judge
-every other model. What tasks have to do with one another is judged in ``tasks``.
+One claim can return several tasks. However, a linearization of the whole history is also one for
+each task, so each task is checked as a separate key by the general linearizability checker. The
+rules that involve several tasks are in ``tasks``.
 
-Two things happen to a task that nobody asks for: its lease may end, and it may die (its attempts
-are used up, its deadline passes, what it depends on is dead). They may happen at any time here, so
-no order is refused that a correct task log could take. A claim of unknown outcome may have taken
-any task; it shows only where a task is seen with a token that no known claim gave.
+Two transitions happen without a request: a lease can expire, and a task can die (it runs out of
+attempts, its deadline passes, or a dependency dies). The model allows both at any time, so it never
+rejects a correct history. A claim with an unknown outcome may have claimed any task. It becomes
+visible only when a task is observed with a token that no known claim returned.
 
-A task log that forgets finished tasks shows them as absent later, which is refuted here: a history
-is to be recorded with room for all its tasks.
+The model rejects a history in which a finished task later disappears. When you record a history,
+configure the task log to retain all its tasks.
 """
 
 from __future__ import annotations
@@ -36,20 +36,21 @@ PHASE_OF = {
     "dead": DEAD,
     "cancelled": CANCELLED,
 }
-"""By state as it is shown."""
+"""Maps each task state that a query returns to a phase of the model."""
 
 ALIVE = (OPEN, HELD, OVER)
 
 
 class Phase(NamedTuple):
-    """A task.
+    """The model state of one task.
 
     Attributes:
-        name: One of those above; ``open`` is every state in which nobody has it and it is not at
-            its end. ``over`` is a claim whose lease has ended, which was not yet acted upon.
-        token: Of its last claim, 0 before the first: each later one is greater.
-        attempt: How many claims there were since it was submitted or retried, so far as is known.
-        result: Of a task that is done.
+        name: The phase. ``open`` covers all states in which the task is neither claimed nor
+            finished. ``over`` means that the claim's lease has expired but the task is not yet
+            released.
+        token: The token of the last claim, or 0 before the first. Tokens strictly increase.
+        attempt: The number of known claims since the task was submitted or retried.
+        result: The result, if the task is done.
     """
 
     name: str = ABSENT
@@ -59,7 +60,7 @@ class Phase(NamedTuple):
 
 
 class SingleTask:
-    """A task; absent at first. Its operations are those of ``single_tasks``."""
+    """The model of one task, initially absent. ``single_tasks`` generates its operations."""
 
     name = "task"
     initial = Phase()
@@ -70,7 +71,7 @@ class SingleTask:
     told: frozenset[str] = frozenset()
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
-        """Return what the operation does; everything stands in its argument."""
+        """Return the action for an operation. Its argument also contains the observed result."""
         make = _ACTIONS.get(f)
         if make is None or not isinstance(argument, list):
             raise BadOperation(f"{f} of a task takes a list, not {argument!r}")
@@ -98,7 +99,7 @@ def _hold(token: int) -> Action:
 
 
 def _lose(token: int) -> Action:
-    """Be told that a token is not valid: whoever had it has it no longer, and never again."""
+    """Return the action for a rejected token, which can never become valid again."""
 
     def step(task: Phase) -> Any:
         return task._replace(name=OVER) if _holds(task, token) else task
@@ -118,7 +119,7 @@ def _complete(token: int, result: Any) -> Action:
 
 
 def _refuse(token: int, result: Any) -> Action:
-    """Be refused a completion; never where the same one was accepted before."""
+    """Return the action for a rejected completion. Repeats of an accepted one are not rejected."""
     value = key_of(result)
     lose = _lose(token).step
 
@@ -145,7 +146,7 @@ def _cancel() -> Action:
 
 
 def _retry() -> Action:
-    """Be made ready anew: a task that died, of which nobody need have been told."""
+    """Return the action for a retry. The task may have died without any client observing it."""
 
     def step(task: Phase) -> Any:
         return IMPOSSIBLE if task.name in (ABSENT, DONE) else Phase(OPEN, task.token)
@@ -155,11 +156,11 @@ def _retry() -> Action:
 
 def _show(state: str | None, token: int, attempt: int, *result: Any) -> Action:
     name = ABSENT if state is None else PHASE_OF.get(state, "")
-    values = tuple(map(key_of, result))  # one, or none in a list
+    values = tuple(map(key_of, result))  # empty for a list query, which omits results
 
     def step(task: Phase) -> Any:
         if token > task.token and attempt > task.attempt and task.name not in (ABSENT, DONE):
-            # By a claim of unknown outcome; if it is at its end, before it came to that.
+            # Assume a claim with an unknown outcome, made before the task finished.
             held = HELD if task.name in ALIVE else task.name
             task = Phase(held, token, attempt)
         if (token, attempt) != (task.token, task.attempt):
@@ -191,15 +192,15 @@ _ACTIONS: dict[str, Callable[..., Action]] = {
 }
 
 
-# --- each task's own history ----------------------------------------------------------------------
+# --- per-task histories ---------------------------------------------------------------------------
 
 
 class SingleTasks(NamedTuple):
-    """The history of every task alone.
+    """A history projected onto individual tasks.
 
     Attributes:
-        entries: In the order of real time; the key is the task's id.
-        origins: Of each entry: its position in the history that it was made of.
+        entries: The entries in real-time order, with the task ID as the key.
+        origins: The position of each entry in the original history.
     """
 
     entries: list[Entry]
@@ -207,7 +208,7 @@ class SingleTasks(NamedTuple):
 
 
 def single_tasks(records: Records) -> SingleTasks:
-    """Take a history apart, task by task. What is of no consequence to its state is left out."""
+    """Project a history onto each task, omitting operations irrelevant to its state."""
     found = [
         (spell, id_, f, argument)
         for id_, task in records.tasks.items()
@@ -229,7 +230,7 @@ def _operations(task: Task) -> Iterator[tuple[Spell, str, list[Any]]]:
         yield claimed.spell, "claim", [claimed.token, claimed.attempt]
     nodes = {claimed.token: claimed.node for claimed in task.claims}
     for told in task.holds:
-        # To be told by another node that it does not hold the task says nothing of the holder.
+        # A rejected extension from a different node implies nothing about the holder.
         if told.taken or (told.taken is False and nodes.get(told.token) == told.node):
             yield told.spell, "hold" if told.taken else "lose", [told.token]
     for told in task.completes:

@@ -1,12 +1,16 @@
-"""Judges in which order a node was given its tasks: by priority, then in the order of submission.
+"""The rule for claim order: a node claims tasks by priority, then in submission order.
 
-That is promised where a task stood in the node's queue all the time. It did if only that node can
-run it (so it was placed there, and stayed), it was submitted while the node had the registration
-that later claims, it waited for nothing and had no deadline, and nobody had claimed it before. All
-tasks are taken to ask the same share of a capacity: one that does not fit may be passed over.
+The order is guaranteed only for a task that was in the node's queue the whole time. This requires
+that:
 
-Revisions are one counter for submissions, registrations and claims. So the queue can be played
-again without a look at real time.
+- only that node can run it;
+- it was submitted under the node registration that later claims it;
+- it has no dependencies, start time or deadline;
+- it was not claimed before.
+
+The rule assumes that all tasks need the same capacity, because a task that does not fit may be
+skipped. Submissions, registrations and claims share one revision counter, so the queue can be
+replayed without considering real time.
 """
 
 from __future__ import annotations
@@ -20,14 +24,14 @@ from jepsen_like.checkers.task_records import Claimed, Records, Spell, Submitted
 
 
 class _Place(NamedTuple):
-    """Where a task stands in a queue: the least goes first."""
+    """The sort key of a task in a queue. The smallest is claimed first."""
 
     priority: int  # negated
     created: int
 
 
 class _Waiting(NamedTuple):
-    """A task in a queue, with the token that takes it out (infinite if none does)."""
+    """A queued task, and the token of the claim that removes it (infinite if there is none)."""
 
     place: _Place
     id: str
@@ -35,14 +39,14 @@ class _Waiting(NamedTuple):
 
 
 class _Queue:
-    """The queue of one registration of a node, played in the order of revisions."""
+    """The queue of one node registration, replayed in revision order."""
 
     def __init__(self) -> None:
-        self.comes: list[_Waiting] = []  # in the order in which they were created, at the end
-        self.goes: list[tuple[int, str, _Place, Spell]] = []  # token, task, its place, the claim
+        self.comes: list[_Waiting] = []  # sorted by creation before the replay
+        self.goes: list[tuple[int, str, _Place, Spell]] = []  # (token, ID, sort key, claim)
 
     def first_passed_over(self) -> tuple[str, Spell] | None:
-        """Say which claim took a task though another one stood before it."""
+        """Return the first claim that skipped a task ahead of it in the queue, or None."""
         self.comes.sort(key=lambda waiting: waiting.place.created)
         self.goes.sort()
         queue: list[_Waiting] = []
@@ -59,7 +63,7 @@ class _Queue:
 
 
 def out_of_order(records: Records) -> tuple[str, Spell] | None:
-    """Return what was claimed too early, and by which claim; None if nothing was."""
+    """Return a violation of the claim order, or None."""
     queues: dict[tuple[str, int], _Queue] = {}
     registrations: dict[str, list[int]] = {}
     for task in records.tasks.values():
@@ -91,12 +95,12 @@ def out_of_order(records: Records) -> tuple[str, Spell] | None:
 
 
 def _asked(task: Task) -> Submitted | None:
-    """Return the submission that made it, as far as is known."""
+    """Return the submission that created the task, if it is known."""
     return next((each for each in task.submits if each.created is not None), None)
 
 
 def _leaves(task: Task, records: Records) -> float | None:
-    """Return the token that took it out of its first queue; None if that cannot be told."""
+    """Return the token of the task's first claim, or None if the order rule does not apply."""
     if task.cancels or task.retries:
         return None
     for each in task.submits:

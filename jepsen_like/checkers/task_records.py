@@ -1,9 +1,9 @@
-"""What a history says of a task log, as typed records: who asked what when, and what was answered.
+"""A parser that turns a task log history into typed records for the task checkers.
 
-It owns the words of such a history (below) and reads them; it judges nothing. A history has no
-keys, for one operation may touch many tasks. Times are microseconds of replicated time.
+The history has no keys, because one operation may affect many tasks. Times are microseconds on the
+replicated clock. The operations are::
 
-    f         invoked with                                answered with
+    f         argument                                    result
     register  {node, lease, registration}                 {registration, until}
     report    {node, registration}                        {until}
     leave     {node, registration}                        {}
@@ -25,16 +25,17 @@ keys, for one operation may touch many tasks. Times are microseconds of replicat
                                                           through}
     tick      {}                                          {}
 
-``after`` of a task lists those it depends on; its ``node`` is the only one that can run it, or
-null; ``not_before_in`` and ``deadline_in`` are counted from its submission. Of a task everything
-but its id may be left out; so may the present ``registration`` of a node that registers, and of
-answers whatever is a revision or a time (``until``: the end of a lease). In a watch, a change of a
-node has null for id and state. An operation that the task log refused is answered ``{"refused":
-reason}``. Of ``fail`` and ``info`` see ``history``; neither has a value that is looked at.
+In a submitted task, ``after`` lists its dependencies, and ``node`` is the only node that can run
+it, or null. ``not_before_in`` and ``deadline_in`` are relative to the submission. ``until`` is the
+expiry time of a lease.
 
-There is one counter, the revision: every change takes the next one. A claim's token is its
-revision, and so is a registration; what created a task says where it stands in the order of
-submission.
+All task fields except ``id`` are optional. So are the ``registration`` argument of ``register``,
+and the revisions and times in results. In a watch event for a node, the ID and state are null. If
+the task log rejects an operation, the result is ``{"refused": reason}``. The values of entries of
+type ``fail`` and ``info`` (see ``history``) are ignored.
+
+Every change increments one counter, the revision. A claim's token and a node's registration are the
+revisions at which they were made. A task's creation revision gives its submission order.
 """
 
 from __future__ import annotations
@@ -47,11 +48,11 @@ from jepsen_like.history import NEMESIS, Entry, HistoryError
 
 
 class Spell(NamedTuple):
-    """When an operation was open, as positions in the history.
+    """The interval of an operation, as positions in the history.
 
     Attributes:
-        invoked: Of its invoke.
-        answered: Of its answer; infinite where the outcome is unknown.
+        invoked: The position of the invocation.
+        answered: The position of the response, or infinity if the outcome is unknown.
     """
 
     invoked: int
@@ -59,24 +60,24 @@ class Spell(NamedTuple):
 
 
 Wrong = tuple[str, Spell]
-"""What is wrong, and the operation that shows it."""
+"""A violation: its description, and the interval of the offending operation."""
 
 
 class Submitted(NamedTuple):
-    """A task as one submission asked for it.
+    """One task of a submission.
 
     Attributes:
-        spell: Of the submission.
-        place: Of the task in it, from 0.
-        priority: Higher goes first.
-        after: The tasks that must be done before it.
-        node: The only node that can run it; None if several can.
-        attempts: How often it may be claimed; None if that was not written down.
-        not_before: Not to be claimed before this time.
-        deadline: Not to be claimed from this time on; 0: none.
-        created: The revision that made it, if told.
-        not_before_in: Not to be claimed so soon after the submission.
-        deadline_in: Not to be claimed any more so long after it; 0: none.
+        spell: The interval of the submission.
+        place: The zero-based index of the task in the submission.
+        priority: The priority. Higher values are claimed first.
+        after: The IDs of the tasks that must be done first.
+        node: The only node that can run the task, or None if several can.
+        attempts: The maximum number of claims, or None if it was not recorded.
+        not_before: The earliest time at which the task may be claimed.
+        deadline: The time from which the task may no longer be claimed, or 0 for no deadline.
+        created: The creation revision, if it is known.
+        not_before_in: Like ``not_before``, but relative to the submission.
+        deadline_in: Like ``deadline``, but relative to the submission.
     """
 
     spell: Spell
@@ -93,16 +94,16 @@ class Submitted(NamedTuple):
 
 
 class Claimed(NamedTuple):
-    """A task that a claim was answered with.
+    """One task returned by a claim.
 
     Attributes:
-        spell: Of the claim.
-        token: Its fencing token.
-        attempt: Which one this is, from 1.
-        node: For which node it was claimed.
-        registration: By which registration of the node.
-        lease: For how long.
-        until: When that ends; None if it was not told.
+        spell: The interval of the claim.
+        token: The fencing token.
+        attempt: The attempt number, starting at 1.
+        node: The node that claimed the task.
+        registration: The node's registration.
+        lease: The duration of the lease.
+        until: The expiry time of the lease, or None if it was not recorded.
     """
 
     spell: Spell
@@ -115,16 +116,16 @@ class Claimed(NamedTuple):
 
 
 class Told(NamedTuple):
-    """What became of an operation on a task, mostly with a token.
+    """The outcome of an extension, completion, failure, cancellation or retry of a task.
 
     Attributes:
-        spell: When.
-        token: Of the claim that it speaks for; 0 where it names none.
-        taken: Whether it was accepted; None if nobody knows.
-        result: Of a completion.
-        until: Of an extension: the new end of the lease, if told.
-        revision: That it made, if told.
-        node: Of an extension: for which node it was asked.
+        spell: The interval of the operation.
+        token: The fencing token that the operation presented, or 0 if it needs none.
+        taken: Whether the operation was accepted, or None if the outcome is unknown.
+        result: For a completion, the task's result.
+        until: For an extension, the new expiry time, if it was recorded.
+        revision: The revision of the change, if it was recorded.
+        node: For an extension, the requesting node.
     """
 
     spell: Spell
@@ -137,43 +138,44 @@ class Told(NamedTuple):
 
 
 UNTOLD: Final = ("untold",)
-"""The result of a task in a list, which does not tell it."""
+"""A placeholder for the result of a task in a list query, which does not return results."""
 
 
 class Shown(NamedTuple):
-    """A task as a query showed it; ``state`` is None if there was none of that id."""
+    """A task as returned by a query. ``state`` is None if the task did not exist."""
 
     spell: Spell
     state: str | None
     token: int = 0
     attempt: int = 0
     result: Any = None
-    revision: int | None = None  # that it reflects, if told
+    revision: int | None = None  # the revision of the read, if recorded
 
 
 class Page(NamedTuple):
-    """A page of a list, which is in the order of submission.
+    """One page of a list query, in submission order.
 
-    It shows every task that a revision in ``after`` < r <= ``through`` (None: any later one)
-    created; ``revision`` is what it reflects. Its tasks stand among ``Task.shows`` too.
+    The page contains every task created at a revision r with ``after`` < r <= ``through``. A
+    ``through`` of None means no upper limit. ``revision`` is the revision of the read. The tasks
+    also appear in ``Task.shows``.
     """
 
     spell: Spell
     after: int
     through: int | None
-    ids: dict[str, int]  # with what created each
+    ids: dict[str, int]  # creation revision by task ID
     revision: int | None
 
 
 class Registered(NamedTuple):
-    """A registration of a node, or a report (an extension) of one.
+    """A node's registration, or a report that renews one.
 
     Attributes:
-        spell: When.
-        node: The node.
-        registration: Its token; None if nobody knows whether there is one.
-        until: When it ends, if told.
-        renews: Whether it extends a registration.
+        spell: The interval of the operation.
+        node: The node name.
+        registration: The registration token, or None if the outcome is unknown.
+        until: The expiry time, if it was recorded.
+        renews: Whether the operation renews an existing registration.
     """
 
     spell: Spell
@@ -184,9 +186,9 @@ class Registered(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """What a watch of everything told: each change with ``after`` < revision <= ``through``.
+    """One response of an unfiltered watch: all changes with ``after`` < revision <= ``through``.
 
-    ``events`` are revision, id, state and token; id and state are None for a change of a node.
+    Each event is (revision, ID, state, token). The ID and state are None for a change to a node.
     """
 
     spell: Spell
@@ -196,7 +198,7 @@ class Delivery(NamedTuple):
 
 
 class Task:
-    """Everything that a history says of one task, each list in the order of answers."""
+    """All records of one task. Each list is in completion order."""
 
     __slots__ = ("cancels", "claims", "completes", "fails", "holds", "retries", "shows", "submits")
 
@@ -212,22 +214,22 @@ class Task:
 
 
 class Records:
-    """The operations of a history.
+    """The parsed operations of a task log history.
 
     Attributes:
-        tasks: By id, in the order in which they are first named.
-        registrations: Of nodes, reports among them.
-        unsteady: Nodes that were told to take no more work, or left; asked for is enough.
-        pages: Of lists.
-        deliveries: Of watches.
-        lost_claims: Claims of unknown outcome.
-        answered: How many operations were answered.
+        tasks: The tasks by ID, in order of first appearance.
+        registrations: The node registrations and reports.
+        unsteady: The nodes for which ``drain`` or ``leave`` was invoked, even if it was rejected.
+        pages: The responses to list queries.
+        deliveries: The responses to watches.
+        lost_claims: The claims with an unknown outcome.
+        answered: The number of operations that ended with ``ok``.
 
     Args:
-        history: Entries in the order of real time.
+        history: The entries, in real-time order.
 
     Raises:
-        HistoryError: No run can have recorded it, or it is not in these words.
+        HistoryError: The history is malformed, or is not a task log history.
     """
 
     def __init__(self, history: Sequence[Entry]) -> None:
@@ -259,7 +261,7 @@ class Records:
             self._read(Spell(begin[0], inf), begin[1], None)
 
     def task(self, id_: str) -> Task:
-        """Return what is known of a task."""
+        """Return the records of a task, creating them if necessary."""
         if type(id_) is not str:
             raise TypeError(f"{id_!r} is no id")
         found = self.tasks.get(id_)
@@ -278,7 +280,7 @@ class Records:
             raise HistoryError(text, spell.invoked) from None
 
 
-# --- one reader for each operation; the answer is None where nobody knows it ----------------------
+# --- one parser per operation; the answer is None if the outcome is unknown -----------------------
 
 Argument = Mapping[str, Any]
 Answer = Mapping[str, Any] | None

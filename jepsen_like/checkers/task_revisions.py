@@ -1,6 +1,6 @@
-"""Judges the one counter of a task log: tokens and revisions, and reads that name one.
+"""Rules for the task log's revision counter: tokens, revisions, and reads at a revision.
 
-Each function is a rule over a whole history; it returns what is wrong and where, or None.
+Each rule checks a whole history, and returns a violation or None.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from jepsen_like.checkers.task_records import UNTOLD, Records, Shown, Spell, Tas
 
 
 def _made(records: Records) -> Iterator[tuple[int, Spell]]:
-    """Yield each revision that something is known to have made, once for each maker."""
+    """Yield (revision, interval) for each operation that is known to have created a revision."""
     for change in changes(records):
         yield change.revision, change.spell
     for each in records.registrations:
@@ -35,7 +35,7 @@ def _reflected(records: Records) -> Iterator[tuple[int, Spell]]:
 
 
 def counter_rises(records: Records) -> Wrong | None:
-    """Each revision is made once, and none is below one that was answered before it was asked."""
+    """Check that revisions are unique and increase in real-time order."""
     made = sorted(_made(records))
     for (revision, _), (other, spell) in pairwise(made):
         if revision == other:
@@ -50,7 +50,7 @@ def counter_rises(records: Records) -> Wrong | None:
 
 
 def tokens_known(records: Records) -> Wrong | None:
-    """A token that something was accepted with came from a claim; one that was lost, maybe."""
+    """Check that each accepted token came from a claim, possibly one with an unknown outcome."""
     for id_, task in records.tasks.items():
         given = {claimed.token for claimed in task.claims}
         used = [told for told in _accepted(task) if told[0] not in given]
@@ -70,7 +70,7 @@ def _accepted(task: Task) -> Iterator[tuple[int, Spell]]:
 
 
 def reads_reflect(records: Records) -> Wrong | None:
-    """What is read at a revision holds what was made up to it, and nothing of what came later."""
+    """Check that a read at a revision reflects all changes up to it, and no later ones."""
     by_task: dict[str, list[Change]] = {}
     for change in changes(records):
         by_task.setdefault(change.id, []).append(change)
@@ -88,7 +88,7 @@ def reads_reflect(records: Records) -> Wrong | None:
 
 
 def _denied(known: list[Change], created: int | None, shown: Shown, revision: int) -> bool:
-    """Whether a read cannot be of the revision that it names."""
+    """Return whether a read contradicts the known changes at its revision."""
     at = bisect_right(known, revision, key=lambda change: change.revision)
     tokens = [change.token for change in known[:at] if change.token is not None]
     if not shown.token <= revision or shown.token < max(tokens, default=0):
@@ -102,7 +102,7 @@ def _denied(known: list[Change], created: int | None, shown: Shown, revision: in
 
 
 def claims_whole(records: Records) -> Wrong | None:
-    """A claim of several tasks is one step: nothing else is of a revision in its midst."""
+    """Check that a claim of several tasks is atomic: no other operation sees part of it."""
     spans: dict[Spell, list[int]] = {}
     for task in records.tasks.values():
         for claimed in task.claims:
@@ -122,7 +122,7 @@ def claims_whole(records: Records) -> Wrong | None:
 
 
 def lists_whole(records: Records) -> Wrong | None:
-    """A list shows every task that it must: acknowledged before it, or made by its revision."""
+    """Check that a list has every task acknowledged before it or created up to its revision."""
     known = sorted(
         (change.revision, change.id, change.spell)
         for change in changes(records)

@@ -1,8 +1,8 @@
-"""Judges watches of a task log: every change is told once, in order, and is what was answered.
+"""Rules for task log watches: every change is delivered exactly once, in order.
 
-A watch is asked for everything after a revision and answers with each change up to another one. All
-answers together, of any node and over any number of reconnects, tell one story; and where a change
-was answered to who made it, the story says the same.
+A watch requests the changes after one revision, and returns all changes up to a later one. All
+responses must agree with each other, across nodes and reconnects. They must also agree with the
+responses to the operations that made the changes.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ from jepsen_like.checkers.task_changes import Change, changes
 from jepsen_like.checkers.task_records import Delivery, Records, Spell
 
 Event = tuple[str | None, str | None, int]
-"""Id, state and token."""
+"""A task's ID, state and token."""
 
 LEFT = {"dead": frozenset({"ready", "waiting", "blocked", "cancelled"})}
 LEFT["cancelled"] = LEFT["dead"] - {"cancelled"}
-"""To what a task may change that is dead or cancelled: a retry brings it back."""
+"""The states that a dead or canceled task can change to. A retry revives it."""
 
 Wrong = tuple[str, Spell]
 
 
 def wrongly_watched(records: Records) -> Wrong | None:
-    """Return what a watch told wrong, and which answer of it; None if all is right."""
+    """Return a violation of the watch rules, or None."""
     story: dict[int, Event] = {}
     known = {change.revision: change for change in changes(records)}
     for delivery in records.deliveries:
@@ -68,12 +68,13 @@ def _denied(delivery: Delivery, known: Mapping[int, Change]) -> str | None:
 
 
 def _impossible(story: Mapping[int, Event]) -> tuple[int, str] | None:
-    """Say where the story of a task goes on after its end, or with a lower token.
+    """Return the first invalid state or token transition in the watch events, or None.
 
-    Revisions may be missing where no watch told of them: then less is known, and nothing is wrong.
+    Revisions that no watch covered may be missing. A gap is not a violation, but it weakens the
+    checks across it.
     """
     last: dict[str, tuple[int, Event, int]] = {}
-    stretch = previous = 0  # revisions without a gap share a stretch
+    stretch = previous = 0  # consecutive revisions share a stretch number
     for revision, event in sorted(story.items()):
         stretch += revision != previous + 1
         previous = revision

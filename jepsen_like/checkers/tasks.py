@@ -1,24 +1,23 @@
-"""Judges a task log by what its clients saw: nothing lost, nothing done twice, no stale holder.
+"""The task log checker: no lost tasks, no duplicate results, and no effect from stale tokens.
 
-The history speaks the words of ``task_records``. What a task log tells of itself, its tokens and
-its revisions, says in which order things happened; so nearly everything is decided in near linear
-time, and what is left (one task by itself) is small. The rules:
+The history format is described in ``task_records``. Tokens and revisions reveal the order of
+operations, so almost all rules are checked in near-linear time. Only the last rule needs a search,
+and it covers one task at a time. The rules are:
 
-- a token is given once, and tokens, like every revision, rise with time; reads are not stale;
-- what is claimed was submitted, and so was, and is done, all that it depends on;
-- a task has one result at most, and it was accepted from the holder of its last token: after a
-  later claim, an older token completes, fails and extends nothing;
-- nobody is given a task while another's lease on it lasts, before its time, after its deadline,
-  more often than it may be tried, or for a node that cannot run it;
-- a registration speaks for its node until the next one: then it claims nothing more, and what it
-  had claimed is lost;
-- a node is given its tasks by priority, and within a priority in the order of submission, where
-  that is promised: only this node can run them, and it was registered all the time;
-- a list leaves out no task, and every watch tells the same story, without gap or repeat;
-- what is said of each task alone is explained by one order that keeps to real time
-  (``task_model``; decided by the searches that judge every other model).
+- Tokens and revisions are unique and increase over time, and reads are not stale.
+- A claimed task was submitted, and all its dependencies are done.
+- A task has at most one result, which came from the holder of its last token. After a new claim, an
+  older token cannot complete, fail or extend the task.
+- A task is not claimed while another lease on it is valid, before its start time, after its
+  deadline, more often than its attempt limit, or by a node that cannot run it.
+- When a node registers again, its previous registration loses its claims and cannot make new ones.
+- A node claims tasks by priority, then in submission order. This applies to tasks that only this
+  node can run, while it stays registered.
+- Lists omit no task, and all watches deliver the same events, without gaps or duplicates.
+- The history of each individual task is linearizable (see ``task_model``).
 
-That everything comes to an end shows in the last list: see ``unfinished``.
+The checker does not verify that all tasks eventually finish. The ``tasks`` workload does that with
+its final list queries.
 """
 
 from __future__ import annotations
@@ -58,27 +57,27 @@ ENDED = frozenset({"done", "dead", "cancelled"})
 
 
 def check_tasks(history: Sequence[Entry], budget: Budget | None = None) -> Judgement:
-    """Judge a history of a task log: ``check_queue``, and then ``check_each_task``.
+    """Check a task log history with ``check_queue`` and then ``check_each_task``.
 
     Args:
-        history: Entries in the order of real time, in the words of ``task_records``.
-        budget: What the search for each task's order may cost, all together.
+        history: The entries in real-time order, in the format of ``task_records``.
+        budget: The total time and memory limits for the per-task searches.
 
     Returns:
-        "no" with the answer that is wrong, "unknown" with the reason, or "yes".
+        The verdict and its reason. A "no" includes the position of the offending response.
 
     Raises:
-        HistoryError: If no run can have recorded it, or it is in other words.
+        HistoryError: If the history is malformed, or is not a task log history.
     """
     queue = check_queue(history)
     return check_each_task(history, budget) if queue.verdict == "yes" else queue
 
 
 def judge_tasks(history: Sequence[Entry], budget: Budget | None = None) -> Result:
-    """Judge as ``check_tasks`` does, and say it as ``linearizability.check`` does.
+    """Run ``check_tasks``, and return a ``Result`` like ``linearizability.check`` does.
 
     Raises:
-        HistoryError: If no run can have recorded it, or it is in other words.
+        HistoryError: If the history is malformed, or is not a task log history.
     """
     began = perf_counter()
     told = check_tasks(history, budget)
@@ -96,7 +95,7 @@ def judge_tasks(history: Sequence[Entry], budget: Budget | None = None) -> Resul
 
 
 def check_queue(history: Sequence[Entry]) -> Judgement:
-    """Judge a history by every rule but the last, in near linear time; see ``check_tasks``."""
+    """Check all rules except per-task linearizability, in near-linear time."""
     records = Records(history)
     if not records.answered:
         return Judgement("unknown", "nothing was answered: the history shows nothing")
@@ -108,7 +107,7 @@ def check_queue(history: Sequence[Entry]) -> Judgement:
 
 
 def check_each_task(history: Sequence[Entry], budget: Budget | None = None) -> Judgement:
-    """Judge whether one order explains what was said of each task alone; see ``check_tasks``."""
+    """Check that the history of each individual task is linearizable."""
     entries, origins = single_tasks(Records(history))
     if not entries:
         return Judgement("unknown", "no task was told of: the history shows nothing")
@@ -144,7 +143,7 @@ def _no(reason: str, spell: Spell) -> Judgement:
     return Judgement("no", reason, entry)
 
 
-# --- one result, and the fence --------------------------------------------------------------------
+# --- single result and fencing --------------------------------------------------------------------
 
 
 def _one_result(records: Records) -> Wrong | None:
@@ -162,7 +161,7 @@ def _one_result(records: Records) -> Wrong | None:
 
 
 def _fenced(records: Records) -> Wrong | None:
-    """Per task, tokens are an order: what one token does comes before what the next one does."""
+    """Check that, for each task, operations with one token precede those with the next."""
     for id_, task in records.tasks.items():
         late = out_of_rank(_by_token(task))
         if late is not None:
@@ -172,7 +171,7 @@ def _fenced(records: Records) -> Wrong | None:
 
 
 def _by_token(task: Task) -> Iterator[Ranked]:
-    """Rank what is known: within a token the claim, then what extends it, then what ends it."""
+    """Rank a task's operations by token; within a token: claim, extensions, then the end."""
     for claimed in task.claims:
         yield Ranked(3 * claimed.token, *claimed.spell)
     for told in task.holds:
@@ -181,10 +180,10 @@ def _by_token(task: Task) -> Iterator[Ranked]:
     for told in task.fails:
         if told.taken:
             yield Ranked(3 * told.token + 2, *told.spell)
-    first: dict[int, float] = {}  # by token: when its first completion was answered
+    first: dict[int, float] = {}  # by token: response position of its first completion
     for told in task.completes:
         if told.taken:
-            # The same one again is answered like the first, however late; it keeps nothing back.
+            # A repeated completion is accepted at any later time, so it constrains nothing.
             first.setdefault(told.token, told.spell.answered)
             repeated = told.spell.answered > first[told.token]
             yield Ranked(3 * told.token + 2, *told.spell, holds=not repeated)
@@ -206,4 +205,4 @@ _RULES: tuple[Callable[[Records], Wrong | None], ...] = (
     lists_whole,
     wrongly_watched,
 )
-"""What is judged by itself, in the order in which a reader would want to be told of it."""
+"""The rules, ordered so that the most informative violation is reported first."""

@@ -1,24 +1,26 @@
-"""Judges transactions over several keys by the revisions that the store gave them.
+"""A checker for multi-key transactions, based on the revisions that the store assigns.
 
-A check key by key would miss what transactions are for. But each write that happened has a revision
-of its own, and each read names the one it reflects: so the order is told, and what is left is to
-see that it is true. It is, if
+A per-key check cannot verify atomicity. However, each write has a unique revision and each read
+returns the revision that it reflects. The order is therefore known, and the checker only has to
+verify that:
 
-- no two writes share a revision;
-- the order of revisions keeps to real time: what was answered before something else was invoked
-  has no higher revision, so a read is never of the past;
-- writes played in that order give every read its values, and every guard its verdict;
-- watches tell that same story.
+- no two writes have the same revision;
+- revisions respect real time: an operation that completed before another was invoked does not have
+  a higher revision, so reads are never stale;
+- replaying the writes in order reproduces every read and every guard result;
+- watches deliver the same sequence of writes.
 
-A write of unknown outcome has no revision. A watch or a read that saw it pins it down; where none
-did, and an answer could be right only with its help, the answer is "unknown".
+A write with an unknown outcome has no known revision, unless a watch or a read observed it. If a
+response can be explained only by such an unplaced write, the verdict is "unknown".
 
-The history has no keys. ``transact`` is invoked with ``{"put": {key: value}, "if": {key: value}}``,
-where null deletes and stands for absent, and answered ``{"revision": R}``, or ``{"revision": R,
-"done": false}`` if a guard did not hold at R. ``read`` is invoked with a list of keys and answered
-``{"revision": R, "values": {key: value}}``. ``watch`` is invoked with ``{"from": R, "keys": list}``
-(null for all keys), and answered ``{"events": [[revision, key, value], ...], "through": R,
-"compacted": false}``.
+The history has no keys. Its operations are:
+
+- ``transact`` takes ``{"put": {key: value}, "if": {key: value}}``, where null deletes a key or
+  expects it to be absent. It returns ``{"revision": R}``, or ``{"revision": R, "done": false}`` if
+  a guard failed at R.
+- ``read`` takes a list of keys, and returns ``{"revision": R, "values": {key: value}}``.
+- ``watch`` takes ``{"from": R, "keys": list}``, with null for all keys. It returns ``{"events":
+  [[revision, key, value], ...], "through": R, "compacted": false}``.
 """
 
 from __future__ import annotations
@@ -40,19 +42,19 @@ from jepsen_like.checkers.watches import (
 from jepsen_like.history import NEMESIS, Entry, HistoryError
 
 Opened = tuple[int, str, Any]
-"""Position of the invoke, function, argument."""
+"""A pending invocation: history position, operation name and argument."""
 
 
 class Look(NamedTuple):
-    """What was seen of several keys at one revision.
+    """An observation of several keys at one revision.
 
     Attributes:
-        invoked: Position of the invoke.
-        answered: Position of the answer.
-        revision: What it reflects.
-        values: By key.
-        refused: Whether these are the guards of a write that did not happen: then at least one must
-            differ, and not all be equal.
+        invoked: The history position of the invocation.
+        answered: The history position of the response.
+        revision: The revision observed.
+        values: The values by key.
+        refused: Whether ``values`` are the guards of a failed transaction. If so, at least one of
+            them must differ from the actual state.
     """
 
     invoked: int
@@ -63,14 +65,14 @@ class Look(NamedTuple):
 
 
 class Recorded:
-    """The operations of a history.
+    """The parsed operations of a history.
 
     Attributes:
-        writes: Known writes, by revision.
-        unknown: Writes of unknown outcome.
-        looks: Reads, and writes whose guard did not hold.
-        deliveries: Answers of watches.
-        shared: A write whose revision another one has; None if all differ.
+        writes: The successful writes, by revision.
+        unknown: The writes with an unknown outcome.
+        looks: The reads, and the transactions whose guards failed.
+        deliveries: The responses to watches.
+        shared: The position of the first write with a duplicate revision, or None.
     """
 
     def __init__(self, history: Sequence[Entry]) -> None:
@@ -130,16 +132,16 @@ class Recorded:
 
 
 def check_transactions(history: Sequence[Entry]) -> Judgement:
-    """Judge a history of transactions, reads of several keys, and watches.
+    """Check a history of transactions, multi-key reads and watches.
 
     Args:
-        history: Entries in the order of real time, as this module's text describes them.
+        history: The entries in real-time order, in the format described in the module docstring.
 
     Returns:
-        "no" with the entry of a wrong answer, "unknown" with the reason, or "yes".
+        The verdict and its reason. A "no" includes the position of the offending response.
 
     Raises:
-        HistoryError: If no run can have recorded it.
+        HistoryError: If the history is malformed.
     """
     recorded = Recorded(history)
     if not (recorded.writes or recorded.looks or recorded.deliveries):
@@ -162,13 +164,13 @@ def check_transactions(history: Sequence[Entry]) -> Judgement:
 
 
 def _ranked(writes: Mapping[int, Write], looks: Sequence[Look]) -> list[Ranked]:
-    """Rank by revision; what reflects a write comes after it."""
+    """Rank operations by revision, with each write before the reads at its revision."""
     ranked = [Ranked(2 * at, write.invoked, write.answered) for at, write in writes.items()]
     return ranked + [Ranked(2 * each.revision + 1, each.invoked, each.answered) for each in looks]
 
 
 def _place_watched(recorded: Recorded) -> tuple[dict[int, Write], list[Write]]:
-    """Give each write of unknown outcome that a watch told the revision that it told."""
+    """Assign revisions to the unknown-outcome writes that a watch observed."""
     placed = dict(recorded.writes)
     left = list(recorded.unknown)
     for revision, changes in sorted(told_by(recorded.deliveries).items()):
@@ -182,9 +184,10 @@ def _place_watched(recorded: Recorded) -> tuple[dict[int, Write], list[Write]]:
 def _place_seen(
     recorded: Recorded, placed: Mapping[int, Write], left: Sequence[Write]
 ) -> tuple[dict[int, Write], list[Write]]:
-    """Guess the revision of each further write of unknown outcome whose values a read saw.
+    """Guess revisions for the remaining unknown-outcome writes that a read observed.
 
-    It is the free revision next below the first such read. That may be wrong; ``_replay`` tries it.
+    The guess is the highest unused revision at or below the first such read. It may be wrong, which
+    ``_replay`` allows for.
     """
     guessed = dict(placed)
     unseen = []
@@ -208,7 +211,7 @@ def _shows(look: Look, write: Write) -> bool:
 
 
 def _replay(placed: Mapping[int, Write], left: Sequence[Write], looks: Sequence[Look]) -> Judgement:
-    """Play the writes in order, and compare what was seen with what was there."""
+    """Replay the writes in revision order, and compare each observation with the state."""
     state: dict[str, Any] = {}
     doubts = [*left, *(write for write in placed.values() if write.answered == inf)]
     upcoming = sorted(looks, key=lambda look: (look.revision, look.answered))
@@ -242,7 +245,7 @@ def _replay(placed: Mapping[int, Write], left: Sequence[Write], looks: Sequence[
 
 
 def _differs(look: Look, state: Mapping[str, Any]) -> str | None:
-    """Return a key whose value was not there; for a refused write, any key if all were."""
+    """Return a key that contradicts ``state``, or None. For failed guards, any key if all hold."""
     wrong = [key for key, value in look.values.items() if key_of(state.get(key)) != key_of(value)]
     if look.refused:
         return None if wrong else next(iter(look.values), "")

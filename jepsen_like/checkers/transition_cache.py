@@ -1,7 +1,8 @@
-"""States and operations as small numbers, and every step of the model taken only once.
+"""Interning of states and operations as integers, and memoization of model transitions.
 
-The search works on numbers alone: that is what makes it fast, and why every model runs in it. A
-table is made for one check, shared by all its keys, and counts the memory that its states take.
+The search works only on these integers, which makes it fast and independent of the model.
+Operations with the same name, argument and result form one *class*. One ``Table`` is created per
+check and shared by all keys. It reports its memory use to a ``Meter``.
 """
 
 from __future__ import annotations
@@ -15,17 +16,17 @@ from jepsen_like.checkers.models import IMPOSSIBLE, Action, Kind, Model
 from jepsen_like.checkers.values import PLAIN, key_of
 
 NOWHERE: Final = -1
-"""The number of the state that an impossible operation leads to."""
+"""The state number that results from an impossible operation."""
 
 UNSEEN: Final = 1
-"""The number of a state that nobody will see before it is overwritten; see ``bounds``."""
+"""The number shared by states that are overwritten before any read; see ``pruning``."""
 
 STEP_BYTES = 100
-"""What one remembered step costs: an entry in a dictionary of small numbers, and its slack."""
+"""The estimated size of one memoized transition: a dict entry, including spare capacity."""
 
 
 class Signature(NamedTuple):
-    """What was asked and answered; the values are as recorded."""
+    """The name, argument and result of an operation, as recorded."""
 
     f: str
     argument: Any
@@ -33,9 +34,9 @@ class Signature(NamedTuple):
 
 
 def size_of(state: Hashable) -> int:
-    """Return a careful guess of what a state takes, with the chunks of a snapshot.
+    """Return a conservative estimate of a state's size, including any snapshot chunks.
 
-    Other elements are those of the history: many states hold the same ones.
+    Other elements are not counted, because they are shared with the history.
     """
     size = sys.getsizeof(state)
     if isinstance(state, tuple):
@@ -44,32 +45,32 @@ def size_of(state: Hashable) -> int:
 
 
 class Table:
-    """One model's states and operations by number."""
+    """The interned states, operation classes and memoized transitions of one model."""
 
     def __init__(self, model: Model, meter: Meter) -> None:
         self.model = model
         self._told = model.told
-        self._states: list[Hashable] = [model.initial, None]  # the second stands for UNSEEN
+        self._states: list[Hashable] = [model.initial, None]  # index 1 is UNSEEN
         self._numbers: dict[Hashable, int] = {model.initial: 0}
         self._actions: list[Action] = []
         self._classes: dict[Hashable, int] = {}
         self.steps: list[dict[int, int]] = []
-        """By class, then by state: the state after it. What is missing was not asked yet."""
+        """The memoized transitions: ``steps[class_][state]`` is the next state."""
         self.kinds: list[Kind] = []
-        """By class."""
+        """The kind of each class."""
         self.reads: list[bool] = []
         self.blind: list[bool] = []
         self.overwrites: list[bool] = []
-        """By class, what the kind says: changes nothing; possible in every state; and resets it."""
+        """Flags by class: is read-only, is possible in every state, and overwrites the state."""
         self.signatures: list[Signature] = []
-        """By class: what was asked and answered."""
+        """The signature of each class."""
         self._meter = meter
 
     def class_of(self, f: str, argument: Any, result: Any, known: bool) -> int:
-        """Return the number of everything that was asked and answered so; -1 if it can be dropped.
+        """Return the class number of an operation, or -1 if the operation can be ignored.
 
         Raises:
-            BadOperation: If the model has no such operation.
+            BadOperation: If the model does not support the operation.
         """
         if f not in self._told:
             result = None
@@ -96,7 +97,7 @@ class Table:
         return len(self._actions) - 1
 
     def step(self, class_: int, state: int) -> int:
-        """Return the state after it, or ``NOWHERE``; remember it in ``steps``."""
+        """Compute and memoize a transition. Return the next state, or ``NOWHERE``."""
         if state == UNSEEN:
             return self._step_unseen(class_)
         after = self._actions[class_].step(self._states[state])
@@ -122,10 +123,10 @@ class Table:
         return number
 
     def bounds(self, class_: int) -> bool:
-        """Tell whether a read says of states that they cannot become what it saw."""
+        """Return whether a class is a read that constrains earlier states."""
         return self._actions[class_].within is not None
 
     def within(self, class_: int, state: int) -> bool:
-        """Tell whether a state may still become what the read saw, without an overwrite."""
+        """Return whether ``state`` can reach the state that a read saw, without an overwrite."""
         within = self._actions[class_].within
         return within is None or within(self._states[state])

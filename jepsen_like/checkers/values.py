@@ -1,7 +1,7 @@
-"""Values of JSON as keys: equal exactly when the values are equal as JSON.
+"""Hashable keys for JSON values, with JSON's notion of equality.
 
-Python takes ``True`` for 1; a store that answers ``true`` for 1 is wrong, so the two must differ.
-1 and 1.0 are one number of JSON, and stay equal.
+Python treats ``True`` as equal to 1, but a store that returns ``true`` for 1 is wrong, so their
+keys differ. 1 and 1.0 are the same JSON number, so their keys are equal.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from collections.abc import Hashable
 from typing import Any
 
 PLAIN = frozenset({int, str, type(None), float})
-"""Types that are their own key."""
+"""The types whose values are their own keys."""
 
 
 def key_of(value: Any) -> Hashable:
-    """Return a hashable that is equal for equal values of JSON only."""
+    """Return a hashable key. Two keys are equal if and only if the JSON values are equal."""
     if type(value) in PLAIN:
         return value  # type: ignore[no-any-return]
     if isinstance(value, bool):

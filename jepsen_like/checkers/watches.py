@@ -1,11 +1,11 @@
-"""Judges watches: what was told must be what was written, in order, without gap or repeat.
+"""A checker for watches: events must match the writes, in order, without gaps or duplicates.
 
-A watch is asked for everything after a revision, and answers with the changes up to another one;
-asked from there it goes on. So each answer covers the revisions ``after < r <= through``, and all
-answers together, of any node and over any number of reconnects, must tell one and the same story.
-An answer that says that the revisions were compacted tells nothing, and is never wrong.
+A watch requests the changes after one revision, and returns all changes up to a later one. Each
+response therefore covers the revisions ``after < r <= through``. All responses must agree with each
+other, across nodes and reconnects. A response that reports compacted revisions contains no events,
+and is always accepted.
 
-It knows no real time but that nothing is told before it was asked for.
+The only real-time constraint checked is that no event is delivered before its write was invoked.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from jepsen_like.verdict import Verdict
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """What was found.
+    """The result of a check. It is truthy if the verdict is "yes".
 
     Attributes:
-        verdict: Whether the promise holds.
-        reason: Why, in one sentence.
-        entry: Of "no": the position in the history of the answer that is wrong.
+        verdict: Whether the checked property holds.
+        reason: A one-sentence explanation of the verdict.
+        entry: If the verdict is "no", the history position of the offending response.
     """
 
     verdict: Verdict
@@ -38,13 +38,13 @@ class Judgement:
 
 
 class Write(NamedTuple):
-    """A write of several keys at once; null deletes.
+    """An atomic write of several keys. A null value deletes the key.
 
     Attributes:
-        invoked: Position of its invoke in the history.
-        answered: Position of its answer; infinite where the outcome is unknown.
-        puts: New values by key.
-        guards: The values by key without which it would not have happened.
+        invoked: The history position of the invocation.
+        answered: The history position of the response, or infinity if the outcome is unknown.
+        puts: The new values by key.
+        guards: The values that the write required, by key.
     """
 
     invoked: int
@@ -54,14 +54,14 @@ class Write(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """One answer of a watch.
+    """One response of a watch.
 
     Attributes:
-        entry: Position of the answer in the history.
-        after: The revision it was asked from; that one is not told again.
-        through: The revision up to which it tells everything; None if it could not.
-        keys: The keys it is of; None for all.
-        events: Revision, key and value (null: deleted) of each change.
+        entry: The history position of the response.
+        after: The revision that the watch started from, exclusive.
+        through: The last revision that the response covers, or None if revisions were compacted.
+        keys: The watched keys, or None for all keys.
+        events: (revision, key, value) for each change. The value is null for a deletion.
     """
 
     entry: int
@@ -72,21 +72,21 @@ class Delivery(NamedTuple):
 
 
 Told = dict[int, dict[str, Any]]
-"""By revision: what some watch told of it."""
+"""The changes that watches delivered: new values by revision and key."""
 
 
 def check_watches(
     deliveries: Sequence[Delivery], writes: Mapping[int, Write], unknown: Iterable[Write] = ()
 ) -> Judgement:
-    """Judge what watches told.
+    """Check watch responses against each other and against the writes.
 
     Args:
-        deliveries: Their answers.
-        writes: Every write that is known to have happened, by revision.
-        unknown: Writes that may have happened, nobody knows when.
+        deliveries: The watch responses.
+        writes: The successful writes, by revision.
+        unknown: The writes with an unknown outcome.
 
     Returns:
-        "no" with the first wrong answer; "unknown" if no watch told anything; else "yes".
+        "no" with the first offending response, "unknown" if no watch delivered an event, or "yes".
     """
     left = list(unknown)
     told: Told = {}
@@ -104,7 +104,7 @@ def check_watches(
 
 
 def told_by(deliveries: Iterable[Delivery]) -> Told:
-    """Return what all watches together told, by revision."""
+    """Return the changes that all watches delivered, by revision."""
     told: Told = {}
     for delivery in deliveries:
         _tell(delivery, told)
@@ -112,7 +112,7 @@ def told_by(deliveries: Iterable[Delivery]) -> Told:
 
 
 def writer_of(changes: Mapping[str, Any], unknown: Iterable[Write]) -> Write | None:
-    """Return the first write of unknown outcome that made these changes, maybe among others."""
+    """Return the first unknown-outcome write that includes these changes, or None."""
     for write in unknown:
         if _explains(write, changes, frozenset(changes)):
             return write
@@ -120,7 +120,7 @@ def writer_of(changes: Mapping[str, Any], unknown: Iterable[Write]) -> Write | N
 
 
 def _misordered(delivery: Delivery) -> str | None:
-    """Say what is wrong with an answer by itself."""
+    """Check the order, range and keys of the events within one response."""
     if delivery.through is None:
         return "a watch told changes, and that it cannot" if delivery.events else None
     if delivery.through < delivery.after:
@@ -142,7 +142,7 @@ def _misordered(delivery: Delivery) -> str | None:
 
 
 def _tell(delivery: Delivery, told: Told) -> str | None:
-    """Add what an answer told; say where it contradicts an earlier one."""
+    """Merge a response into ``told``, and report any conflict with an earlier response."""
     for revision, key, value in delivery.events:
         changes = told.setdefault(revision, {})
         if key_of(changes.setdefault(key, value)) != key_of(value):
@@ -162,7 +162,7 @@ def _covers(delivery: Delivery, revision: int) -> bool:
 
 
 def _missing(delivery: Delivery, writes: Mapping[int, Write]) -> str | None:
-    """Say which known write an answer left out, or told wrong, or told before it was asked for."""
+    """Report a known write that the response omits, misreports or delivers too early."""
     changes = _events_by_revision(delivery)
     for revision, write in writes.items():
         if not _covers(delivery, revision):
@@ -178,7 +178,7 @@ def _missing(delivery: Delivery, writes: Mapping[int, Write]) -> str | None:
 def _unwritten(
     delivery: Delivery, writes: Mapping[int, Write], unknown: Sequence[Write]
 ) -> str | None:
-    """Say which change an answer told that nobody can have made."""
+    """Report an event that no write could have produced."""
     for revision, changes in _events_by_revision(delivery).items():
         if revision in writes:
             continue
@@ -189,7 +189,7 @@ def _unwritten(
 
 
 def _untold(delivery: Delivery, told: Told) -> str | None:
-    """Say what an answer left out that another one told."""
+    """Report an event that this response omits but another response delivered."""
     own = _events_by_revision(delivery)
     for revision, changes in told.items():
         if not _covers(delivery, revision):
@@ -201,7 +201,7 @@ def _untold(delivery: Delivery, told: Told) -> str | None:
 
 
 def _explains(write: Write, changes: Mapping[str, Any], keys: frozenset[str] | None) -> bool:
-    """Tell whether a write made exactly these changes. Deleting what is absent changes nothing."""
+    """Return whether a write explains these changes. Deleting an absent key yields no event."""
     if any(key not in write.puts for key in changes):
         return False
     return all(

@@ -69,7 +69,7 @@ class HistoryCheck:
         return self._last
 
     def judge(self, scenario: Scenario) -> Run:
-        """Judge the history of a scenario, run again only if it was not the last."""
+        """Check the history of a scenario, reusing the cached run if possible."""
         run = self._last
         if run is None or run.scenario != scenario:
             run = self.run(scenario)

@@ -6,8 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 Holds = Callable[[Any], object]
-"""Is given the state machine. It says no by raising, or by returning something false. None says
-nothing, so that a function may consist of ``assert`` alone."""
+"""A function that takes the state machine, and fails by raising or returning a false value.
+
+None counts as success, so the function may consist only of ``assert`` statements.
+"""
 
 
 LINES_MAX = 2

@@ -30,8 +30,11 @@ PREFIX = "p1-"
 TOKEN_BYTES_MAX = 1 << 20
 
 Patience = Literal["waits", "goes on", "gives up"]
-"""What a client does after asking: waits for the answer; lets the next step come at once; or does
-that and has the request end, answered or not, after a moment."""
+"""What a client does after sending a request.
+
+"waits" blocks until the response arrives. "goes on" lets the next step start immediately. "gives
+up" does the same, and the request times out after 0.2 s.
+"""
 
 LevelName = Literal["linearizable", "session", "local"]
 Shape = Literal["isolate", "mute", "deaf", "halves", "bridge", "ring"]

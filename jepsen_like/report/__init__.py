@@ -1,7 +1,7 @@
-"""A run as one HTML file.
+"""Self-contained HTML reports of test runs.
 
-The door of the package: it asks for the libraries of the page only when a page is made, so that
-whoever merely fills in ``Facts`` needs none of them.
+Fill in ``Facts`` and pass it to ``render`` or ``write``. jinja2 and matplotlib are imported only
+when a report is rendered, so code that just builds ``Facts`` does not need them.
 """
 
 from __future__ import annotations
@@ -15,16 +15,17 @@ __all__ = ["Facts", "ReportUnavailable", "available", "render", "write"]
 
 
 def render(facts: Facts) -> str:
-    """Return the page. Equal facts give an equal page.
+    """Render a report. The output is deterministic.
 
     Args:
-        facts: What there is to tell. Its texts are escaped, whatever they hold.
+        facts: The report data. All strings in it are escaped.
 
     Returns:
-        One HTML document that needs nothing else, and is forbidden to load anything.
+        A self-contained HTML document. Its Content Security Policy blocks external resources.
 
     Raises:
-        ReportUnavailable: jinja2 or matplotlib is not installed; ask ``available`` before a run.
+        ReportUnavailable: jinja2 or matplotlib is not installed. Call ``available`` before a long
+            run to find out early.
     """
     require()
     from jepsen_like.report.page import render_page
@@ -33,14 +34,14 @@ def render(facts: Facts) -> str:
 
 
 def write(facts: Facts, path: Path | str) -> None:
-    """Write the page to a file, in UTF-8.
+    """Render a report and write it to a file in UTF-8.
 
     Args:
-        facts: What there is to tell.
-        path: The file; its directory exists.
+        facts: The report data.
+        path: The output file. Its directory must exist.
 
     Raises:
-        ReportUnavailable: As for ``render``.
+        ReportUnavailable: jinja2 or matplotlib is not installed.
         OSError: The file cannot be written.
     """
     Path(path).write_text(render(facts), encoding="utf-8", newline="\n")

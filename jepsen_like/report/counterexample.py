@@ -1,8 +1,8 @@
-"""The operations round the first impossible one, told in full: who overlapped whom.
+"""Layout of the timeline around the first operation that cannot be linearized.
 
-The horizontal axis is the order of events, not time: every bar is as wide as its label needs, and
-two bars overlap exactly if the two operations did. It computes places; what they look like is the
-template's business.
+The report calls that operation the *impossible operation*. The horizontal axis shows the order of
+events, not elapsed time: each bar is wide enough for its label, and two bars overlap if and only if
+the operations were concurrent. This module computes coordinates; the templates draw them.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ from jepsen_like.report.keys import Key
 from jepsen_like.report.operations import NANOSECONDS, Operation
 
 BEFORE_MAX = 40
-"""Operations that ended before the impossible one began, counted back from it."""
+"""The maximum number of operations shown that completed before the impossible one started."""
 OVERLAPPING_MAX = 60
 OPEN_MAX = 12
-"""Earlier ones whose outcome is unknown, counted back."""
+"""The maximum number of earlier operations with an unknown outcome shown; the latest are kept."""
 AFTER_MAX = 8
 BANDS_MAX = 60
-"""Faults, the nearest to the impossible operation."""
+"""The maximum number of faults shown; those closest to the impossible operation are kept."""
 FAULTS_MAX = 10
-"""Kinds of fault: a row each."""
+"""The maximum number of fault types, each of which gets a row."""
 
 ROW, BAR, TOP = 28, 22, 26
 GAP = 12
-"""Between two events, at least."""
+"""The minimum distance between two events, in pixels."""
 CHAR = 6.7
-"""Width of a character of a label."""
+"""The width of one label character, in pixels."""
 
 Relation = Literal["before", "overlaps", "open", "this", "after"]
 
 
 class Bar(NamedTuple):
-    """An operation as it is drawn. ``open``: its outcome is unknown, so it has no end."""
+    """The bar of one operation. If the outcome is unknown, the bar is open-ended."""
 
     x: float
     width: float
@@ -49,12 +49,12 @@ class Bar(NamedTuple):
 
     @property
     def open(self) -> bool:
-        """Whether it may take effect at any later time."""
+        """Whether the outcome is unknown, so the operation may take effect at any later time."""
         return self.operation.outcome == "info"
 
 
 class Told(NamedTuple):
-    """An operation as it stands in the table. ``order`` counts in the checker's order, from 1."""
+    """A row of the operations table. ``order`` is its one-based linearization position."""
 
     relation: Relation
     operation: Operation
@@ -62,7 +62,7 @@ class Told(NamedTuple):
 
 
 class Strip(NamedTuple):
-    """A fault under the bars, in the row of its kind."""
+    """A fault interval, drawn below the bars in the row of its fault type."""
 
     x: float
     width: float
@@ -71,25 +71,25 @@ class Strip(NamedTuple):
 
 
 class Window(NamedTuple):
-    """Everything about one impossible operation.
+    """The layout of the timeline for one impossible operation.
 
     Attributes:
-        key: Its key.
-        operation: It.
-        origin: Where its result can have come from, as a sentence; or "".
-        bars: What is drawn.
-        processes: The rows.
-        ticks: Places and seconds.
-        told: The table, in the order in which the operations began.
-        explained: The end of the checker's order.
-        explained_count: How long that order is.
-        left_out: By relation: how many operations are in the history and not here.
-        faults: Kinds of fault: the rows of the strips.
-        strips: Faults.
-        left: Where the impossible operation begins.
-        line: Where it ends: everything to the left of this line can be explained.
-        width: Of the drawing.
-        height: Of the drawing.
+        key: The key of the operation.
+        operation: The impossible operation.
+        origin: A sentence on which write could have produced its result, or "".
+        bars: The operations to draw.
+        processes: The process of each row.
+        ticks: The x coordinate and time label of each tick.
+        told: The table rows, in invocation order.
+        explained: The last operations of the longest linearization found.
+        explained_count: The full length of that linearization.
+        left_out: The number of omitted operations, by relation.
+        faults: The fault type of each row of strips.
+        strips: The fault intervals to draw.
+        left: The x coordinate at which the impossible operation starts.
+        line: The x coordinate at which it ends. The other operations up to here are linearizable.
+        width: The width of the drawing.
+        height: The height of the drawing.
     """
 
     key: Key
@@ -114,7 +114,7 @@ EXPLAINED_SHOWN = 24
 
 
 def look(key: Key, explained: Sequence[int], bands: Sequence[Band]) -> Window | None:
-    """Return the window on a key's impossible operation, or None if the key has none."""
+    """Lay out the timeline of a key's impossible operation, or return None if it has none."""
     target = key.impossible
     if target is None:
         return None
@@ -169,7 +169,7 @@ def _process(process: int | str) -> tuple[int, int, str]:
 
 
 def _relation(each: Operation, target: Operation) -> Relation:
-    """Return how an operation lies to the impossible one, by positions: they are exact."""
+    """Classify an operation relative to ``target``, by history position rather than timestamp."""
     if each.invoked_at == target.invoked_at:
         return "this"
     if target.answered_at is not None and each.invoked_at > target.answered_at:
@@ -185,7 +185,7 @@ Related = list[tuple[Relation, Operation]]
 
 
 def _choose(related: Related) -> tuple[Related, dict[Relation, int]]:
-    """Return what is told, in the order of the beginnings, and how many of each are not."""
+    """Return the operations to show, in invocation order, and the omitted count per relation."""
     room: dict[Relation, int] = {
         "before": BEFORE_MAX,
         "overlaps": OVERLAPPING_MAX,
@@ -204,17 +204,17 @@ def _choose(related: Related) -> tuple[Related, dict[Relation, int]]:
     return chosen, left_out
 
 
-# --- places --------------------------------------------------------------------------------------
+# --- coordinates ---------------------------------------------------------------------------------
 
 
 def text_width(text: str) -> float:
-    """Return how wide a label is, about."""
+    """Estimate the width of a label in pixels."""
     wide = sum(unicodedata.east_asian_width(char) in "WF" for char in text)
     return CHAR * (len(text) + wide)
 
 
 def _labels(chosen: Related) -> dict[int, str]:
-    """Return what stands in the bars, by the positions of their beginnings."""
+    """Return the label of each bar, keyed by the history position of its invocation."""
     marks = {"ok": "", "fail": "✗ ", "info": "? "}
     return {
         each.invoked_at: ("✖ " if relation == "this" else marks[each.outcome])
@@ -226,7 +226,7 @@ def _labels(chosen: Related) -> dict[int, str]:
 def _spots(
     operations: Sequence[Operation], labels: Mapping[int, str]
 ) -> tuple[dict[int, float], float]:
-    """Return the place of every event, by its position in the history, and the right edge."""
+    """Return the x coordinate of each event, keyed by history position, and the right edge."""
     events: list[tuple[int, Operation, bool]] = []
     for each in operations:
         events.append((each.invoked_at, each, True))
@@ -249,7 +249,7 @@ def _spots(
 
 
 def _ticks(chosen: Related, spots: Mapping[int, float]) -> list[tuple[float, str]]:
-    """Return when some of the operations began, as far apart as the texts need."""
+    """Return time ticks at invocations, spaced so that their labels do not overlap."""
     times = [each.start for _, each in chosen]
     decimals = 3 if max(times) - min(times) > NANOSECONDS // 10 else 6
     ticks: list[tuple[float, str]] = []
@@ -261,7 +261,7 @@ def _ticks(chosen: Related, spots: Mapping[int, float]) -> list[tuple[float, str
 
 
 def _clock(chosen: Related, spots: Mapping[int, float]) -> list[tuple[float, float]]:
-    """Return seconds and places of all events, both ascending."""
+    """Return (time in seconds, x coordinate) for all events, in ascending order."""
     points = [(each.start / NANOSECONDS, spots[each.invoked_at]) for _, each in chosen]
     points += [
         (each.stop / NANOSECONDS, spots[each.done_at])
@@ -272,9 +272,10 @@ def _clock(chosen: Related, spots: Mapping[int, float]) -> list[tuple[float, flo
 
 
 def _meanwhile(bands: Sequence[Band], chosen: Related, target: Operation) -> list[Band]:
-    """Return the faults that struck during what is drawn, in the order of their beginning.
+    """Return the faults that overlap the time range of the timeline, ordered by start time.
 
-    What began long ago and is still open says nothing about when the drawing begins.
+    Earlier operations with an unknown outcome do not extend the range, because they may be very
+    old.
     """
     starts = [each.start for relation, each in chosen if relation != "open"]
     first, last = min(starts) / NANOSECONDS, max(starts) / NANOSECONDS
@@ -290,7 +291,7 @@ def _strips(
     clock: Sequence[tuple[float, float]],
     right: float,
 ) -> list[Strip]:
-    """Return the faults where the bars' events put them."""
+    """Position the faults by interpolating between the events of the timeline."""
     last = clock[-1][0]
     times = [time for time, _ in clock]
     strips = []
@@ -315,14 +316,14 @@ def _place(
     return x + share * (next_x - x)
 
 
-# --- where a value came from ---------------------------------------------------------------------
+# --- origin of a value ---------------------------------------------------------------------------
 
 _READS = frozenset({"read", "get", "dequeue"})
 _WRITES = frozenset({"write", "put", "enqueue"})
 
 
 def _origin(target: Operation, operations: Iterable[Operation]) -> str:
-    """Return where a read's value can have come from, for models whose reads return one value."""
+    """Describe which write could have produced a read's value. Applies to scalar reads only."""
     answer = target.answer
     if target.f not in _READS or target.outcome != "ok" or answer is None:
         return ""

@@ -1,7 +1,7 @@
-"""The message diagram: a lane for each node and client, time downwards, one event below the other.
+"""Layout of the message sequence diagram, with one lane per node or client.
 
-The vertical axis is the order of events, not time, so that every message is as readable as the
-next. It computes places; what they look like is the template's business.
+The vertical axis shows the order of events, not elapsed time, so that bursts of messages stay
+readable. This module computes coordinates; the templates draw them.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from jepsen_like.report import escape as escaping
 from jepsen_like.report.facts import Arrow, Step
 
 BEFORE_MAX = 110
-"""Messages before the violation, counted back from it."""
+"""The maximum number of messages shown before the violation."""
 AFTER_MAX = 10
 LANES_MAX = 24
-"""A lane more would be a page too wide; the busiest are kept."""
+"""The maximum number of lanes, which limits the page width. The busiest lanes are kept."""
 STEPS_MAX = 80
 
 GUTTER = 96
-"""Room for the time on the left."""
+"""The width of the timestamp column on the left, in pixels."""
 LANE = 172
 SENT_ROW, CAME_ROW, STEP_ROW = 21, 13, 24
 CHAR = 6.7
-"""Width of a character."""
+"""The width of one character, in pixels."""
 NAME_CHARS = 12
 TEXT_CHARS = 64
 STEP_CHARS = 90
@@ -34,7 +34,7 @@ Fate = Literal["arrived", "lost", "under way"]
 
 
 class Flight(NamedTuple):
-    """A message as it is drawn. ``text`` is "" where the arrow beside it says the same."""
+    """The arrow of one message. ``text`` is "" if an adjacent arrow has the same label."""
 
     sender: str
     to: str
@@ -51,12 +51,12 @@ class Flight(NamedTuple):
 
     @property
     def rightward(self) -> bool:
-        """Whether the text stands right of the sender."""
+        """Whether the label is drawn to the right of the sender."""
         return self.to_x >= self.x
 
 
 class Note(NamedTuple):
-    """A step of the story as it is drawn; ``x`` is None if it belongs to no lane."""
+    """The marker of one step. ``x`` is None if the step belongs to no lane."""
 
     x: float | None
     y: float
@@ -66,7 +66,7 @@ class Note(NamedTuple):
 
 
 class Diagram(NamedTuple):
-    """The drawing, and how much did not fit in."""
+    """The layout of the diagram, and the numbers of omitted messages and lanes."""
 
     lanes: Sequence[tuple[str, float]]
     flights: Sequence[Flight]
@@ -80,14 +80,14 @@ class Diagram(NamedTuple):
 
 class _Event(NamedTuple):
     time: float
-    rank: float  # among events of the same time
-    part: int  # of the same message: sent before it came
+    rank: float  # orders events with equal times
+    part: int  # 0 for the send, 1 for the delivery
     arrow: int | None
     step: int | None
 
 
 def lay_out(arrows: Sequence[Arrow], story: Sequence[Step]) -> Diagram | None:
-    """Return the messages before and round the violation, or None if there are none."""
+    """Lay out the messages around the violation, or return None if there are no messages."""
     drawable = [each for each in arrows if each.sender and each.to and each.sender != each.to]
     if not drawable:
         return None
@@ -119,7 +119,7 @@ def lay_out(arrows: Sequence[Arrow], story: Sequence[Step]) -> Diagram | None:
 
 
 def _choose(arrows: Sequence[Arrow], story: Sequence[Step]) -> list[Arrow]:
-    """Return the messages before the violation, or before the end, and a few after it."""
+    """Return the last messages before the violation (or the end), and a few after it."""
     ordered = sorted(arrows, key=lambda each: each.sent_s)
     wrong = [step.time_s for step in story if step.wrong]
     cut = max(wrong, default=ordered[-1].sent_s)
@@ -129,7 +129,7 @@ def _choose(arrows: Sequence[Arrow], story: Sequence[Step]) -> list[Arrow]:
 
 
 def _lanes(arrows: Sequence[Arrow]) -> tuple[list[str], int]:
-    """Return nodes, then clients, then others, each in the order of their numbers."""
+    """Return the lane names (nodes, then clients, then others) and the number omitted."""
     busy: dict[str, int] = {}
     for arrow in arrows:
         for name in (arrow.sender, arrow.to):
@@ -144,7 +144,7 @@ def _lane_order(name: str) -> tuple[int, int, str]:
 
 
 def _steps(story: Sequence[Step], arrows: Sequence[Arrow], left_out: int) -> list[int]:
-    """Return the steps that happened since the first message drawn, and the violation."""
+    """Return the indexes of the steps within the diagram's time range, and of the violation."""
     first = arrows[0].sent_s
     last = max(each.sent_s if each.received_s is None else each.received_s for each in arrows)
     if left_out == 0:
@@ -170,15 +170,15 @@ def _events(arrows: Sequence[Arrow], story: Sequence[Step], steps: Sequence[int]
 
 
 _Place = tuple[str, int, int]
-"""What an event is ("arrow", number, part; or "step", number, 0)."""
+"""Identifies an event: ("arrow", index, part) or ("step", index, 0)."""
 
 
 def _rows(
     events: Sequence[_Event], arrows: Sequence[Arrow]
 ) -> tuple[dict[_Place, float], list[tuple[float, str]], float]:
-    """Return where each event stands, the times beside them, and the height of it all.
+    """Return the y coordinate of each event, the time labels, and the total height.
 
-    Messages that one sender sends at once, with one text, leave from one row.
+    Identical messages that one sender sends at the same time share a row.
     """
     rows: dict[_Place, float] = {}
     times: list[tuple[float, str]] = []
@@ -219,7 +219,7 @@ def _flights(
             to_y = min(height - 12, y + CAME_ROW * 2)
         full = escaping.visible(arrow.text, escaping.FULL_CHARS)
         key = (y, arrow.sender, arrow.text)
-        # A text that runs to the left ends before the times.
+        # A label that extends to the left must not overlap the timestamps.
         room = TEXT_CHARS if to_x >= x else int((x - GUTTER) / CHAR)
         text = "" if key in said else escaping.shorten(full, min(room, TEXT_CHARS))
         said.add(key)

@@ -1,7 +1,8 @@
-"""Untrusted values as short text that can be seen.
+"""Truncation and escaping of untrusted values for display.
 
-What comes out of here is plain text, not HTML: whoever puts it into a page escapes it. It owns how
-a value of a history is abbreviated, and that no character hides, reorders or breaks its neighbours.
+Invisible, control and bidirectional characters are replaced with escape sequences, so that a value
+cannot hide or reorder the text around it. The output is plain text; the caller must still escape it
+for HTML.
 """
 
 from __future__ import annotations
@@ -14,17 +15,16 @@ from typing import Any
 from jepsen_like.report.operations import Operation
 
 LABEL_CHARS = 26
-"""A value in a bar of a timeline."""
+"""The maximum length of a value in a timeline bar."""
 CELL_CHARS = 80
-"""A value in a table, and in the data of a page's index of keys."""
+"""The maximum length of a value in a table cell, or in the data for the key index."""
 FULL_CHARS = 600
-"""A value where one operation is told in full; also a name, and an error."""
+"""The maximum length of a name, an error, or a value in the details of an operation."""
 TEXT_CHARS = 4000
-"""A sentence of a story."""
+"""The maximum length of a step description or another sentence."""
 
 ITEMS_MAX = 300
-"""How much of a container is written before it is cut: a read of a log of a million entries costs
-as much as one of this many."""
+"""Containers are truncated to this many items before encoding, which limits the cost."""
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=repr)
 _HIDDEN = re.compile(
@@ -34,10 +34,10 @@ _HIDDEN = re.compile(
 
 
 def visible(text: str, limit: int = FULL_CHARS) -> str:
-    """Return ``text``, no longer than ``limit``, with what cannot be seen written as an escape.
+    """Return ``text`` with invisible characters escaped, truncated to ``limit`` characters.
 
-    Controls, unpaired surrogates (which no encoding takes) and the characters that change the
-    direction of a line would let one operation look like another.
+    Control characters and bidirectional overrides could make one operation look like another, and
+    unpaired surrogates cannot be encoded.
     """
     return shorten(_HIDDEN.sub(_escape, shorten(text, limit)), limit)
 
@@ -48,9 +48,9 @@ def _escape(found: re.Match[str]) -> str:
 
 
 def shorten(text: str, limit: int) -> str:
-    """Return ``text`` or, if it is longer than ``limit``, its beginning and its end.
+    """Truncate ``text`` to ``limit`` characters by replacing its middle with an ellipsis.
 
-    The end is kept because that is where a list that grows differs from the one before.
+    The end is kept because that is where successive reads of a growing list differ.
     """
     if len(text) <= limit:
         return text
@@ -59,7 +59,7 @@ def shorten(text: str, limit: int) -> str:
 
 
 def value_text(value: Any, limit: int = CELL_CHARS) -> str:
-    """Return a value of a history in JSON's form, abbreviated."""
+    """Format a history value as truncated JSON."""
     if isinstance(value, str) and len(value) > limit:
         value = shorten(value, limit)
     elif isinstance(value, list | tuple | dict) and len(value) > ITEMS_MAX:
@@ -68,7 +68,7 @@ def value_text(value: Any, limit: int = CELL_CHARS) -> str:
 
 
 def _cut(value: Any) -> Any:
-    """Return a container's beginning and end, and how much there was."""
+    """Truncate a container, and insert a marker with its original length."""
     half = ITEMS_MAX // 2
     if isinstance(value, dict):
         return dict([*islice(value.items(), ITEMS_MAX), ("…", f"{len(value)} in all")])
@@ -76,9 +76,9 @@ def _cut(value: Any) -> Any:
 
 
 def result_text(operation: Operation, limit: int = CELL_CHARS) -> str:
-    """Return what came of an operation: its result, the error, or nothing if it says no more.
+    """Format the result or error of an operation.
 
-    A write that was answered with what it wrote has nothing to add; a read always has.
+    Returns "" if the result only echoes the argument, as it does for a write.
     """
     if operation.outcome != "ok":
         return visible(operation.error or "", limit)
@@ -89,12 +89,12 @@ def result_text(operation: Operation, limit: int = CELL_CHARS) -> str:
 
 
 def argument_text(operation: Operation, limit: int = CELL_CHARS) -> str:
-    """Return what an operation was called with, or nothing."""
+    """Format the argument of an operation, or return "" if it has none."""
     return "" if operation.value is None else value_text(operation.value, limit)
 
 
 def label(operation: Operation) -> str:
-    """Return an operation in a few characters: name, argument, result."""
+    """Return a short label for an operation: name, argument and result."""
     parts = [visible(operation.f, LABEL_CHARS)]
     argument = argument_text(operation, LABEL_CHARS)
     if argument:
@@ -107,17 +107,17 @@ def label(operation: Operation) -> str:
 
 
 def number(value: float | str) -> str:
-    """Return a figure with its thousands set apart, or a text as it can be seen."""
+    """Format a number with thousands separators. A string is escaped instead."""
     if isinstance(value, str):
         return visible(value)
     if isinstance(value, int):
-        # A seed may have more digits than Python writes out.
+        # A seed may exceed Python's digit limit for converting an int to decimal.
         return f"{value:,}" if abs(value) < 10**30 else hex(value)
     return f"{value:,.3f}".rstrip("0").rstrip(".") if abs(value) < 10**15 else f"{value:.6g}"
 
 
 def duration(nanoseconds: float) -> str:
-    """Return a duration in the unit that suits it."""
+    """Format a duration in a suitable unit."""
     for unit, size in (("s", 1e9), ("ms", 1e6), ("µs", 1e3)):
         if nanoseconds >= size:
             return (

@@ -1,8 +1,8 @@
-"""What a report tells: the one form in which a simulation, a live run and a user's test hand it in.
+"""The input data of a report, shared by simulations, live runs and cluster tests.
 
-Plain values, so that a report can be made from any source and tested without a run. Every field may
-be empty: a part that has nothing to tell is left out of the page. Texts stand here as they came;
-the page escapes them.
+These are plain values, so a report can be built from any source and tested without a run. Optional
+fields may be empty, and the corresponding sections are then omitted. Strings are stored unescaped;
+the renderer escapes them.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from jepsen_like.verdict import Verdict
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step of the shrunk story.
+    """One step of a run, typically after shrinking.
 
     Attributes:
-        time_s: Since the run began.
+        time_s: Seconds since the start of the run.
         who: A node or client ("n1", "c2"), or "nemesis".
-        text: What it did, in the protocol's words.
-        wrong: Whether this is where the promise is broken.
+        text: A description of the step.
+        wrong: Whether the violation occurred at this step.
     """
 
     time_s: float
@@ -33,16 +33,16 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Arrow:
-    """A message, for the diagram.
+    """A message in the sequence diagram.
 
     Attributes:
-        sent_s: Since the run began.
-        received_s: None if it never arrived.
-        sender: A node or client.
-        to: A node or client.
-        text: The message, in a few words.
-        in_flight: Whether a message that did not arrive was still under way at the end; if not, it
-            was lost.
+        sent_s: The send time, in seconds since the start of the run.
+        received_s: The delivery time, or None if the message never arrived.
+        sender: The sending node or client.
+        to: The receiving node or client.
+        text: A short description of the message.
+        in_flight: For an undelivered message, True if it was still in flight when the run ended,
+            and False if it was lost.
     """
 
     sent_s: float
@@ -55,7 +55,7 @@ class Arrow:
 
 @dataclass(frozen=True, slots=True)
 class Band:
-    """A fault while it lasted. ``effects`` counts what it changed; 0 is shown as such."""
+    """A fault and its time interval. If ``effects`` is 0, the report marks it as ineffective."""
 
     kind: str
     target: str
@@ -66,7 +66,7 @@ class Band:
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """A part of the run, such as "calm", "faults", "heal", "final reads"."""
+    """A phase of the run, such as "calm", "faults", "heal" or "final reads"."""
 
     name: str
     start_s: float
@@ -75,13 +75,13 @@ class Phase:
 
 @dataclass(frozen=True, slots=True)
 class Slots:
-    """Which node held what in which slot, at the end or at the violation.
+    """The log contents of each node, at the violation or at the end of the run.
 
     Attributes:
-        nodes: The columns.
-        rows: Slot, and one cell for each node: "" for nothing, else a short text such as
-            "decided 3 commands", "accepted (4, n2) noop". Two cells of a row that begin with
-            "decided" and differ are pointed out.
+        nodes: The node names, one per column.
+        rows: Pairs of a slot and its cells, one per node. A cell is "" if the node has no entry, or
+            a short description such as "decided 3 commands" or "accepted (4, n2) noop". A row is
+            highlighted if it has two different cells that start with "decided".
     """
 
     nodes: Sequence[str]
@@ -90,27 +90,27 @@ class Slots:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """Everything that a report may tell.
+    """All data shown in a report.
 
     Attributes:
-        title: What was run, in a few words.
-        verdict: The answer.
-        sentence: The answer and its reason, in one sentence.
-        replay: The line that runs it again, or "".
-        warnings: What the run did not prove, and why an answer is "unknown": a sentence each.
-        story: The shrunk story.
-        arrows: Messages around the story.
-        history: Every operation; entries of the nemesis included.
-        impossible: By key (None where there is one object): the position in ``history`` of the
-            first entry that no order explains.
-        explained: By key of ``impossible``: the longest order that the checker found, as positions
-            in ``history`` of the invocations, in the order in which they take effect.
-        bands: Faults over time.
-        phases: Parts of the run, one after the other.
-        slots: The table of slots by node, or None.
-        effects: By fault: how often it changed something.
-        marks: By rare state: how often it was reached.
-        counts: Further figures by name, such as operations, ok, fail, info, seed.
+        title: A short description of the run.
+        verdict: The verdict.
+        sentence: The verdict and its reason, in one sentence.
+        replay: The command that repeats the run, or "".
+        warnings: Coverage gaps and reasons for an "unknown" verdict, one sentence each.
+        story: The steps of the run, typically after shrinking.
+        arrows: The messages sent around those steps.
+        history: All history entries, including those of the nemesis.
+        impossible: For each non-linearizable key, the position in ``history`` of the first entry
+            that cannot be linearized. The key is None if the model has a single object.
+        explained: For each key in ``impossible``, the longest linearization that the checker found,
+            as the positions of the invocations in ``history``.
+        bands: The faults and their time intervals.
+        phases: The phases of the run, in order.
+        slots: The log contents of each node, or None.
+        effects: How often each fault type had an effect.
+        marks: How often each coverage point was reached.
+        counts: Other statistics by name, such as operations, ok, fail, info and seed.
     """
 
     title: str

@@ -1,7 +1,7 @@
-"""The index of keys: what happened to each, the worst first.
+"""Per-key and per-operation statistics for the tables of a report.
 
-A key is worse if an operation on it has no explanation, then if more of its operations are unknown
-or failed. It looks at outcomes, not at models.
+Keys are sorted worst first: non-linearizable keys, then by the number of unknown outcomes, then by
+the number of failures.
 """
 
 from __future__ import annotations
@@ -16,14 +16,15 @@ from jepsen_like.report.quantiles import quantile
 
 
 class Key(NamedTuple):
-    """One key.
+    """The operations and statistics of one key.
 
     Attributes:
-        name: As in the history; None where there is one object.
-        operations: In the order in which they began.
-        counts: By outcome.
-        slowest: Of the latencies of what was ``ok``, in nanoseconds; None if there is none.
-        impossible: The first operation that no order explains, or None.
+        name: The key, or None if the model has a single object.
+        operations: The operations, in invocation order.
+        counts: The number of operations by outcome.
+        slowest: The highest latency of an ``ok`` operation in nanoseconds, or None if there is no
+            such operation.
+        impossible: The first operation that cannot be linearized, or None.
     """
 
     name: str | None
@@ -34,11 +35,11 @@ class Key(NamedTuple):
 
 
 def index(operations: Iterable[Operation], impossible: Mapping[str | None, int]) -> list[Key]:
-    """Return all keys, the worst first.
+    """Group operations by key, and return the keys worst first.
 
     Args:
-        operations: In the order in which they began.
-        impossible: By key: the position of an entry of the operation without an explanation.
+        operations: The operations, in invocation order.
+        impossible: For each non-linearizable key, the history position of the offending entry.
     """
     by_key: dict[str | None, list[Operation]] = {}
     for operation in operations:
@@ -63,7 +64,7 @@ def _key(name: str | None, operations: Sequence[Operation], position: int | None
 
 
 def _latencies(operations: Iterable[Operation]) -> list[int]:
-    """Return how long those took that were ``ok``, ascending."""
+    """Return the latencies of the ``ok`` operations, in ascending order."""
     return sorted(
         each.latency for each in operations if each.outcome == "ok" and each.latency is not None
     )
@@ -76,7 +77,7 @@ def _badness(key: Key) -> tuple[bool, int, int, int, str]:
 
 
 class Kind(NamedTuple):
-    """All operations of one name: how they ended, and how long the ``ok`` ones took."""
+    """Statistics for one operation name: outcome counts, and latencies of ``ok`` operations."""
 
     f: str
     counts: Mapping[str, int]
@@ -84,11 +85,11 @@ class Kind(NamedTuple):
 
 
 SHARES = (0.5, 0.95, 0.99, 1.0)
-"""The quantiles of a ``Kind``."""
+"""The quantiles reported in ``Kind.quantiles``."""
 
 
 def kinds(operations: Iterable[Operation]) -> list[Kind]:
-    """Return the operations by name, in the order of names."""
+    """Return the statistics for each operation name, sorted by name."""
     by_name: dict[str, list[Operation]] = {}
     for operation in operations:
         by_name.setdefault(operation.f, []).append(operation)
@@ -105,10 +106,10 @@ _NUMBER = re.compile(r"\d+")
 
 
 def errors(operations: Iterable[Operation], most: int) -> list[tuple[str, Outcome, int]]:
-    """Return what failed operations said, and how often, the most frequent first.
+    """Return the errors of unsuccessful operations with their counts, most frequent first.
 
-    If there are more than ``most`` different texts, numbers are taken for equal: ports and times
-    would make a table of one error.
+    If there are more than ``most`` distinct messages, numbers in them are masked, so that messages
+    that differ only in a port or a timestamp are grouped together.
     """
     said: Counter[tuple[str, Outcome]] = Counter(
         (each.error or "", each.outcome) for each in operations if each.outcome != "ok"

@@ -1,7 +1,6 @@
-"""Which libraries a report needs, and what is said where they are missing.
+"""Detection of the optional libraries that reports need.
 
-Looking does not import them: a program asks before a run that takes a minute, and matplotlib takes
-a second.
+The check does not import them. Callers run it at startup, and importing matplotlib is slow.
 """
 
 from __future__ import annotations
@@ -14,11 +13,11 @@ NEEDED = ("jinja2", "matplotlib")
 
 
 class ReportUnavailable(PaxosError):
-    """A library that reports are made with is not installed; the text says how to get it."""
+    """A library needed for reports is not installed. The message gives the install command."""
 
 
 def available() -> str | None:
-    """Return None if a report can be made here, else a sentence that says what to install."""
+    """Return None if reports can be rendered, or else a message that says what to install."""
     missing = [name for name in NEEDED if find_spec(name) is None]
     if not missing:
         return None
@@ -26,7 +25,7 @@ def available() -> str | None:
 
 
 def require() -> None:
-    """Go on only where a report can be made.
+    """Check that reports can be rendered.
 
     Raises:
         ReportUnavailable: A library is missing.

@@ -1,7 +1,7 @@
-"""Operations out of the entries of a history, and what can be counted from them.
+"""Extraction of operations, faults and phases from the entries of a history.
 
-It judges nothing, and takes a history as it comes: a line that fits nowhere is left out and
-counted, since a report about a broken recording has to say so and not break too.
+Unlike the checkers, this module tolerates malformed histories. Unmatched entries are counted, so
+that the report can mention them instead of failing.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ Outcome = Literal["ok", "fail", "info"]
 
 
 class Operation(NamedTuple):
-    """What one process asked once, and what came of it.
+    """An invocation paired with its completion.
 
     Attributes:
-        process: Who asked.
-        f: The operation's name.
-        key: Of what.
+        process: The process that invoked the operation.
+        f: The operation name.
+        key: The key that it accesses.
         value: The argument.
-        answer: The result, if it is ``ok``.
-        error: Why not, or why nobody knows.
-        outcome: ``info`` also where no answer was recorded.
-        start: Nanoseconds since the run began.
-        stop: The same; None where no answer was recorded.
-        invoked_at: Position of its first entry in the history.
-        answered_at: Position of its second one, or None.
+        answer: The result, if the outcome is ``ok``.
+        error: Why the operation failed or its outcome is unknown.
+        outcome: The type of the completion, or ``info`` if none was recorded.
+        start: The invocation time, in nanoseconds since the start of the run.
+        stop: The completion time, or None if no completion was recorded.
+        invoked_at: The position of the invocation in the history.
+        answered_at: The position of the completion, or None.
     """
 
     process: int | str
@@ -50,12 +50,12 @@ class Operation(NamedTuple):
 
     @property
     def done_at(self) -> int | None:
-        """Position from which on it has surely taken effect or surely not, or None."""
+        """The history position of the completion, or None if the outcome is unknown."""
         return None if self.outcome == "info" else self.answered_at
 
     @property
     def latency(self) -> int | None:
-        """Nanoseconds until the answer, or None."""
+        """The latency in nanoseconds, or None if no completion was recorded."""
         return None if self.stop is None else max(0, self.stop - self.start)
 
 
@@ -63,10 +63,9 @@ class Paired(NamedTuple):
     """The operations of a history.
 
     Attributes:
-        operations: In the order in which they began.
-        stray: How many entries fit nowhere.
-        timed: Whether it was recorded when something happened. Where it was not, as in some
-            formats, all times are equal, and only the order tells.
+        operations: The operations, in invocation order.
+        stray: The number of unmatched entries.
+        timed: Whether the history has timestamps. Some formats record only the order.
     """
 
     operations: list[Operation]
@@ -75,8 +74,8 @@ class Paired(NamedTuple):
 
 
 def pair(history: Sequence[Entry]) -> Paired:
-    """Join every invocation with its answer. Entries of the nemesis are passed over."""
-    answers: dict[int, tuple[int, Entry]] = {}  # by position of the invocation
+    """Pair each invocation with its completion, skipping nemesis entries."""
+    answers: dict[int, tuple[int, Entry]] = {}  # keyed by invocation position
     waiting: dict[int | str, int] = {}
     invoked: list[int] = []
     stray = 0
@@ -110,7 +109,7 @@ def _join(history: Sequence[Entry], position: int, answer: tuple[int, Entry] | N
 
 
 def tally(operations: Iterable[Operation]) -> dict[str, int]:
-    """Return how many operations there are, and how they ended."""
+    """Count the operations, in total and by outcome."""
     outcomes = Counter(operation.outcome for operation in operations)
     return {
         "operations": sum(outcomes.values()),
@@ -121,7 +120,7 @@ def tally(operations: Iterable[Operation]) -> dict[str, int]:
 
 
 def counts(history: Sequence[Entry]) -> dict[str, int]:
-    """Return how many operations a history has, and how they ended: figures for ``Facts``."""
+    """Count the operations of a history, in total and by outcome, for ``Facts.counts``."""
     return tally(pair(history).operations)
 
 
@@ -130,11 +129,11 @@ PHASE = "phase"
 
 
 def bands(history: Sequence[Entry]) -> list[Band]:
-    """Return the faults that a live run's nemesis wrote into a history, as they began.
+    """Return the faults that the nemesis of a live run recorded, ordered by start time.
 
-    A fault begins with an entry whose ``f`` is its kind, and ends with one whose ``f`` is the same
-    with "heal-" in front; the value of both is an object with ``target``, of the second also with
-    ``effects``. One that never ends lasts as long as the history, without effect.
+    A fault starts with an entry whose ``f`` is the fault type, and ends with an entry whose ``f``
+    has the prefix "heal-". Both values are objects with a ``target``; the second also has
+    ``effects``. A fault that is never healed lasts until the end of the history, with no effects.
     """
     last = max((entry.time for entry in history), default=0)
     found: list[Band] = []
@@ -157,7 +156,7 @@ def bands(history: Sequence[Entry]) -> list[Band]:
 
 
 def phases(history: Sequence[Entry]) -> list[Phase]:
-    """Return the phases that a live run wrote into a history: each lasts until the next."""
+    """Return the phases that a live run recorded. Each phase lasts until the next one starts."""
     begun = [entry for entry in history if entry.process == NEMESIS and entry.f == PHASE]
     ends = [entry.time for entry in begun[1:]]
     ends.append(max((entry.time for entry in history), default=0))

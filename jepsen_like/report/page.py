@@ -1,9 +1,9 @@
-"""The page put together: which parts there are, and every text as it will stand there.
+"""Assembly of the HTML page from the report data and the templates.
 
-Nothing from a run reaches the page but through the templates, which escape it; the only markup
-that they take as it is are our own style sheet, script and plot, and JSON that cannot end its
-element. Should a text slip through nevertheless, the page's policy runs no script but ours, by its
-hash, and loads nothing from anywhere.
+To prevent HTML injection, all data from a run goes through autoescaping templates. The only raw
+markup is this package's style sheet, script and plot, and JSON that is escaped so that it cannot
+close its element. As a second defense, the Content Security Policy allows only the package's
+script, identified by its hash, and blocks all external resources.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 TEMPLATES = Path(__file__).parent / "templates"
 
 WINDOWS_MAX = 5
-"""Impossible operations that are drawn in full."""
+"""The maximum number of impossible operations that get a timeline."""
 KEYS_MAX = 100
-"""Keys in the table that needs no script."""
+"""The maximum number of keys in the static table, which is shown without JavaScript."""
 
 SIGNS = {"yes": "✓", "no": "✗", "unknown": "?"}
 WORDS = {"yes": "All good", "no": "Violation", "unknown": "Unknown"}
@@ -75,7 +75,7 @@ PARTS = (
     ("operations", "Operations", "kinds"),
     ("keys", "Keys", "keys"),
 )
-"""Anchor, name, and what has to be there for the part to be."""
+"""The sections: anchor, title, and the context variable that must be non-empty to show it."""
 
 
 def _story(facts: Facts) -> dict[str, Any]:
@@ -89,7 +89,7 @@ def _story(facts: Facts) -> dict[str, Any]:
 
 
 def _findings(facts: Facts, index: Sequence[keys.Key], timed: bool) -> dict[str, Any]:
-    """Return the windows on what is impossible. The index begins with those keys."""
+    """Return the template variables for impossible operations. Their keys lead ``index``."""
     wrong = [key for key in index if key.impossible is not None]
     windows = [
         look(key, facts.explained.get(key.name, ()), facts.bands) for key in wrong[:WINDOWS_MAX]
@@ -128,7 +128,7 @@ _PLACE = re.compile(r"(LANE|PHASE)(\d+)")
 
 
 def _plot(facts: Facts, paired: Paired) -> plots.Plot | None:
-    """Return the plot with the names of faults and phases in it, escaped."""
+    """Draw the plot, and substitute the escaped names of faults and phases into it."""
     from markupsafe import escape
 
     operations = paired.operations if paired.timed else []
@@ -143,7 +143,7 @@ def _plot(facts: Facts, paired: Paired) -> plots.Plot | None:
     return plot._replace(svg=_safe(_PLACE.sub(fill, plot.svg)))
 
 
-# --- what is ours --------------------------------------------------------------------------------
+# --- trusted content -----------------------------------------------------------------------------
 
 
 @cache
@@ -152,14 +152,14 @@ def _own(name: str) -> str:
 
 
 def _safe(text: str) -> Markup:
-    """Return markup of ours, or JSON made inert, as what a template takes as it is."""
+    """Mark this package's markup, or escaped JSON, as safe from autoescaping."""
     from markupsafe import Markup
 
-    return Markup(text)  # noqa: S704 - see the law of this file
+    return Markup(text)  # noqa: S704 - see the module docstring
 
 
 def _policy(script: str) -> str:
-    """Return what the page may do: run the one script, style itself, show pictures it holds."""
+    """Return the Content Security Policy: one script, inline styles and data: images only."""
     digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
     return (
         f"default-src 'none'; script-src 'sha256-{digest}'; style-src 'unsafe-inline';"

@@ -1,8 +1,8 @@
-"""All operations in few bytes, for the script of the page: every key's timeline, drawn when asked.
+"""A compact JSON encoding of all operations, from which the page's script draws timelines.
 
-The form is one JSON object (see ``pack``), whose columns hold one number per operation. Its size is
-bounded, whatever the history: the worst keys come first, and a key that does not fit in whole is
-cut round the operation that matters, or to its end.
+The data is stored in columns, with one number per operation (see ``pack``). Its size is limited,
+however long the history is. The worst keys come first. A key that does not fit is truncated to the
+operations around the impossible one, or to its last operations.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from jepsen_like.report.keys import Key
 from jepsen_like.report.operations import Operation
 
 CHARS_MAX = 4_000_000
-"""Of the whole object, about. A page of this size opens in a second or two."""
+"""The approximate size limit of the JSON, which keeps the page quick to open."""
 KEYS_MAX = 20_000
-"""Keys in the index."""
+"""The maximum number of keys in the index."""
 OUTCOMES = ("ok", "fail", "info")
 
 
 class _Texts:
-    """Texts by number, each kept once."""
+    """A table of interned strings, referenced by index."""
 
     def __init__(self) -> None:
         self.all: list[str] = []
@@ -32,7 +32,7 @@ class _Texts:
         self._numbers: dict[str, int] = {}
 
     def number(self, text: str) -> int:
-        """Return the number of a text."""
+        """Return the index of a string, adding the string if it is new."""
         number = self._numbers.get(text)
         if number is None:
             number = self._numbers[text] = len(self.all)
@@ -42,21 +42,27 @@ class _Texts:
 
 
 def pack(keys: Sequence[Key], timed: bool = True) -> str:
-    """Return the operations of ``keys``, which come the worst first, as JSON for a script element.
+    """Encode the operations of ``keys``, sorted worst first, as JSON for a script element.
 
-    ``{"texts": [...], "keys": [[name, operations, ok, fail, info, slowest, bad, skipped, columns],
-    ...], "left_out": n, "timed": true}``: ``slowest`` in microseconds or -1, ``bad`` the number of
-    the impossible operation or -1, ``skipped`` how many operations are missing before the first one
-    given; columns are begin (microseconds since the one before), duration (or -1), process, name,
-    outcome, argument, result (the last five as numbers of texts or outcomes), and how many
-    operations of the key began between its own two ends, or -1 if it has no end: clocks are coarser
-    than the order of entries.
+    The format is::
+
+        {"texts": [...], "keys": [row, ...], "left_out": n, "timed": true}
+        row = [name, operations, ok, fail, info, slowest, bad, skipped, columns]
+
+    ``slowest`` is in microseconds, or -1. ``bad`` is the index of the impossible operation, or -1.
+    ``skipped`` is the number of operations omitted before the first included one. The columns are:
+
+    - the start time, in microseconds since the previous operation's start
+    - the duration, or -1
+    - the process, name, outcome, argument and result, as indexes into ``texts`` or ``OUTCOMES``
+    - the number of the key's operations that started during this one, or -1 if it has no end; this
+      preserves the order of entries, which is more precise than the timestamps
     """
     texts = _Texts()
     rows: list[str] = []
     spent = 0
     for key in keys[:KEYS_MAX]:
-        room = (CHARS_MAX - spent - texts.chars) // 44  # about what one operation takes
+        room = (CHARS_MAX - spent - texts.chars) // 44  # approximate size of an operation
         row = json.dumps(_row(key, texts, max(0, room)), separators=(",", ":"), ensure_ascii=False)
         spent += len(row)
         rows.append(row)
@@ -69,7 +75,7 @@ def pack(keys: Sequence[Key], timed: bool = True) -> str:
 
 
 def _inert(text: str) -> str:
-    """Return JSON that cannot end the element it stands in, nor begin another."""
+    """Escape JSON so that it cannot close its script element or open another element."""
     return text.replace("&", "\\u0026").replace("<", "\\u003c").replace(">", "\\u003e")
 
 
@@ -95,7 +101,7 @@ def _row(key: Key, texts: _Texts, room: int) -> list[Any]:
 
 
 def _slice(total: int, bad: int, room: int) -> tuple[int, int]:
-    """Return which operations are given: all, or some round the impossible one, or the last."""
+    """Return the range to include: everything, a window around ``bad``, or the last operations."""
     if total <= room:
         return 0, total
     if bad < 0:

@@ -1,8 +1,8 @@
-"""Latency and throughput over time, with the faults below them: one drawing, by matplotlib.
+"""A matplotlib plot of latency, throughput and faults over time.
 
-It returns SVG for the inside of a page. Colours are left to the page's style sheet, and texts that
-come from a run are put in by the page, which escapes them: the drawing itself holds only texts of
-ours. The same figures give the same drawing.
+The result is inline SVG, and is deterministic. Colors are CSS variables, which the page's style
+sheet defines. The SVG contains no strings from the run, only placeholders that ``page`` replaces
+with escaped text.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 POINTS_MAX = 3_000
-"""Up to this many operations are drawn one by one; more become a density with percentiles."""
+"""Up to this many operations are plotted individually; more become a heat map with percentiles."""
 MARKED_MAX = 1_500
-"""How many failed and how many unknown operations are drawn one by one, evenly chosen."""
+"""In a heat map, failed and unknown operations are each sampled down to this many markers."""
 BANDS_MAX = 400
-"""How many faults are drawn; a page says when there are more."""
+"""The maximum number of faults drawn. The page notes how many were omitted."""
 LANES_MAX = 14
-"""How many kinds of fault get a lane of their own."""
+"""The maximum number of fault types, each of which gets a lane."""
 NAME_CHARS = 16
-"""Of the name of a fault or a phase."""
+"""The maximum length of a fault or phase name."""
 WIDTH = 640.0
-"""Of the axes, in points, about."""
+"""The approximate width of the axes, in points."""
 PHASE_ROWS, PHASE_CHAR = 3, 4.8
 COLUMNS, ROWS = 240, 64
-"""Cells of the density."""
+"""The resolution of the heat map."""
 SLICES = 120
-"""Bars of the throughput, and points of a percentile."""
+"""The number of time buckets for throughput and percentiles."""
 
 INK, FAINT, OK, FAIL, INFO, FAULT, GROUND = (
     "#010101",
@@ -49,7 +49,7 @@ INK, FAINT, OK, FAIL, INFO, FAULT, GROUND = (
     "#060606",
     "#070707",
 )
-"""Stand-ins: the page's style sheet says what they look like, in the light and in the dark."""
+"""Placeholder colors, replaced by CSS variables so that light and dark themes both work."""
 VARIABLES = {
     INK: "var(--ink)",
     FAINT: "var(--line)",
@@ -60,7 +60,7 @@ VARIABLES = {
     GROUND: "var(--ground)",
 }
 DENSITY = (0.17, 0.47, 0.75)
-"""Of a picture's dots, which no style sheet reaches: a blue that reads on white and on black."""
+"""The heat map color. CSS cannot restyle a bitmap, so this blue suits both themes."""
 MARKS: Mapping[Outcome, tuple[str, str]] = {
     "ok": ("o", OK),
     "fail": ("x", FAIL),
@@ -69,14 +69,14 @@ MARKS: Mapping[Outcome, tuple[str, str]] = {
 
 
 class Plot(NamedTuple):
-    """A drawing.
+    """A rendered plot.
 
     Attributes:
-        svg: Our own markup; ``LANEn`` and ``PHASEn`` stand where names of faults and phases go.
-        lanes: Kinds of fault, from the top down.
-        phases: Names of phases, from left to right.
-        dense: Whether operations were too many to draw each.
-        bands_left_out: Faults that were not drawn.
+        svg: Trusted markup, with placeholders ``LANEn`` and ``PHASEn`` for fault and phase names.
+        lanes: The fault types, from top to bottom.
+        phases: The phase names, from left to right.
+        dense: Whether latency is drawn as a heat map.
+        bands_left_out: The number of faults that were not drawn.
     """
 
     svg: str
@@ -89,7 +89,7 @@ class Plot(NamedTuple):
 def draw(
     operations: Sequence[Operation], bands: Sequence[Band], phases: Sequence[Phase]
 ) -> Plot | None:
-    """Return the drawing, or None if there is nothing to draw."""
+    """Draw the plot, or return None if there is nothing to draw."""
     if not operations and not bands:
         return None
     import matplotlib as mpl
@@ -100,7 +100,7 @@ def draw(
     span = _span(operations, bands, phases)
     shown = [_clamped(band, span) for band in bands if band.kind in kinds][:BANDS_MAX]
     with mpl.rc_context():
-        mpl.rcdefaults()  # whatever the user's own file says
+        mpl.rcdefaults()  # ignore the user's matplotlibrc
         mpl.rcParams.update(_STYLE)
         lanes_height = 0.3 + 0.24 * len(kinds) if kinds else 0.0
         heights = [2.6, 1.5] + ([lanes_height] if kinds else [])
@@ -131,7 +131,7 @@ def draw(
     return Plot(svg, kinds, names, dense, len(bands) - len(shown))
 
 
-_STYLE: Any = {  # names by name: which there are differs between releases of the library
+_STYLE: Any = {  # Any: the valid keys differ between matplotlib versions
     "svg.fonttype": "none",
     "svg.hashsalt": "report",
     "font.family": "sans-serif",
@@ -156,7 +156,7 @@ _STYLE: Any = {  # names by name: which there are differs between releases of th
 
 
 def _lanes(bands: Sequence[Band]) -> list[str]:
-    """Return the kinds of fault that get a lane, in the order in which they first struck."""
+    """Return the fault types that get a lane, in order of first occurrence."""
     first: dict[str, float] = {}
     for band in bands:
         first[band.kind] = min(band.start_s, first.get(band.kind, math.inf))
@@ -171,7 +171,7 @@ def _span(operations: Sequence[Operation], bands: Sequence[Band], phases: Sequen
 
 
 def _clamped(band: Band, span: float) -> Band:
-    """Return a fault within the drawing: one that never ended lasts to its edge."""
+    """Clamp a fault to the plot's time range. A fault that never ended reaches the edge."""
     start, stop = (min(max(0.0, each), span) for each in (band.start_s, band.stop_s))
     return replace(band, start_s=start, stop_s=max(start, stop))
 
@@ -180,14 +180,14 @@ def _clamped(band: Band, span: float) -> Band:
 
 
 def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dense: bool) -> None:
-    """Draw when each operation began and how long it took, on a logarithmic scale."""
+    """Plot each operation's latency against its start time, on a logarithmic scale."""
     points: dict[Outcome, list[tuple[float, float]]] = {"ok": [], "fail": [], "info": []}
     answers: list[tuple[float, float]] = []
     for each in operations:
         if each.latency is not None:
             decades = math.log10(max(each.latency, 1_000) / NANOSECONDS)
             point = (each.start / NANOSECONDS, decades)
-            # Among very many, a "no" is an answer like others, and would hide them.
+            # A failed compare-and-set is a normal response; its markers would hide the heat map.
             if dense and (each.outcome == "ok" or (each.outcome == "fail" and not each.error)):
                 answers.append(point)
             else:
@@ -240,7 +240,7 @@ def _decade(power: int) -> str:
 def _draw_density(
     axes: Axes, points: Sequence[tuple[float, float]], bounds: tuple[float, int, int]
 ) -> None:
-    """Draw how many operations fell where, as a picture of a bounded number of dots."""
+    """Draw the operations as a heat map of fixed resolution."""
     span, low, high = bounds
     cells = [[0] * COLUMNS for _ in range(ROWS)]
     for x, y in points:
@@ -278,7 +278,7 @@ def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: flo
 
 
 def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -> None:
-    """Draw how many operations ended per second, by outcome; unknown ones where they began."""
+    """Plot completions per second by outcome. Operations that never ended count at their start."""
     width = span / SLICES
     per: dict[Outcome, list[int]] = {outcome: [0] * SLICES for outcome in MARKS}
     for each in operations:
@@ -308,7 +308,7 @@ def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -
 
 
 def _draw_phases(axes: Axes, phases: Sequence[Phase], span: float) -> list[str]:
-    """Mark where phases begin, and leave room for their names: short ones stand in two rows."""
+    """Mark the start of each phase, staggering the labels in rows so that they do not overlap."""
     top = axes.get_ylim()[1]
     ends = [0.0] * PHASE_ROWS
     for index, phase in enumerate(phases):
@@ -338,7 +338,7 @@ def _range(band: Band) -> tuple[float, float]:
 
 
 def _shade(axes: Axes, bands: Sequence[Band]) -> None:
-    """Let faults be seen behind what they changed."""
+    """Shade the background during faults."""
     if bands:
         axes.broken_barh(
             [_range(band) for band in bands],
@@ -352,7 +352,7 @@ def _shade(axes: Axes, bands: Sequence[Band]) -> None:
 
 
 def _draw_lanes(axes: Axes, kinds: Sequence[str], bands: Sequence[Band]) -> None:
-    """Draw each fault as a bar: full if it changed something, hollow and dashed if not."""
+    """Draw each fault as a bar: filled if it had an effect, hollow and dashed otherwise."""
     full: Any = {"facecolor": FAULT, "edgecolor": FAULT, "linewidth": 0.8}
     hollow: Any = {**full, "facecolor": "none", "linestyle": "--"}
     for row, kind in enumerate(kinds):
@@ -361,7 +361,7 @@ def _draw_lanes(axes: Axes, kinds: Sequence[str], bands: Sequence[Band]) -> None
             ranges = [_range(band) for band in own if bool(band.effects) == struck]
             if ranges:
                 axes.broken_barh(ranges, (row - 0.31, 0.62), **look)
-        # However short, it is seen.
+        # A tick keeps very short faults visible.
         starts = [band.start_s for band in own]
         axes.plot(starts, [row] * len(own), linestyle="none", marker="|", color=FAULT, markersize=7)
     axes.set_yticks(range(len(kinds)), [f"LANE{index}" for index in range(len(kinds))])
@@ -370,7 +370,7 @@ def _draw_lanes(axes: Axes, kinds: Sequence[str], bands: Sequence[Band]) -> None
     axes.grid(visible=False, axis="y")
 
 
-# --- the drawing as markup -----------------------------------------------------------------------
+# --- SVG output ----------------------------------------------------------------------------------
 
 _PROLOG = re.compile(r"^.*?(?=<svg)", re.DOTALL)
 _METADATA = re.compile(r"<metadata>.*?</metadata>", re.DOTALL)
@@ -383,7 +383,7 @@ _COLOUR = re.compile("|".join(VARIABLES))
 
 
 def _svg(figure: Figure) -> str:
-    """Return the figure as an element of a page: no address, no style of its own, no date."""
+    """Return the figure as inline SVG, without URLs, a style sheet or a date."""
     out = io.StringIO()
     figure.savefig(
         out,

@@ -1,4 +1,4 @@
-"""Quantiles of figures that are in order already."""
+"""Quantiles of sorted data."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from collections.abc import Sequence
 
 
 def quantile(ordered: Sequence[float], share: float) -> float:
-    """Return the smallest element that at least ``share`` of all are not above.
+    """Return the ``share`` quantile, using the nearest-rank method.
 
     Args:
-        ordered: At least one figure, ascending.
-        share: Above 0, and at most 1.
+        ordered: A non-empty sequence in ascending order.
+        share: A fraction greater than 0 and at most 1.
     """
     return ordered[max(0, math.ceil(share * len(ordered)) - 1)]

@@ -1,12 +1,11 @@
-"""The trace of a simulated run, read back as a story and as messages for the diagram.
+"""A parser that turns a simulator trace into the steps and messages of a report.
 
-It knows the form of a trace's lines and nothing of what simulates: ``time who | what came``, or
-``time who . what it did``, or ``time who what happened to it``. A line of another form is passed
-over, because a simulator may say more.
+Trace lines have three forms: ``time who | input``, ``time who . output`` and ``time who event``.
+Other lines are ignored, so the simulator may add new ones.
 
-A node counts its clients by connection and a client counts itself, so a message between the two is
-known by its text; and a node says only how many submissions came at once, so these end in the order
-in which they were sent.
+A node numbers its clients by connection, while a client uses its own number. Messages between the
+two are therefore matched by their text. A node logs only how many submissions arrived together, so
+submissions are matched in the order in which they were sent.
 """
 
 from __future__ import annotations
@@ -34,27 +33,29 @@ _LEADS = re.compile(r"-> n\d+ Heartbeat\(.*\bleads=(?P<ballot>[^ )]+)")
 _SUBMISSIONS = ("Submit(", "OpenSession(")
 
 SOMEBODY = "clients"
-"""The lane of clients that were gone when a node answered them."""
+"""The lane for responses that could not be matched to a client, because none received them."""
 
 UNDER_WAY = 3.0
-"""A message that did not arrive counts as under way at the end of a trace if it is younger than
-this many journeys of a slow message (nine of ten are faster); an older one was lost."""
+"""The age limit for messages in flight, as a multiple of the 90th percentile of delivery time.
+
+At the end of a trace, an undelivered message that is older than this is considered lost.
+"""
 
 
 class Trace(NamedTuple):
-    """What a trace tells."""
+    """The steps and messages extracted from a trace."""
 
     story: list[Step]
     arrows: list[Arrow]
 
 
 def read(lines: Iterable[str], last: int = 200, heartbeats: bool = False) -> Trace:
-    """Read the end of a trace.
+    """Extract the last steps and messages from a trace.
 
     Args:
-        lines: All of the trace: a message is recognised when it comes, and that may be late.
-        last: How many steps and how many messages are kept, counted from the end.
-        heartbeats: Whether they are kept; they are most of what is sent, and explain little.
+        lines: The whole trace, because a message may be delivered long after it was sent.
+        last: The maximum number of steps, and of messages, to keep.
+        heartbeats: Whether to keep heartbeats. They are most of the traffic and rarely useful.
     """
     messages, story = _Messages(heartbeats), _Story(last)
     now = 0.0
@@ -75,20 +76,20 @@ def read(lines: Iterable[str], last: int = 200, heartbeats: bool = False) -> Tra
 
 
 class _Messages:
-    """Arrows, begun when something is sent and ended when it is known to have come."""
+    """Matches sends with deliveries to build the arrows of the diagram."""
 
     def __init__(self, heartbeats: bool) -> None:
         self.arrows: list[Arrow] = []
         self._heartbeats = heartbeats
-        self._linked: dict[str, str] = {}  # by client: the node that it talks to
-        # Arrows under way, by number: between nodes; questions of clients; answers to them.
+        self._linked: dict[str, str] = {}  # the node that each client is connected to
+        # Indexes of undelivered arrows: node to node, client requests, and responses.
         self._between: dict[tuple[str, str, str], list[int]] = {}
         self._questions: dict[tuple[str, str], list[int]] = {}
         self._answers: dict[tuple[str, str], list[int]] = {}
         self._submissions: dict[str, deque[int]] = {}  # by node
 
     def did(self, now: float, who: str, text: str) -> None:
-        """``who`` did something: perhaps it sent."""
+        """Handle an output line of ``who``, which may be a send."""
         link = _LINK.fullmatch(text)
         if link is not None:
             self._link(who, link["node"])
@@ -106,7 +107,7 @@ class _Messages:
             self._begin(now, who, to, message, waiting)
 
     def came(self, now: float, who: str, text: str) -> None:
-        """Something came to ``who``: perhaps a message."""
+        """Handle an input line of ``who``, which may be a delivery."""
         if who.startswith("c"):
             self._client_heard(now, who, text)
             return
@@ -126,7 +127,7 @@ class _Messages:
                 self._end(now, asked.pop())
 
     def _link(self, client: str, node: str) -> None:
-        """A client turns to another connection: what it asked on the last one is lost."""
+        """Record a client's new connection. Its undelivered submissions are lost."""
         self._linked[client] = node
         for waiting in self._submissions.values():
             for place in [each for each in waiting if self.arrows[each].sender == client]:
@@ -156,10 +157,10 @@ class _Messages:
     def _come_between(self, now: float, sender: str, to: str, message: str) -> None:
         waiting = self._between.get((sender, to, message))
         if waiting:
-            # The youngest: what is sent again was lost before.
+            # Match the latest send: if a message was resent, the earlier copy was lost.
             self._end(now, waiting.pop())
         elif self._heartbeats or "Heartbeat" not in message:
-            # A copy: its original has come already. It is drawn as sent when it came.
+            # A duplicate of a delivered message. Draw it as sent at its delivery time.
             self.arrows.append(Arrow(now, now, sender, to, message))
 
     def _begin(self, now: float, sender: str, to: str, message: str, waiting: list[int]) -> None:
@@ -172,7 +173,7 @@ class _Messages:
 
 
 def _judge(arrows: list[Arrow], end: float) -> list[Arrow]:
-    """Tell what is under way from what is lost."""
+    """Mark recent undelivered messages as in flight rather than lost."""
     journeys = sorted(a.received_s - a.sent_s for a in arrows if a.received_s is not None)
     young = UNDER_WAY * journeys[len(journeys) * 9 // 10] if journeys else 0.0
     return [
@@ -184,14 +185,14 @@ def _judge(arrows: list[Arrow], end: float) -> list[Arrow]:
 
 
 class _Story:
-    """The turning points: faults, lives, campaigns, leaders, and the violation."""
+    """Collects the key events: faults, restarts, elections, new leaders and the violation."""
 
     def __init__(self, last: int) -> None:
         self.steps: deque[Step] = deque(maxlen=last)
         self._led: set[str] = set()
 
     def did(self, now: float, who: str, text: str) -> None:
-        """``who`` did something: perhaps it campaigned, or began to lead."""
+        """Handle an output line of ``who``, which may start or win an election."""
         campaign = _CAMPAIGN.match(text)
         if campaign is not None:
             self._add(now, who, f"campaigns with ballot {campaign['ballot']}")
@@ -201,7 +202,7 @@ class _Story:
             self._add(now, who, f"leads with ballot {leads['ballot']}")
 
     def happened(self, now: float, text: str) -> None:
-        """Something happened, to one node or to all of them."""
+        """Handle an event that affects one node or the whole cluster."""
         if text.startswith("VIOLATION "):
             self.steps.append(Step(now, "", text.removeprefix("VIOLATION "), wrong=True))
         elif text.startswith("nemesis: "):

@@ -1,7 +1,7 @@
-"""Facts in the words of the page: what each table and drawing shows, as plain text.
+"""View models: the plain-text contents of each table and drawing of a report.
 
-Every text that comes from a run goes through ``shown`` here, which bounds it; the templates escape
-it. Everything is bounded, so that the page is.
+Every string from a run is truncated here by ``escape.visible``, and later HTML-escaped by the
+templates. All lists are truncated too, which limits the size of the page.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from jepsen_like.report.operations import NANOSECONDS, Operation, tally
 from jepsen_like.verdict import Verdict
 
 NAME_CHARS = 22
-"""A name beside a timeline, or in a story."""
+"""The maximum length of a name next to a timeline or a step."""
 STEPS_MAX = 300
 ERRORS_MAX = 20
 BANDS_MAX = 300
@@ -28,11 +28,11 @@ SLOTS_MAX = 300
 NODES_MAX = 32
 
 WALL_TEXT = 330
-"""Width of what is written beside the line of the impossible operation, about."""
+"""The approximate width of the caption next to the impossible operation's line, in pixels."""
 FAR = 400
-"""A bar is this long before its label may be out of sight."""
+"""An open bar repeats its label if it starts this many pixels before the impossible operation."""
 STRIP = 17
-"""Height of a fault below a timeline."""
+"""The height of a fault row below a timeline, in pixels."""
 
 SIGNS = {"ok": "", "fail": "✗ ", "info": "? "}
 LIES: Mapping[Relation, str] = {
@@ -45,27 +45,27 @@ LIES: Mapping[Relation, str] = {
 
 
 def seconds(time_s: float) -> str:
-    """Return a point in time."""
+    """Format a time in seconds."""
     return f"{time_s:.6f} s"
 
 
 def figures(
     counts: Mapping[str, int | float | str], operations: Sequence[Operation]
 ) -> list[tuple[str, str]]:
-    """Return the figures of the run; those of the operations are counted where none are given."""
+    """Return the header statistics. Operation counts are computed unless ``counts`` has them."""
     counted: dict[str, int | float | str] = {}
     if operations:
         counted.update(tally(operations))
     shown_counts = {**counted, **counts}
     return [
-        # A seed is a name, not a quantity.
+        # A seed is an identifier, so it gets no thousands separators.
         (escaping.visible(name), escaping.number(str(figure) if name == "seed" else figure))
         for name, figure in list(shown_counts.items())[:FIGURES_MAX]
     ]
 
 
 def steps(story: Sequence[Step]) -> tuple[list[dict[str, Any]], int]:
-    """Return the end of the story, and how many steps come before it."""
+    """Return the last steps, and the number of earlier steps omitted."""
     left_out = max(0, len(story) - STEPS_MAX)
     told = [
         {
@@ -92,7 +92,7 @@ def _kind_of(who: str) -> str:
 
 
 def diagram(laid_out: Diagram) -> dict[str, Any]:
-    """Return the message diagram, and the table that says the same."""
+    """Return the message diagram and the equivalent table."""
     centre = laid_out.lanes[0][1] - 40 if laid_out.lanes else 0
     return {
         **laid_out._asdict(),
@@ -130,11 +130,11 @@ def _flight_title(flight: Flight) -> str:
     return f"{who}: {flight.full}\nsent {seconds(flight.sent_s)}, {came}"
 
 
-# --- the impossible ------------------------------------------------------------------------------
+# --- impossible operations -----------------------------------------------------------------------
 
 
 def window(found: Window, timed: bool) -> dict[str, Any]:
-    """Return everything about one impossible operation; no times where none were recorded."""
+    """Return the view of one impossible operation. Times are omitted unless ``timed``."""
     names = [escaping.visible(str(process), NAME_CHARS) for process in found.processes]
     faults = [
         (escaping.visible(fault, NAME_CHARS), found.height + 22 + STRIP * row)
@@ -228,7 +228,7 @@ def _bar(bar: Bar, left: float, timed: bool) -> dict[str, Any]:
 
 
 def _label_places(bar: Bar, left: float) -> list[float]:
-    """Return where a bar says what it is: one that comes from far says it again where it counts."""
+    """Return the x coordinates of a bar's label. A long open bar repeats it near the failure."""
     places = [bar.x + 7]
     if bar.open and left - bar.x > FAR:
         places.append(left + 7)
@@ -263,11 +263,11 @@ def _told(each: Told) -> dict[str, Any]:
     }
 
 
-# --- faults, marks, slots ------------------------------------------------------------------------
+# --- faults, coverage points, slots --------------------------------------------------------------
 
 
 def tallies(counts: Mapping[str, int]) -> list[dict[str, Any]]:
-    """Return names with counts, in their order, each with its share of the largest."""
+    """Return table rows with each name, its count, and its percentage of the largest count."""
     most = max(counts.values(), default=0)
     return [
         {
@@ -281,7 +281,7 @@ def tallies(counts: Mapping[str, int]) -> list[dict[str, Any]]:
 
 
 def bands(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
-    """Return the first faults, in the order in which they began."""
+    """Return table rows for the first faults, ordered by start time."""
     ordered = sorted(all_bands, key=lambda band: (band.start_s, band.kind, band.target))
     return [
         {
@@ -304,7 +304,7 @@ def _band_title(band: Band) -> str:
 
 
 def slots(table: Slots) -> dict[str, Any]:
-    """Return the last slots, and before them those whose nodes decided differently."""
+    """Return the last slots, and any earlier slots in which nodes decided different values."""
     differing = [index for index, (_, cells) in enumerate(table.rows) if _differ(cells)]
     kept = {*differing[:SLOTS_MAX], *range(max(0, len(table.rows) - SLOTS_MAX), len(table.rows))}
     rows = [
@@ -345,7 +345,7 @@ def _cell_kind(cell: str) -> str:
 
 
 def kind(each: keys.Kind, timed: bool) -> dict[str, Any]:
-    """Return a row of the operations by name."""
+    """Return the table row for one operation name."""
     counted = [escaping.number(each.counts[name]) for name in ("operations", "ok", "fail", "info")]
     latencies = [escaping.duration(latency) for latency in each.quantiles if timed] or ["—"] * len(
         keys.SHARES
@@ -354,7 +354,7 @@ def kind(each: keys.Kind, timed: bool) -> dict[str, Any]:
 
 
 def error(text: str, outcome: str, count: int) -> dict[str, Any]:
-    """Return a row of the errors. Saying nothing means something for either outcome."""
+    """Return the table row for one error. An empty message gets a default for its outcome."""
     silent = "answered “no”" if outcome == "fail" else "no answer was recorded"
     return {
         "error": escaping.visible(text),
@@ -366,7 +366,7 @@ def error(text: str, outcome: str, count: int) -> dict[str, Any]:
 
 
 def key(each: keys.Key, verdict: Verdict, timed: bool) -> dict[str, Any]:
-    """Return a row of the index of keys."""
+    """Return the table row for one key."""
     counted = [escaping.number(each.counts[name]) for name in ("operations", "ok", "fail", "info")]
     slowest = "—" if each.slowest is None or not timed else escaping.duration(each.slowest)
     name = "(one object)" if each.name is None else escaping.visible(each.name, escaping.CELL_CHARS)

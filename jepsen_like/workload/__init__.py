@@ -1,1 +1,1 @@
-"""What is asked of a cluster: small state machines, and who asks what of them."""
+"""Workloads: operation generators, and the small state machines that they run against."""

@@ -1,8 +1,8 @@
-"""What a workload is: a state machine, who asks what of it, and what an answer means in a history.
+"""The workload interface: a state machine, an operation generator, and request/response codecs.
 
-Everything here is a value or a pure function: the same workload is run on real processes and can
-be run on anything else that has commands and queries. It must not know how a request travels, and
-what became of it if no answer came: that is for whoever asks.
+A workload consists only of values and pure functions, so it can run against real processes or
+anything else that accepts commands and queries. Sending requests and handling timeouts is the
+runner's job.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from typing import Any, Literal, NamedTuple
 from jepsen_like.history import Entry
 
 ANSWERED = "answered: "
-"""How the error of an operation begins that the state machine refused: it got there."""
+"""The prefix of an entry's error if the request reached the state machine and was rejected."""
 
 
 class Request(NamedTuple):
-    """What is sent, and how: a ``watch`` is a query that is answered when there is news."""
+    """An encoded request. A ``watch`` is a query that blocks until there are new events."""
 
     kind: Literal["command", "query", "watch"]
     data: bytes
 
 
 class Reply(NamedTuple):
-    """What an answer means: it happened with ``value``, or did not. See ``Entry.error``."""
+    """A decoded response: success with ``value``, or failure with an optional ``error``."""
 
     happened: bool
     value: Any = None
@@ -34,14 +34,14 @@ class Reply(NamedTuple):
 
 
 class View(NamedTuple):
-    """What the drawing of an operation may look at.
+    """The information available to an operation generator.
 
     Attributes:
-        key: The key that the operation is for; None where there is one object.
-        number: Of the operation; rises and is used once, so that values made of it are unique.
-        free: Processes that could ask, rising; at least one.
-        known: What was learnt of the key so far; see ``Workload.learn``.
-        last: By process: how its last operation on this key ended.
+        key: The key to operate on, or None if the workload has a single object.
+        number: A unique, increasing operation number, from which unique values can be made.
+        free: The idle processes in ascending order. Never empty.
+        known: The workload's knowledge of the key so far; see ``Workload.learn``.
+        last: The completion of each process's last operation on this key.
     """
 
     key: str | None
@@ -52,7 +52,7 @@ class View(NamedTuple):
 
 
 class Draw(NamedTuple):
-    """Who asks what."""
+    """A generated operation: the process, the operation name and the argument."""
 
     process: int
     f: str
@@ -60,44 +60,46 @@ class Draw(NamedTuple):
 
 
 class AnswerSenseless(ValueError):
-    """An answer that no correct state machine could have given to this request."""
+    """A response that no correct state machine could have returned for the request."""
 
 
 def lacks_nothing(_history: Sequence[Entry]) -> list[str]:
-    """Return nothing: a history of most workloads proves enough by its numbers."""
+    """Report no coverage gaps. Most workloads need only the general coverage checks."""
     return []
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """A kind of load, and how to judge its history.
+    """A workload: how to generate operations, encode them, and check the resulting history.
 
     Attributes:
-        name: What the command line calls it.
-        summary: What it is, for a person choosing one.
-        model: The checkers' model of one key.
-        machine: ``module:Class`` of the state machine.
-        draw: Who asks what next.
-        request: From an operation's name, key and value to what is sent.
-        reply: From an operation's name and value, and the answer's bytes, to what it means.
-            Raises AnswerSenseless.
-        refusal: From an operation's name and the state machine's text to what that means.
-        observed: From an operation's name and result to whether it shows that some write happened.
-        learn: From what was known of a key (None at first), and the name, argument and result of
-            an operation that happened, to what is known now.
-        final: The operation that reads a key at the very end: its name and value.
-        closing: Who asks what at the very end, if one operation does not do; the last one is
-            ``final`` then, by its name.
-        settled: Whether an ending of the final operation is all that is to be had from its key.
-        keyed: Whether each operation is on one key, and keys have nothing to do with one another.
-        key_operations: How many operations of one key are few enough for the checker to decide
-            its history, with some outcomes unknown.
-        lacking: From a history to what it has not tried, in a sentence each: then it proves too
-            little, whatever was asked.
-        beside: Another load on the same state machine, on keys of its own, with its own history.
-        asks: Whom: the "leader"; or, with the ``max_age`` and at the ``edge`` that an operation's
-            value names, any of the "replicas", or "edges". An answer's ``age`` joins its result.
-        is_timed: Whether what is judged holds only while all clocks run at the right speed.
+        name: The name on the command line.
+        summary: A short description for ``--help``.
+        model: The name of the checker model.
+        machine: The state machine, as ``module:Class``.
+        draw: Generates the next operation.
+        request: Encodes an operation's name, key and argument as a request.
+        reply: Decodes a response, given the operation's name and argument and the response bytes.
+            Raises ``AnswerSenseless`` if the response is invalid.
+        refusal: Decodes a rejection, given the operation's name and the state machine's error text.
+        observed: Returns whether an operation's name and result show that it observed a write.
+        learn: Updates the knowledge of a key. It takes the previous knowledge (initially None) and
+            the name, argument and result of a successful operation.
+        final: The name and argument of the operation that reads a key at the end of the run.
+        closing: Generates the final operations, if a single one is not enough. The last of them has
+            the same name as ``final``.
+        settled: Returns whether a completion of the final operation finishes its key.
+        keyed: Whether each operation accesses one key, and keys are independent.
+        key_operations: The number of operations per key. It must be small enough for the checker to
+            decide a history with some unknown outcomes.
+        lacking: Returns the coverage gaps of a history, one sentence each. Any gap makes the run
+            inconclusive.
+        beside: A second workload that runs on the same state machine, with separate keys and a
+            separate history.
+        asks: Where requests go: to the "leader", to any of the "replicas", or to the "edges". For
+            the last two, an operation's argument supplies ``max_age`` and ``edge``, and the
+            response's ``age`` is added to its result.
+        is_timed: Whether the checked property holds only if all clocks run at the correct rate.
     """
 
     name: str
@@ -122,5 +124,5 @@ class Workload:
 
 
 def was_done(entry: Entry) -> bool:
-    """Whether an operation happened: what settles a final read of most workloads."""
+    """Return whether an operation succeeded. Most workloads use this as ``settled``."""
     return entry.type == "ok"

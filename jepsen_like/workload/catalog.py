@@ -1,7 +1,8 @@
-"""The workloads, by the names that the command line knows.
+"""The built-in workloads, by their command-line names.
 
-Each joins a state machine, a model and a way of asking. Those that are made here speak the words of
-``keyed`` to a machine of ``machines``; the others speak to those that ship.
+Each workload combines a state machine, a checker model and an operation generator. Those defined
+here use the ``keyed`` protocol and the state machines in ``machines``. The imported ones use the
+configuration store or the task log.
 """
 
 from __future__ import annotations
@@ -34,18 +35,18 @@ from jepsen_like.workload.tasks import TASKS
 
 QUERIES = frozenset({"read", "get"})
 TOLD_BY_ANSWER = QUERIES | {"dequeue", "acquire"}
-"""Operations whose result is the answer; of others it is the argument."""
+"""The operations whose recorded result is the response. Others record their argument."""
 
 
 class UnknownWorkload(ValueError):
-    """There is no workload of that name; the text says which there are."""
+    """There is no workload with that name."""
 
 
 def find(name: str) -> Workload:
-    """Return a workload by name, or one of the caller's own by ``module:NAME``.
+    """Return a built-in workload by name, or import a custom one given as ``module:NAME``.
 
     Raises:
-        UnknownWorkload: There is none.
+        UnknownWorkload: There is no such workload.
     """
     if name in WORKLOADS:
         return WORKLOADS[name]
@@ -61,7 +62,7 @@ def find(name: str) -> Workload:
     return found
 
 
-# --- the words of keyed machines -----------------------------------------------------------------
+# --- requests and responses of keyed state machines ----------------------------------------------
 
 
 def _request(f: str, key: str | None, value: Any) -> Request:
@@ -104,7 +105,7 @@ def _is_list(told: Any) -> bool:
     return isinstance(told, list) and all(type(each) is int for each in told)
 
 
-# --- what is known of a key, and what ends it ----------------------------------------------------
+# --- per-key knowledge and final reads -----------------------------------------------------------
 
 
 def _token(_known: Any, _f: str, _argument: Any, value: Any) -> Any:
@@ -250,4 +251,4 @@ WORKLOADS: Mapping[str, Workload] = {
         TASKS,
     )
 }
-"""Every workload by name, in the order in which they are told."""
+"""All workloads by name, in the order in which ``--help`` lists them."""

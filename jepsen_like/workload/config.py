@@ -1,7 +1,8 @@
-"""The load on the configuration that ships: single keys, as a key-value store with null for absent.
+"""The ``config`` workload: single-key operations on the configuration store.
 
-Values are numbers, written in decimal. What several keys and watches promise is asked for beside
-it by ``transactions``, on keys of their own.
+The store is checked as a key-value store in which an absent key reads as null. Values are decimal
+integers. The ``transactions`` workload runs alongside on separate keys, and covers multi-key
+operations and watches.
 """
 
 from __future__ import annotations
@@ -23,19 +24,19 @@ from statemachines.edge_config.client import AnswerInvalid
 
 MACHINE = "statemachines.edge_config:EdgeConfig"
 PREFIX = "kv/"
-"""Where the single keys stand."""
+"""The prefix of this workload's keys."""
 
 
 def number_value(number: int | None) -> bytes | None:
-    """Return a value of the configuration."""
+    """Encode a number as a stored value."""
     return None if number is None else b"%d" % number
 
 
 def value_number(value: bytes | None) -> int | None:
-    """Return the number that a value stands for.
+    """Decode a stored value as a number.
 
     Raises:
-        AnswerSenseless: None that was ever written.
+        AnswerSenseless: The value is not a number, so the workload never wrote it.
     """
     if value is None:
         return None
@@ -45,7 +46,7 @@ def value_number(value: bytes | None) -> int | None:
 
 
 def learn_register(_known: Any, f: str, _argument: Any, value: Any) -> Any:
-    """Return what an operation on a register that happened says of its value."""
+    """Return the register's value after a successful operation."""
     return value[1] if f == "cas" else value
 
 

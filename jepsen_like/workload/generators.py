@@ -1,8 +1,8 @@
-"""Who asks what: the choices of each workload, drawn from a seed.
+"""Seeded operation generators for the keyed workloads.
 
-Values are made of the operation's number, so that whatever is read names the one operation that
-wrote it. What a compare-and-set expects is usually what was last told of the key: else it would
-hardly ever hold.
+Written values are derived from the operation number, so each value that is read identifies the
+write that produced it. A compare-and-set usually expects the last observed value, because it would
+otherwise almost never succeed.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from random import Random
 from jepsen_like.workload.base import Draw, View
 
 GUESS_SHARE = 0.2
-"""Compare-and-sets that expect something older than what is known, so that "no" is tested too."""
+"""The fraction of compare-and-sets that expect an outdated value, to test the failure path."""
 
 LOCK_BREAK_SHARE = 0.1
-"""Operations of a process without the mutex that try to release it by guessing its token."""
+"""The fraction of a non-holder's operations that try to release the mutex with a guessed token."""
 
 
 def _process(rng: Random, view: View) -> int:
@@ -23,19 +23,19 @@ def _process(rng: Random, view: View) -> int:
 
 
 def register(rng: Random, view: View) -> Draw:
-    """Read 4, write 3, compare and set 3."""
+    """Generate reads, writes and compare-and-sets in the ratio 4:3:3."""
     f = rng.choices(("read", "write", "cas"), (4, 3, 3))[0]
     return Draw(_process(rng, view), f, register_value(rng, f, view.known, view.number))
 
 
 def key_value(rng: Random, view: View) -> Draw:
-    """Read 8, write 5, compare and set 6, delete 1."""
+    """Generate reads, writes, compare-and-sets and deletes in the ratio 8:5:6:1."""
     f = rng.choices(("read", "write", "cas", "delete"), (8, 5, 6, 1))[0]
     return Draw(_process(rng, view), f, register_value(rng, f, view.known, view.number))
 
 
 def register_value(rng: Random, f: str, known: int | None, number: int) -> object:
-    """Return the argument of an operation on a register."""
+    """Return the argument for a register operation."""
     if f == "write":
         return number
     if f != "cas":
@@ -46,40 +46,39 @@ def register_value(rng: Random, f: str, known: int | None, number: int) -> objec
 
 
 def text(rng: Random, view: View) -> Draw:
-    """Get 4, append 5, put 1: a put shortens what each later get carries."""
+    """Generate gets, appends and puts in the ratio 4:5:1. The puts keep the values short."""
     f = rng.choices(("get", "append", "put"), (4, 5, 1))[0]
     return Draw(_process(rng, view), f, None if f == "get" else f"{view.number} ")
 
 
 def append(rng: Random, view: View) -> Draw:
-    """Append 5, read 5."""
+    """Generate appends and reads with equal probability."""
     f = rng.choice(("append", "read"))
     return Draw(_process(rng, view), f, view.number if f == "append" else None)
 
 
 def growing_set(rng: Random, view: View) -> Draw:
-    """Add 6, read 4."""
+    """Generate adds and reads in the ratio 6:4."""
     f = rng.choices(("add", "read"), (6, 4))[0]
     return Draw(_process(rng, view), f, view.number if f == "add" else None)
 
 
 def counter(rng: Random, view: View) -> Draw:
-    """Add 5 (up to 5 each), read 5."""
+    """Generate adds of 1 to 5, and reads, with equal probability."""
     f = rng.choice(("add", "read"))
     return Draw(_process(rng, view), f, rng.randint(1, 5) if f == "add" else None)
 
 
 def queue(rng: Random, view: View) -> Draw:
-    """Enqueue 5, dequeue 5."""
+    """Generate enqueues and dequeues with equal probability."""
     f = rng.choice(("enqueue", "dequeue"))
     return Draw(_process(rng, view), f, view.number if f == "enqueue" else None)
 
 
 def mutex(rng: Random, view: View) -> Draw:
-    """Whoever has the mutex releases it; others want it, or now and then guess its token.
+    """Release the mutex if an idle process holds it; otherwise acquire it or guess its token.
 
-    Without the guesses a mutex would stay locked for good once nobody knows who has it: because the
-    holder's request ended without an answer.
+    Without the guesses, an acquire with an unknown outcome could leave the mutex locked forever.
     """
     for process in view.free:
         entry = view.last.get(process)

@@ -1,8 +1,8 @@
-"""A state machine that holds one object of some data type under each key, and its words.
+"""A base class for state machines that store one object of a given data type per key.
 
-Commands, queries and answers are compact JSON: ``[operation, key, value]`` asks, a bare value
-answers. A data type is two tables of pure functions. What is refused is refused by a text that is
-the same on every replica, and leaves the state as it was.
+Requests are compact JSON of the form ``[operation, key, value]``, and responses are bare JSON
+values. A data type is two tables of pure functions. A rejected command leaves the state unchanged,
+and has the same error message on every replica.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from typing import Any, ClassVar
 from paxos.core.state_machine import CommandFailed, Stamp
 
 Command = Callable[[Any, Any], tuple[Any, Any]]
-"""From an object and an argument to the object afterwards and the answer. Changes neither."""
+"""Maps (object, argument) to (new object, result), without modifying its inputs."""
 
 Query = Callable[[Any], Any]
-"""From an object to the answer."""
+"""Maps an object to a query result."""
 
 
 @dataclass(frozen=True, slots=True)
 class DataType:
-    """What stands under each key.
+    """The type of the object stored under each key.
 
     Attributes:
-        initial: The object of a key that was never written; JSON's types only, like every object.
-        commands: What changes an object, by name.
-        queries: What reads it, by name.
+        initial: The object of a key that was never written. All objects must be JSON values.
+        commands: The operations that modify an object, by name.
+        queries: The operations that read an object, by name.
     """
 
     initial: Any
@@ -37,15 +37,15 @@ class DataType:
 
 
 class KeyedMachine:
-    """Objects of one data type by key. Each subclass names its data type and adds nothing."""
+    """A map from keys to objects of one data type. A subclass only sets ``data_type``."""
 
     data_type: ClassVar[DataType]
 
     def __init__(self) -> None:
-        self._objects: dict[str, Any] = {}  # none that equals the initial one
+        self._objects: dict[str, Any] = {}  # omits objects equal to the initial one
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Run one operation on one key."""
+        """Apply one operation to one key."""
         f, key, value = unpack(command)
         operation = self.data_type.commands.get(f)
         if operation is None:
@@ -66,14 +66,14 @@ class KeyedMachine:
         return pack(operation(self._object(key)))
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return a chunk for each key that was written, in order; later commands do not show.
+        """Return one chunk per stored key, in key order, unaffected by later commands.
 
-        Objects are replaced, never changed, so references to them are all that must be kept.
+        Objects are replaced rather than modified, so a shallow copy is enough.
         """
         return _chunks(dict(self._objects))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state."""
+        """Replace the state with a snapshot."""
         self._objects = dict(json.loads(chunk) for chunk in chunks)
 
     def _object(self, key: str) -> Any:
@@ -86,15 +86,15 @@ def _chunks(objects: Mapping[str, Any]) -> Iterator[bytes]:
 
 
 def pack(value: Any) -> bytes:
-    """Return a value as bytes: the same on every replica."""
+    """Encode a value as compact JSON, identically on every replica."""
     return json.dumps(value, separators=(",", ":")).encode()
 
 
 def unpack(words: bytes) -> tuple[str, str, Any]:
-    """Return the operation, key and value of a command or query.
+    """Decode a command or query into its operation, key and value.
 
     Raises:
-        CommandFailed: They are something else.
+        CommandFailed: The bytes are not in that format.
     """
     try:
         fields = json.loads(words)

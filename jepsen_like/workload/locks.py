@@ -1,12 +1,12 @@
-"""A lock on a lease, fought for by holders that sleep too long, and write all the same.
+"""The ``locks``, ``leases`` and ``elections`` workloads: clients compete for a leased lock.
 
-The history has no keys. A holder asks for a lease (``grant``), hangs the lock on it (``take``),
-writes on condition that the lock is still its own (``write``), and renews its lease or ends it,
-when chance has it so. Any process may speak for any holder, and now and then one writes with a
-token that is long over. Judged is what went through: see ``checkers.fencing``.
+The history has no keys. A holder obtains a lease (``grant``), acquires the lock with it (``take``),
+makes writes conditional on its fencing token (``write``), and randomly renews or ends the lease.
+Any process may act for any holder, and some writes deliberately use a stale token.
+``checkers.fencing`` checks which writes succeeded.
 
-``leases`` asks the same, and is also judged by when leases end. An election is a lock whose holder
-others look up: in ``elections`` they do (``leader``). For both see ``checkers.holders``.
+``leases`` runs the same operations and also checks when leases expire. ``elections`` adds
+``leader`` queries, which look up the lock's holder. Both are checked by ``checkers.leases``.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ MACHINE = "statemachines.edge_config:EdgeConfig"
 LOCK, GUARDED = "lock", "guarded"
 HOLDERS = ("h1", "h2", "h3")
 LEASES_S = (0.2, 0.5, 2.0)
-"""Short, so that many of them run out in a run of seconds."""
+"""Lease durations, short enough that many leases expire in a run of a few seconds."""
 
 STALE_SHARE = 0.2
-"""Of all writes: with a token that the holder had before."""
+"""The fraction of writes that use a random one of the holder's recent tokens."""
 
 TOKENS_MAX = 10
-"""Tokens of a holder that are kept in mind."""
+"""The number of tokens remembered per holder."""
 
 
 class Holder(NamedTuple):
-    """What was learnt of a holder: its lease, or 0, and its tokens, the latest last."""
+    """The known state of a holder: its lease (0 for none) and its tokens, oldest first."""
 
     lease: int = 0
     tokens: tuple[int, ...] = ()

@@ -1,7 +1,7 @@
-"""The state machines of the workloads: the models of the checkers, replicated.
+"""The state machines of the keyed workloads, one for each checker model.
 
-Each is a table of pure functions on JSON values. They are written as plainly as they can be, since
-what is tested is not them: a history that no order explains must be the cluster's doing.
+Each is a table of pure functions on JSON values. They are deliberately trivial, so that a
+non-linearizable history can only be the cluster's fault.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from jepsen_like.workload.keyed import DataType, KeyedMachine
 from paxos.core.state_machine import CommandFailed
 
 ANOTHER_VALUE = "the value is another"
-"""How a compare-and-set is answered "no"."""
+"""The error message of a compare-and-set whose comparison failed."""
 
 HELD = "the mutex is held"
 NOT_THE_HOLDER = "the token is not the holder's"
@@ -41,20 +41,20 @@ def _delete(_held: Any, _value: Any) -> tuple[Any, Any]:
 
 
 class Register(KeyedMachine):
-    """``write`` and ``cas`` with [expected, value]; ``read``. Null at first."""
+    """A register with ``read``, ``write`` and ``cas`` ([expected, value]), initially null."""
 
     data_type = DataType(None, {"write": _write, "cas": _compare_and_set}, {"read": _same})
 
 
 class KeyValue(KeyedMachine):
-    """As ``Register``, and ``delete``: an absent value is null."""
+    """Like ``Register``, plus ``delete``. An absent value reads as null."""
 
     data_type = DataType(
         None, {"write": _write, "cas": _compare_and_set, "delete": _delete}, {"read": _same}
     )
 
 
-# --- texts and lists -----------------------------------------------------------------------------
+# --- strings and lists ---------------------------------------------------------------------------
 
 
 def _append_text(held: Any, value: Any) -> tuple[Any, Any]:
@@ -66,13 +66,13 @@ def _append(held: Any, value: Any) -> tuple[Any, Any]:
 
 
 class KeyValueAppend(KeyedMachine):
-    """``put`` and ``append`` of texts; ``get``. The empty text at first."""
+    """A string with ``get``, ``put`` and ``append``, initially empty."""
 
     data_type = DataType("", {"put": _write, "append": _append_text}, {"get": _same})
 
 
 class AppendList(KeyedMachine):
-    """``append`` of an element; ``read`` of the whole list."""
+    """A list with ``append`` and ``read``, which returns the whole list."""
 
     data_type = DataType([], {"append": _append}, {"read": _same})
 
@@ -93,19 +93,19 @@ def _dequeue(held: Any, _value: Any) -> tuple[Any, Any]:
 
 
 class GrowingSet(KeyedMachine):
-    """``add`` of an integer; ``read`` of all."""
+    """A set of integers with ``add`` and ``read``, which returns all elements."""
 
     data_type = DataType([], {"add": _add_element}, {"read": _same})
 
 
 class Counter(KeyedMachine):
-    """``add`` of an integer; ``read``. 0 at first."""
+    """An integer counter with ``add`` and ``read``, initially 0."""
 
     data_type = DataType(0, {"add": _add}, {"read": _same})
 
 
 class Queue(KeyedMachine):
-    """First in, first out. ``dequeue`` answers null if there is nothing."""
+    """A FIFO queue. ``dequeue`` returns null if the queue is empty."""
 
     data_type = DataType([], {"enqueue": _append, "dequeue": _dequeue}, {})
 
@@ -128,9 +128,9 @@ def _release(held: Any, token: Any) -> tuple[Any, Any]:
 
 
 class Mutex(KeyedMachine):
-    """``acquire`` answers a token that rises; ``release`` takes the holder's token.
+    """A mutex. ``acquire`` returns an increasing fencing token, which ``release`` requires.
 
-    The object is [token of the holder or null, last token given].
+    The stored object is [holder's token or null, last token issued].
     """
 
     data_type = DataType([None, 0], {"acquire": _acquire, "release": _release}, {})

@@ -1,8 +1,8 @@
-"""What the tests ask of a cluster: a small state machine whose every answer can be foretold.
+"""The state machines that simulated clusters host.
 
-``Registers`` holds, under each key, a register, a list that is only appended to, and a counter.
-Every written element is unique, so an operation that ran twice, or not at all, shows in the state
-and not only in its answer. It knows no cluster.
+``Registers`` stores a register, an append-only list and a counter under each key. Every written
+element is unique, so a lost or duplicated operation is visible in the state as well as in its
+result.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ REGISTERS = "registers"
 EDGE_CONFIG = "edge-config"
 TASK_LOG = "tasks"
 LOCKS = "locks"
-"""The names under which clusters host the state machines of a workload."""
+"""The names of the state machines in a simulated cluster."""
 
 SEPARATOR = b"\x00"
 
@@ -26,10 +26,14 @@ SEPARATOR = b"\x00"
 class Registers:
     """Registers, lists and counters by key.
 
-    Commands and queries are words joined by a zero byte: an operation's one-letter name, the key,
-    and its arguments. ``p`` puts and returns the old value, ``a`` appends and returns the new
-    length, ``i`` increments and returns the new count, ``c`` puts if the value is the expected
-    one, ``x`` always raises what a careless state machine would raise.
+    A command or query consists of a one-letter operation name, a key and any arguments, separated
+    by zero bytes. The commands are:
+
+    - ``p``: put a value and return the old one.
+    - ``a``: append an element and return the new length.
+    - ``i``: increment and return the new count.
+    - ``c``: compare and set.
+    - ``x``: raise an unexpected exception, like a buggy state machine.
     """
 
     def __init__(self) -> None:
@@ -38,7 +42,7 @@ class Registers:
         self._counters: dict[bytes, int] = {}
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Run one operation."""
+        """Apply one command."""
         name, key, *arguments = command.split(SEPARATOR)
         if name == b"p":
             before = self._registers.get(key, b"")
@@ -73,22 +77,22 @@ class Registers:
         raise CommandFailed(f"no query {name!r}")
 
     def watch(self, query: bytes) -> bytes | None:
-        """Return the elements of a list from a position on, once there is one."""
+        """Return the elements of a list from a given index on, or None if there are none yet."""
         _, key, start = query.split(SEPARATOR)
         elements = self._lists.get(key, ())
         first = int(start)
         return b",".join(elements[first:]) if first < len(elements) else None
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the state in order of key, as it is now: not what later commands make of it.
+        """Return a snapshot in key order, unaffected by later commands.
 
-        A list only ever grows, so that how long it is now says what was in it.
+        Lists are append-only, so recording their current length is enough.
         """
         lists = {key: (elements, len(elements)) for key, elements in self._lists.items()}
         return _chunks(dict(self._registers), lists, dict(self._counters))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state."""
+        """Replace the state with a snapshot."""
         self.__init__()  # type: ignore[misc]
         for chunk in chunks:
             name, key, *rest = chunk.split(SEPARATOR)
@@ -117,41 +121,42 @@ NUMBER_BYTES = 8
 
 
 class NumberedTaskLog(TaskLog):
-    """A task log whose commands begin with a number that is not looked at, so that each is unique.
+    """A task log whose commands have a numeric prefix, which is ignored but makes them unique.
 
-    Whoever looks on tells by its bytes whether a command ran twice; two claims have equal ones.
+    The simulator detects duplicate execution by comparing command bytes, and two claims would
+    otherwise be identical.
     """
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Run what follows the number."""
+        """Apply the command that follows the prefix."""
         return super().apply(command[NUMBER_BYTES:], at)
 
 
 class NumberedEdgeConfig(EdgeConfig):
-    """The same of an edge configuration: two renewals of a lease have equal bytes."""
+    """A configuration store with numbered commands, so that two lease renewals differ."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Run what follows the number."""
+        """Apply the command that follows the prefix."""
         return super().apply(command[NUMBER_BYTES:], at)
 
     def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
-        """Look at what follows the number."""
+        """Return the permissions required by the command that follows the prefix."""
         return super().command_needs(command[NUMBER_BYTES:])
 
 
 def numbered(number: int, command: bytes) -> bytes:
-    """Return a command of a state machine whose commands have numbers."""
+    """Prefix a command with a number, for the numbered state machines."""
     return number.to_bytes(NUMBER_BYTES, "big") + command
 
 
 SHORT_ANSWERS = EdgeConfigLimits(answer_items_max=3)
-"""A run makes few changes, and what a watch tells must come in parts all the same."""
+"""A low limit that splits watch responses into batches even in a run with few changes."""
 
 
 def make_machines(
     edge_config: bool, task_log: bool = False, locks: bool = False
 ) -> dict[str, StateMachine]:
-    """Return the state machines that a simulated cluster hosts, fresh."""
+    """Return new instances of the state machines that a simulated cluster hosts."""
     machines: dict[str, StateMachine] = {REGISTERS: Registers()}
     if edge_config:
         machines[EDGE_CONFIG] = EdgeConfig(SHORT_ANSWERS)
@@ -163,5 +168,5 @@ def make_machines(
 
 
 def operation(name: bytes, key: bytes, *arguments: bytes) -> bytes:
-    """Return a command or query of ``Registers``."""
+    """Encode a command or query for ``Registers``."""
     return SEPARATOR.join((name, key, *arguments))

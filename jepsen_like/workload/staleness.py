@@ -1,9 +1,9 @@
-"""Reads that say how old they are: at any replica (``ages``), or at sites of their own (``edges``).
+"""The ``ages`` and ``edges`` workloads: bounded-staleness reads from replicas or from edges.
 
-The history has no keys. ``write`` gives one setting a number that it never had, in the cluster, and
-is told the revision. ``read`` asks for it with a ``max_age``, and is told value, revision and age.
-``offer`` writes at an edge: a key of its own, and now and then one with it that other edges want
-too, so that some come too late. Judged by ``checkers.ages``.
+The history has no keys. ``write`` sets one key in the cluster to a unique number, and returns the
+revision. ``read`` reads that key with a ``max_age``, and returns the value, revision and age.
+``offer`` writes a unique key at an edge. Some offers also write a key that other edges write, which
+causes write conflicts. ``checkers.staleness`` checks the history.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ SETTING, OFFERS, CONTESTED = f"{SCOPE}setting", f"{SCOPE}offers/", f"{SCOPE}cont
 EDGES = (0, 1)
 
 AGES_S = (0.0, 0.05, 0.3, 5.0)
-"""Shorter and longer than faults last."""
+"""The ``max_age`` values, both shorter and longer than a typical fault."""
 
 EDGE_AGES_S = (None, 3600.0)
-"""Without an age an edge always answers; with a long one it says how old its copy is."""
+"""With no ``max_age``, an edge always responds. With a large one, it reports its copy's age."""
 
 CONTEST = 200
-"""For so many operations the edges want the same key."""
+"""The contested key changes after this many operations."""
 
 
 def _draw(rng: Random, view: View) -> Draw:

@@ -1,7 +1,6 @@
-"""The words of the load on the task log: from an operation to bytes, and from an answer to a value.
+"""Request encoding and response decoding for the ``tasks`` workload.
 
-Operations and values are those of ``jepsen_like.checkers.task_records``. What is asked, and what is
-learnt from it, is drawn in ``tasks``.
+The operations are described in ``jepsen_like.checkers.task_records``, and generated in ``tasks``.
 """
 
 from __future__ import annotations
@@ -15,16 +14,16 @@ from statemachines.task_log.format import MICRO, STATES, Task, TaskChange
 from statemachines.task_log.responses import AnswerInvalid
 
 NODES = {"n1": "cloud", "n2": "edge", "n3": "edge"}
-"""The nodes, and their kinds."""
+"""The worker nodes and their kinds."""
 
 CAPACITY = 500 * MICRO
-"""Of each node: more than it can ever hold, so that the order of claims is only that of queues."""
+"""The capacity of each node. It is never reached, so only queue order determines claim order."""
 
-# --- how it is said ------------------------------------------------------------------------------
+# --- requests ------------------------------------------------------------------------------------
 
 
 def request(f: str, _key: str | None, value: Any) -> Request:
-    """Return what is sent; see ``Workload.request``."""
+    """Encode an operation; see ``Workload.request``."""
     if f == "show":
         return Request("query", requests.get_query(value["id"]))
     if f == "list":
@@ -92,11 +91,11 @@ _COMMANDS: Mapping[str, Callable[[Any], bytes]] = {
 }
 
 
-# --- what it was answered ------------------------------------------------------------------------
+# --- responses -----------------------------------------------------------------------------------
 
 
 def reply(f: str, value: Any, answer: bytes) -> Reply:
-    """Return what an answer means; see ``Workload.reply``."""
+    """Decode a response; see ``Workload.reply``."""
     try:
         return Reply(True, _ANSWERS[f](value, answer))
     except (AnswerInvalid, KeyError, TypeError, ValueError) as error:
@@ -104,7 +103,7 @@ def reply(f: str, value: Any, answer: bytes) -> Reply:
 
 
 def refusal(_f: str, reason: str) -> Reply:
-    """Return what a refusal means: an answer like any other, of which more can be said."""
+    """Record a rejection as an ``ok`` result, so that the checker can verify it too."""
     return Reply(True, {"refused": reason})
 
 

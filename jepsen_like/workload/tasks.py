@@ -1,10 +1,9 @@
-"""The load on the task log: few nodes, many small tasks, and all that can go wrong with them.
+"""The ``tasks`` workload: a few worker nodes and many small tasks on the task log.
 
-The history has no keys; its words are those of ``jepsen_like.checkers.task_records``. Whoever asks
-plays client, worker and administrator in turn: any process may complete what another one claimed,
-and now and then one does with a token that is long over. Leases are short and reports rare, so that
-nodes are lost and come back all the time. At the end everything is drained: claimed, completed and
-listed until no task is left.
+The history has no keys; its format is described in ``jepsen_like.checkers.task_records``. Each
+process acts as client, worker and administrator. Any process may complete a task that another one
+claimed, sometimes with a stale token. Leases are short and reports are rare, so nodes often expire
+and register again. At the end, the workload claims, completes and lists tasks until none is left.
 """
 
 from __future__ import annotations
@@ -23,42 +22,42 @@ from statemachines.task_log.format import MICRO
 MACHINE = "statemachines.task_log:TaskLog"
 
 UNSTEADY = "n3"
-"""The only node that is drained, or leaves: of the others the order of claims is judged."""
+"""The only node that is drained or leaves. Claim order is checked for the other nodes."""
 
 LEASES = (MICRO // 5, MICRO, 3 * MICRO)
 NODE_LEASES = (MICRO // 2, 2 * MICRO, 6 * MICRO)
 BACKOFFS = (MICRO // 100, MICRO // 5)
-"""Short, so that many of each end in a run of seconds."""
+"""Durations short enough that many of them expire in a run of a few seconds."""
 
 OPEN_MAX = 80
-"""Tasks that are known and not at their end: with more, none are submitted."""
+"""No new tasks are submitted while this many are known to be unfinished."""
 
 HELD_MAX = 40
 STALE_MAX = 30
 ASKED_MAX = 10
-"""Claims, claims that are over, and submissions, which are kept in mind."""
+"""The numbers of current claims, stale claims and submissions that are remembered."""
 
 PAGE_TASKS = 40
-"""Tasks in a list among other operations; the last lists are as long as the task log gives them."""
+"""The page size of list queries during the run. The final lists use the task log's default."""
 
 ENDED = frozenset({"done", "dead", "cancelled"})
 
 
 class Known(NamedTuple):
-    """What was learnt.
+    """The workload's knowledge of the task log.
 
     Attributes:
-        registrations: By node: its present one, as far as is known.
-        open: Tasks that are not known to be at their end, with what created each.
-        held: Claims by task: token and node.
-        stale: Claims that are over: task, token and node.
-        now: Replicated time, as last told.
-        asked: Submissions that were answered lately.
-        watched: The revision through which a watch told everything.
-        listed: Where the last lists go on.
-        idle: How many operations the end took since its last list.
-        rounds: How many last lists there were.
-        completed: The last completion that was accepted.
+        registrations: The last known registration of each node.
+        open: The creation revision of each task that is not known to be finished.
+        held: The (token, node) of each current claim, by task ID.
+        stale: The (task ID, token, node) of recent claims that have ended.
+        now: The last observed time on the replicated clock.
+        asked: The recently acknowledged submissions.
+        watched: The revision up to which watches have delivered all events.
+        listed: The position from which the final listing continues.
+        idle: The number of operations since the last list query.
+        rounds: The number of final list queries so far.
+        completed: The last accepted completion.
     """
 
     registrations: Mapping[str, int] = {}
@@ -77,7 +76,7 @@ class Known(NamedTuple):
 NOTHING = Known()
 
 
-# --- what is asked -------------------------------------------------------------------------------
+# --- operation generator -------------------------------------------------------------------------
 
 WEIGHTS = {
     "submit": 5,
@@ -97,13 +96,13 @@ WEIGHTS = {
     "register": 0.1,
 }
 REGISTER_SHARE = 0.3
-"""Of draws while some node is not registered: some time goes by without it."""
+"""The probability of registering a missing node. Below 1, so that nodes stay away for a while."""
 
 REPEAT_SHARE = 0.1
-"""Of submissions and completions: one that was accepted before, once more."""
+"""The fraction of submissions and completions that repeat an accepted one."""
 
 STALE_SHARE = 0.15
-"""Of completions, failures and extensions: with a token that is over."""
+"""The fraction of completions, failures and extensions that use a stale token."""
 
 
 def _draw(rng: Random, view: View) -> Draw:
@@ -117,7 +116,7 @@ def _draw(rng: Random, view: View) -> Draw:
 
 
 def _made(rng: Random, f: str, number: int, known: Known) -> tuple[str, Any]:
-    """Return an operation of that name; where nothing is known to ask it of, another one."""
+    """Return an operation named ``f``, or a claim if ``f`` has nothing to act on."""
     node = rng.choice(sorted(known.registrations))
     asked: dict[str, Any] = {"node": node, "registration": known.registrations[node]}
     if f == "submit" and known.asked and rng.random() < REPEAT_SHARE:
@@ -153,7 +152,7 @@ def _registration(rng: Random, node: str) -> dict[str, Any]:
 
 
 def _tasks(rng: Random, number: int, known: Known) -> list[dict[str, Any]]:
-    """Draw one to three tasks: most for one node, some that wait for a time or another task."""
+    """Generate one to three tasks, most pinned to a node and some delayed or dependent."""
     tasks = []
     for place in range(rng.randint(1, 3)):
         task: dict[str, Any] = {
@@ -177,7 +176,7 @@ def _tasks(rng: Random, number: int, known: Known) -> list[dict[str, Any]]:
 def _with_token(
     rng: Random, f: str, number: int, known: Known, asked: dict[str, Any]
 ) -> dict[str, Any]:
-    """Speak for a claim: mostly one that is held, now and then one that is over."""
+    """Build the argument for an operation on a claim, which is usually current but may be stale."""
     if known.stale and (not known.held or rng.random() < STALE_SHARE):
         id_, token, node = rng.choice(known.stale)
     else:
@@ -196,24 +195,27 @@ def _with_token(
     return told | ({"result": number} if f == "complete" else {"retry": rng.random() < 0.8})
 
 
-# --- the end -------------------------------------------------------------------------------------
+# --- final drain ---------------------------------------------------------------------------------
 
 DRAIN_OPERATIONS = 30
-"""Between two lists at the end, unless there is nothing to do."""
+"""The number of operations between two list queries during the final drain."""
 
 
 IMPATIENT_ROUNDS = 200
-"""Lists at the end after which everything that is not at its end is cancelled: replicated time may
-stand still for hours, after a clock that was hours ahead, and what waits for it would wait too."""
+"""After this many final list queries, all unfinished tasks are canceled.
+
+If a node's clock was hours ahead, the replicated clock may then stall for hours, and delayed tasks
+would not become due.
+"""
 
 
 def closing(impatient_rounds: int) -> Callable[[Random, View], Draw]:
-    """Return who asks what at the very end; see ``IMPATIENT_ROUNDS``."""
+    """Return the generator of the final operations; see ``IMPATIENT_ROUNDS``."""
     return partial(_close, impatient_rounds)
 
 
 def _close(impatient_rounds: int, rng: Random, view: View) -> Draw:
-    """Register every node, complete what is held, claim what waits; then list, page by page."""
+    """Register all nodes, complete held tasks, claim waiting ones, then list page by page."""
     known: Known = view.known or NOTHING
     process = view.free[0]
     missing = [node for node in NODES if node not in known.registrations]
@@ -236,7 +238,7 @@ def _close(impatient_rounds: int, rng: Random, view: View) -> Draw:
 
 
 def _settled(entry: Any) -> bool:
-    """Whether the last page shows that nothing is left. Pages before it did: it was gone on."""
+    """Return whether the last page has no unfinished task. Paging stops at any earlier one."""
     return (
         entry.type == "ok"
         and entry.f == "list"
@@ -249,7 +251,7 @@ def _unfinished(page: Mapping[str, Any]) -> bool:
     return any(state not in ENDED for _, _, state, _, _ in page["tasks"])
 
 
-# --- what is learnt ------------------------------------------------------------------------------
+# --- knowledge updates ---------------------------------------------------------------------------
 
 
 def _learn(known: Any, f: str, argument: Any, value: Any) -> Known:
@@ -301,7 +303,7 @@ def _learn_refused(known: Known, f: str, argument: Any) -> Known:
         return _without_node(known, node) if same else known
     if f in ("complete", "fail"):
         return _let_go(known, [argument["id"]], argument["token"])
-    if f == "cancel":  # it is at its end; or it is not, and a list will say so
+    if f == "cancel":  # presumably finished; if not, a later list restores it
         return _close_task(known, argument["id"])
     return known
 
@@ -322,7 +324,7 @@ def _learn_claims(known: Known, argument: Any, claims: Any) -> Known:
 
 
 def _let_go(known: Known, ids: Any, token: int | None = None) -> Known:
-    """Keep claims that are over in mind for a while, to be tried again."""
+    """Move ended claims to ``stale``, so that their tokens can be tried again."""
     over = [
         (id_, *known.held[id_])
         for id_ in ids
@@ -348,7 +350,7 @@ def _observed(f: str, value: Any) -> bool:
 
 
 def _lacking(history: Sequence[Entry]) -> list[str]:
-    """Say which of the rare things, for which a task log is there, did not happen."""
+    """Return the important rare events that did not occur in this history."""
     seen = dict.fromkeys(
         (
             "no completion was refused",

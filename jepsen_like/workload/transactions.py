@@ -1,8 +1,8 @@
-"""Several keys of the configuration at once, and a watch of them all, judged by revisions.
+"""The ``transactions`` workload: multi-key operations and watches on the configuration store.
 
-The history has no keys: each operation names those it touches. ``transact`` writes some keys (null
-deletes) if others have the values it expects; ``read`` reads several as of one revision; ``watch``
-goes on from where the last one ended, which may have been another process's and another node's.
+The history has no keys; each operation lists the keys that it accesses. ``transact`` writes some
+keys (null deletes) if its guards hold. ``read`` reads several keys at one revision. ``watch``
+resumes where the previous watch ended, even if that one ran in another process or on another node.
 """
 
 from __future__ import annotations
@@ -26,24 +26,24 @@ from statemachines.edge_config.client import AnswerInvalid, Condition, Delete, P
 MACHINE = "statemachines.edge_config:EdgeConfig"
 PREFIX = "txn/"
 NAMES = ("a", "b", "c", "d", "e", "f")
-"""The keys: so few that transactions get into each other's way."""
+"""The keys. There are few, so that transactions often conflict."""
 
 DELETE_SHARE = 0.2
 STALE_SHARE = 0.2
-"""Guards that expect a value which nobody ever wrote, and watches that begin anew."""
+"""The probability that a guard expects a value never written, or a watch restarts from 0."""
 
 NEVER = 0
-"""A number that no operation has, so that no value is it."""
+"""A value that is never written, because no operation has this number."""
 
 COMPACTED = "compacted: "
-"""How the configuration's text begins when a watch asks for what is no longer kept."""
+"""The prefix of the store's error message when a watch requests compacted revisions."""
 
 
-# --- what is asked -------------------------------------------------------------------------------
+# --- requests ------------------------------------------------------------------------------------
 
 
 def _draw(rng: Random, view: View) -> Draw:
-    """Draw 5 transactions to 3 reads to 2 watches."""
+    """Generate transactions, reads and watches in the ratio 5:3:2."""
     known = view.known or {"values": {}, "through": 0}
     process = rng.choice(view.free)
     f = rng.choices(("transact", "read", "watch"), (5, 3, 2))[0]
@@ -56,7 +56,7 @@ def _draw(rng: Random, view: View) -> Draw:
 
 
 def _transaction(rng: Random, number: int, values: dict[str, int | None]) -> dict[str, Any]:
-    """Write one to three keys, one of them for sure a value, if up to two others are as known."""
+    """Write one to three keys, at least one with a value, guarded by up to two keys."""
     first, *others = rng.sample(NAMES, rng.randint(1, 3))
     puts: dict[str, int | None] = {first: number}
     for name in others:
@@ -83,7 +83,7 @@ def _request(f: str, _key: str | None, value: Any) -> Request:
     return Request("watch", config.watch_query(PREFIX, value["from"]))
 
 
-# --- what it was answered ------------------------------------------------------------------------
+# --- responses -----------------------------------------------------------------------------------
 
 
 def _reply(f: str, value: Any, answer: bytes) -> Reply:
@@ -135,11 +135,11 @@ def _senseless(text: str) -> NoReturn:
     raise AnswerSenseless(text)
 
 
-# --- what is learnt ------------------------------------------------------------------------------
+# --- knowledge updates ---------------------------------------------------------------------------
 
 
 def _learn(known: Any, f: str, argument: Any, value: Any) -> Any:
-    """Keep what seems to be the present values, and how far the watch has come."""
+    """Track the last observed values, and the revision that watches have reached."""
     values, through = (known["values"], known["through"]) if known else ({}, 0)
     if f == "transact" and "done" not in value:
         values = values | argument["put"]
