@@ -1,1 +1,1 @@
-"""The consensus core: pure objects, no I/O, no clock, no randomness of their own, no logging."""
+"""The Multi-Paxos core, without I/O or logging. Callers supply the time and the randomness."""

@@ -1,15 +1,16 @@
-"""The acceptor: promises ballots, accepts values, and remembers both.
+"""The Paxos acceptor, which promises ballots and accepts values.
 
-It owns the promised ballot, what this node holds in every slot, where that begins
-(``compacted_through``) and what damage has hidden of it (``unknown``). It guards invariant 2 (the
-promise never decreases; an accepted ballot is never above it) and, by putting every Promise and
-Accepted into the ``then`` of a write, invariant 7 (no vote leaves before it is durable). A slot
-that it has forgotten, or cannot read, never passes for an empty one. It never knows time, who
-leads, or what a quorum is.
+It implements rule P1a of Paxos Made Simple, section 2.2 ("an acceptor can accept a proposal
+numbered n iff it has not responded to a prepare request having a number greater than n"), with one
+promise for all slots (section 3). It does not depend on time, leadership or quorums.
 
-Rules: Paxos Made Simple, section 2.2, P1a ("an acceptor can accept a proposal numbered n iff it
-has not responded to a prepare request having a number greater than n"), for all slots at once
-(section 3).
+Invariants:
+
+- The promised ballot never decreases, and no accepted ballot exceeds it (invariant 2).
+- No vote is sent before it is durable (invariant 7). Every Promise and Accepted is placed in the
+  ``then`` of a ``Persist`` effect.
+- A slot that is compacted (``compacted_through``) or corrupt (``unknown``) is never reported as
+  empty.
 """
 
 from __future__ import annotations
@@ -30,15 +31,15 @@ from paxos.core.records import (
 from paxos.core.value import Value
 
 CHANGE_BYTES = 96 * 1024
-"""What a change of the configuration counts for in a message: no encoding of one is longer."""
+"""An upper bound on the encoded size of a membership change, used to limit message sizes."""
 
 
 class Acceptor:
-    """The memory of one voter.
+    """The promise and the log entries of one voter.
 
     Args:
-        recovered: What replaying this node's records gave. The acceptor takes it over.
-        promise_bytes_max: Bound on the values in one part of a Promise and in one Decided.
+        recovered: The state replayed from this node's records. The acceptor takes ownership of it.
+        promise_bytes_max: The size limit for the values in one Promise part or Decided message.
     """
 
     def __init__(self, recovered: Recovered, promise_bytes_max: int) -> None:
@@ -47,46 +48,46 @@ class Acceptor:
         self._compacted_through = recovered.compacted_through
         self._unknown = recovered.unknown
         covered = recovered.snapshot[0].through if recovered.snapshot else 0
-        # Slots accepted and not known decided: the only ones a watermark can still mark.
+        # Accepted slots that are not known decided. A watermark can affect only these.
         self._undecided = {
             slot: None for slot, held in self._held.items() if not held.decided and slot > covered
         }
         self._highest = max(self._held, default=0)
-        self._watermark = (BALLOT_ZERO, 0)  # the latest one noted, by ballot and slot
-        self._unrecorded: tuple[WatermarkRecord, ...] = ()  # noted and not yet written
+        self._watermark = (BALLOT_ZERO, 0)  # the latest one, as (ballot, slot)
+        self._unrecorded: tuple[WatermarkRecord, ...] = ()  # watermarks not yet written
         self._promise_bytes_max = promise_bytes_max
 
     @property
     def promised(self) -> Ballot:
-        """The ballot below which this node accepts nothing any more. Never decreases."""
+        """The promised ballot. Lower ballots are rejected. It never decreases."""
         return self._promised
 
     @property
     def highest(self) -> Slot:
-        """The highest slot in which this node holds anything, or did."""
+        """The highest slot in which this node holds or has held a value."""
         return self._highest
 
     @property
     def compacted_through(self) -> Slot:
-        """What stood in the slots through this one is decided and forgotten. Never decreases."""
+        """Slots up to this one are decided and compacted. It never decreases."""
         return self._compacted_through
 
     @property
     def unknown(self) -> tuple[tuple[Slot, Slot], ...]:
-        """Slots of which damage hides what was accepted: inclusive ranges, in order."""
+        """Sorted, inclusive ranges of slots whose accepted value is unknown due to corruption."""
         return self._unknown
 
     def held(self, slot: Slot) -> Held | None:
-        """Return what this node holds in ``slot``, if anything."""
+        """Return this node's entry for ``slot``, or None."""
         return self._held.get(slot)
 
     def handle_prepare(
         self, prepare: Prepare, decided_through: Slot, leader: Ballot, clock: int
     ) -> list[Effect]:
-        """Promise not to accept below ``prepare.ballot``, and report what is held above its slot.
+        """Promise to reject lower ballots, and report the entries above ``prepare.after``.
 
-        ``decided_through``, ``leader`` and ``clock`` (this node's wall clock, opaque here) are
-        passed on in the answer.
+        If a higher ballot was already promised, respond with a Nack. ``decided_through``,
+        ``leader`` and ``clock`` (this node's wall clock) are only copied into the response.
         """
         ballot = prepare.ballot
         if ballot < self._promised:
@@ -106,11 +107,12 @@ class Acceptor:
     def handle_accept(
         self, accept: Accept, decided_through: Slot, leader: Ballot
     ) -> list[Effect] | None:
-        """Accept ``accept.value`` unless a higher ballot was promised or the slot is forgotten.
+        """Accept ``accept.value`` unless a higher ballot was promised or the slot is compacted.
 
         Returns:
-            The effects, or None for an Accept that contradicts what is known (another value for
-            the same ballot, or for a decided slot): a broken peer, to be dropped and counted.
+            The effects, or None if the Accept has a different value for the same ballot or for a
+                decided slot. Only a faulty peer sends that, so the caller drops and counts the
+                message.
         """
         ballot, slot, value = accept.ballot, accept.slot, accept.value
         if slot <= self._compacted_through:
@@ -139,15 +141,16 @@ class Acceptor:
         self._unrecorded = ()
         noted_ballot, noted_through = self._watermark
         if ballot == noted_ballot and slot <= noted_through:
-            # It came after the watermark that covers it: let the next one be recorded anew.
+            # This Accept arrived after the watermark that covers it. Lower the noted watermark so
+            # that the next one is written again.
             self._watermark = (ballot, slot - 1)
         return [Persist(records, then)]
 
     def note_watermark(self, ballot: Ballot, through: Slot) -> None:
-        """The leader of ``ballot`` said ``through``: record it with the next write.
+        """Queue a watermark from the leader of ``ballot`` for the next write.
 
-        One of an earlier ballot that is not recorded yet is kept, because a later ballot's does not
-        cover what was accepted at the earlier one.
+        Unwritten watermarks of other ballots stay queued, because a watermark covers only the
+        values that were accepted at its own ballot.
         """
         noted_ballot, noted_through = self._watermark
         if through == 0 or (ballot == noted_ballot and through <= noted_through):
@@ -157,17 +160,17 @@ class Acceptor:
         self._watermark = (ballot, through)
 
     def flush_watermark(self) -> tuple[WatermarkRecord, ...]:
-        """Hand over what was noted and is not written yet.
+        """Remove and return the watermarks that are not written yet.
 
-        Once that is durable too, recovery would believe all that is known decided here.
+        Once they are durable, recovery finds every decision that this node knows.
         """
         records, self._unrecorded = self._unrecorded, ()
         return records
 
     def under_watermark(self, ballot: Ballot, through: Slot) -> list[tuple[Slot, Value]]:
-        """Return what the leader of ``ballot`` has now said is decided.
+        """Return the slots and values that a watermark newly marks as decided.
 
-        That is only what was accepted here at that ballot, at or below ``through``.
+        Only values accepted here at exactly ``ballot``, in slots up to ``through``, qualify.
         """
         return [
             (slot, self._held[slot].value)
@@ -176,14 +179,15 @@ class Acceptor:
         ]
 
     def mark_decided(self, slot: Slot, value: Value, ballot: Ballot | None) -> bool:
-        """Note that ``value`` is decided for ``slot``.
+        """Mark ``value`` as decided for ``slot``.
 
         Returns:
-            Whether it needs no record: a watermark of ``ballot`` will make it durable, as the slot
-            was accepted here at exactly that ballot; or it is compacted.
+            True if the decision needs no ``DecidedRecord``. Either the slot is compacted, or it was
+                accepted here at exactly ``ballot``, so that a watermark of that ballot will cover
+                it.
         """
         if slot <= self._compacted_through:
-            return True  # a node that lost its snapshot learns it anew: nothing to keep
+            return True  # relearned after a lost snapshot, so there is nothing to store
         self._undecided.pop(slot, None)
         if self._unknown:
             self._mend(slot)
@@ -192,12 +196,12 @@ class Acceptor:
             self._held[slot] = Held(BALLOT_ZERO, value, True)
             self._highest = max(self._highest, slot)
             return False
-        # A new object, never a changed one: reports that are on their way stay what they were.
+        # Replace the entry instead of mutating it, so that reports in flight do not change.
         self._held[slot] = Held(held.ballot, value, True)
         return held.ballot == ballot
 
     def compact(self, through: Slot) -> None:
-        """Forget what stands at or below ``through``: it is decided, and in a durable snapshot."""
+        """Discard the slots up to ``through``. They must be decided and in a durable snapshot."""
         if through <= self._compacted_through:
             return
         if through - self._compacted_through > len(self._held):
@@ -211,9 +215,10 @@ class Acceptor:
         self._unknown = without(self._unknown, 0, through)
 
     def kept_from(self, through: Slot, entries_max: int, bytes_max: int) -> Slot:
-        """Return the highest slot whose successors up to ``through`` are all worth keeping.
+        """Return the slot through which to compact, keeping a tail for slightly lagging peers.
 
-        That is at most ``entries_max`` of them and ``bytes_max`` bytes, for peers a little behind.
+        The tail ends at ``through`` and has at most ``entries_max`` entries and ``bytes_max``
+        bytes.
         """
         size, slot = 0, through
         while slot > self._compacted_through and through - slot < entries_max:
@@ -225,9 +230,10 @@ class Acceptor:
         return slot
 
     def decided_run(self, after: Slot, through: Slot) -> tuple[Value, ...]:
-        """Return the decided values above ``after``, up to ``through`` or the size bound.
+        """Return consecutive decided values above ``after``, up to ``through`` or the size limit.
 
-        Empty if the first one is forgotten, or held and not known decided: a snapshot must do.
+        The result is empty if the first slot is compacted or not known decided. The peer then needs
+        a snapshot.
         """
         values: list[Value] = []
         size = 0
@@ -242,7 +248,10 @@ class Acceptor:
         return tuple(values)
 
     def _reports(self, after: Slot) -> list[tuple[Slot, Slot | None, tuple[Report, ...]]]:
-        """Cut what is held above ``after`` into parts: (above, through, reports), None = no end."""
+        """Split the entries above ``after`` into Promise parts: (above, through, reports).
+
+        In the last part, ``through`` is None, which means unbounded.
+        """
         parts: list[tuple[Slot, Slot | None, tuple[Report, ...]]] = []
         part: list[Report] = []
         above, size = after, 0
@@ -257,7 +266,7 @@ class Acceptor:
         return parts
 
     def slots_above(self, after: Slot) -> list[Slot]:
-        """Return the slots above ``after`` that hold something, in order, however far apart."""
+        """Return the occupied slots above ``after`` in order. Large gaps are not scanned."""
         if self._highest - after > len(self._held):
             return sorted(slot for slot in self._held if slot > after)
         return [slot for slot in range(after + 1, self._highest + 1) if slot in self._held]
@@ -270,5 +279,5 @@ class Acceptor:
 
 
 def room(value: Value) -> int:
-    """Return about how many bytes a value takes in a message."""
+    """Return the approximate encoded size of a value in bytes."""
     return value.size + 32 + (0 if value.change is None else CHANGE_BYTES)

@@ -1,15 +1,14 @@
-"""Who may do what: the rights of a cluster. Replicated: equal on every node at equal slots.
+"""The replicated access control list (ACL): grants, groups, tokens and an audit log.
 
-It owns grants, groups, and the log of who changed them. It never knows what a command says: state
-machines tell that as needs (``Guarded``), and ``Judge`` brings the two together. It guards that one
-who is granted nothing may do nothing once there is any grant, and that somebody can always change
-the rights. Without a grant there are no rights, and everybody may do everything.
+A state machine declares the permissions that a command needs (``Guarded``), and ``Authorizer``
+checks them against this table. While the table has no grants, everything is allowed. Once it has
+one, access is denied by default, and at least one administrator always remains.
 
-Commands, answers and the section of a snapshot are lines of text, their fields parted by tabs:
+Commands, query results and the snapshot section are lines of text with tab-separated fields::
 
     grant, who, right, machine, path
     revoke, who, right, machine, path
-    did, slot, calendar, by whom, what
+    did, slot, calendar, author, action
     owns, name, session                                 (in snapshots only)
 """
 
@@ -25,59 +24,62 @@ from paxos.core.ids import SessionId, Slot
 from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
 
 ACCESS = ".access"
-"""Rights are changed and asked for as if they were a state machine of this name; none may have it.
-It names their section of a snapshot, too."""
+"""The reserved state machine name for changing and querying the ACL.
+
+It also names the ACL's snapshot section.
+"""
 
 ADMINISTER = "administer"
-"""May change rights and members, take snapshots, and do everything that the others allow."""
+"""Permission to change the ACL and the members, and to take snapshots. It implies all others."""
 
 MEMBER = "member"
-"""Belongs to the group that stands in place of a path, and may what that may."""
+"""Group membership. The grant's path is the group, whose permissions the member inherits."""
 
 BEARER = "token"
-"""Whoever shows the token is this name; its hash stands in place of a path."""
+"""A bearer token that authenticates as the grant's name. The path is the token's hash."""
 
 PROVED_BY = "\t"
-"""Stands between a name and the hash of the token that proved it, wherever that name is judged."""
+"""Separates a name from the hash of the token that authenticated it, in permission checks."""
 
 PLAIN_RIGHTS = ("read", "write", "lease", "submit", "claim")
-"""Those that count in state machines."""
+"""The permissions that apply within state machines."""
 
 INCLUDED_IN = {"read": ("submit", "claim")}
 """In a task log, permission to submit or claim tasks includes permission to read them. Below
 ``FEATURE_OWNERS`` this holds in every state machine, so that old logs replay to the same state."""
 
 EVERYONE = "everyone"
-"""Stands for all who have proved a name."""
+"""Matches every authenticated client."""
 
 GROUP = "group:"
-"""A group's name begins so, wherever a name may stand as well."""
+"""The prefix that distinguishes a group from a client name."""
 
 NAME_CHARS_MAX = 255
 TOKEN_HASH_CHARS = 64
 PATH_CHARS_MAX = 1024
 CHANGES_MAX = 100
-"""Of one command."""
+"""The maximum number of changes in one command."""
 
 GRANTS_MAX = 10_000
 DID_MAX = 1_000
-"""Changes whose author is remembered: the latest."""
+"""The number of most recent changes that the audit log keeps."""
 
 _PLAIN = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789@%+=:,./-_")
-"""Characters that mean themselves to a shell."""
+"""Characters that need no shell quoting."""
 
 _GRANT, _REVOKE, _DID, _OWNS = "grant", "revoke", "did", "owns"
 
 
 class Grant(NamedTuple):
-    """One right.
+    """One ACL entry.
 
     Attributes:
-        who: A name, a group (``GROUP`` and its name), or ``EVERYONE``.
-        right: One of ``PLAIN_RIGHTS``, ADMINISTER, MEMBER, or BEARER.
-        machine: The state machine in which it counts; empty for all, and for the last three.
-        path: Counts there and below, by whole segments; empty for all. Of MEMBER: the group. Of
-            BEARER: the hash.
+        who: A client name, a group (``GROUP`` followed by its name), or ``EVERYONE``.
+        right: The permission: one of ``PLAIN_RIGHTS``, ``ADMINISTER``, ``MEMBER`` or ``BEARER``.
+        machine: The state machine that the grant applies to, or empty for all. Always empty for
+            ``ADMINISTER``, ``MEMBER`` and ``BEARER``.
+        path: The grant covers this path and everything below it, by whole segments. Empty covers
+            all paths. For ``MEMBER`` this is the group, and for ``BEARER`` the token hash.
     """
 
     who: str
@@ -86,7 +88,7 @@ class Grant(NamedTuple):
     path: str = ""
 
     def __str__(self) -> str:
-        """Return the words that grant it on the command line."""
+        """Return the command line arguments that create this grant."""
         words = [self.who, self.right, *([self.path] if self.path else [])]
         if self.machine:
             words += ["--machine", self.machine]
@@ -94,7 +96,7 @@ class Grant(NamedTuple):
 
 
 class Did(NamedTuple):
-    """What an administrator did, in the log's slot and at the time of day in microseconds."""
+    """An audit log entry: slot, wall-clock time in microseconds, administrator and action."""
 
     slot: Slot
     calendar: int
@@ -103,26 +105,26 @@ class Did(NamedTuple):
 
 
 NOT_ALLOWED = "not allowed: "
-"""What is refused for want of a right begins so: clients tell it from other refusals."""
+"""The prefix of every permission error. Clients match on it."""
 
 
 class NotAllowed(CommandFailed):
-    """Somebody asked for what the rights at that place in the log did not allow."""
+    """Permission denied: the ACL at that log position does not allow the request."""
 
 
 def is_name(text: str) -> bool:
-    """Whether somebody can be called so: it is neither a group nor unprintable."""
+    """Whether ``text`` is a valid client name, and not a group or ``EVERYONE``."""
     short = 0 < len(text) <= NAME_CHARS_MAX
     return short and text != EVERYONE and not text.startswith(GROUP) and not _has_controls(text)
 
 
 class AccessControlList:
-    """The rights table.
+    """The ACL table.
 
     Attributes:
-        grants: All of them; while there is none, everything is allowed.
-        did: Who changed what, the latest last.
-        tokens: Whose each token is, by its hash.
+        grants: All grants. While there are none, everything is allowed.
+        did: The audit log, oldest first.
+        tokens: The client name for each token hash.
         task_logs: The names of the state machines in which ``INCLUDED_IN`` applies.
         feature: The feature level whose rules apply.
     """
@@ -133,22 +135,22 @@ class AccessControlList:
         self.tokens: dict[str, str] = {}
         self.task_logs: Collection[str] = ("tasks",)
         self.feature = FEATURE
-        # What follows from the grants, for quick answers.
-        self._groups: dict[str, tuple[str, ...]] = {}  # of each name
-        # By who, right and machine: what was granted there, by path.
+        # Indexes derived from the grants.
+        self._groups: dict[str, tuple[str, ...]] = {}  # the groups of each name
+        # (who, right, machine) -> path -> grant
         self._paths: dict[tuple[str, str, str], dict[str, Grant]] = {}
-        self._known: dict[str, None] = {}  # who has any
+        self._known: dict[str, None] = {}  # names and groups that have a permission
 
-    # --- judging ---
+    # --- permission checks ---
 
     def is_known(self, name: str) -> bool:
-        """Whether a name has any right at all."""
+        """Whether a client has any permission."""
         return any(who in self._known for who in self.speaks_for(name))
 
     def speaks_for(self, name: str) -> tuple[str, ...]:
-        """Return under which names of the table somebody's rights stand. Nobody has none.
+        """Return the principals whose grants apply: the name, ``EVERYONE`` and its groups.
 
-        Nor has who proved his name by a token that was revoked.
+        The result is empty for an unauthenticated client, and for one whose token was revoked.
         """
         if PROVED_BY in name:
             name, _, token = name.partition(PROVED_BY)
@@ -157,11 +159,11 @@ class AccessControlList:
         return (name, EVERYONE, *self._groups.get(name, ())) if name else ()
 
     def administers(self, name: str) -> bool:
-        """Whether a name may do everything."""
+        """Whether a client is an administrator."""
         return any(Grant(who, ADMINISTER) in self.grants for who in self.speaks_for(name))
 
     def why(self, name: str, machine: str, need: Need) -> Grant | None:
-        """Return a grant that allows what is needed, or None: it is not allowed."""
+        """Return a grant that satisfies ``need``, or None if access is denied."""
         right, path = need
         includes = machine in self.task_logs or self.feature < FEATURE_OWNERS
         sufficient = (right, *INCLUDED_IN.get(right, ())) if includes else (right,)
@@ -176,14 +178,14 @@ class AccessControlList:
                         return found
         return None
 
-    # --- as if it were a state machine ---
+    # --- the state machine interface ---
 
     def apply(self, name: str, command: bytes, at: Stamp) -> bytes:
-        """Change the rights, all that ``command`` says or nothing. ``name`` is who asks.
+        """Apply the ACL changes in ``command`` atomically, on behalf of ``name``.
 
         Raises:
-            CommandFailed: It asks for what cannot be.
-            NotAllowed: The name may not change rights.
+            CommandFailed: The changes are invalid.
+            NotAllowed: The client may not change the ACL.
         """
         changes = list(_changes(command))
         if self.grants and not self.administers(name):
@@ -211,10 +213,10 @@ class AccessControlList:
         return b""
 
     def query(self, name: str, query: bytes) -> bytes:
-        """Answer with all that there is, or with ``mine`` for what concerns the name that asks.
+        """Return the whole ACL, or only the caller's grants if the query is ``mine``.
 
         Raises:
-            NotAllowed: The name may not see everything.
+            NotAllowed: The client may not read the whole ACL.
         """
         if query == b"mine":
             whom = self.speaks_for(name)
@@ -225,21 +227,21 @@ class AccessControlList:
         return _text([("", plain(name)), *self._lines()])
 
     def name_administrator(self, name: str) -> None:
-        """Let a name administer, whoever did before: of a cluster that begins with old rights."""
+        """Make ``name`` an administrator, when a cluster is bootstrapped with an existing ACL."""
         self._take({**self.grants, Grant(name, ADMINISTER): None})
 
-    # --- as a section of a snapshot ---
+    # --- snapshots ---
 
     def capture(self, owners: Iterable[tuple[SessionId, str]]) -> Iterator[bytes]:
-        """Return the table as of this moment, and whose sessions are, however late it is read.
+        """Return a point-in-time encoding of the table and the session owners.
 
-        Equal tables give equal bytes.
+        Equal tables produce equal bytes.
         """
         lines = self._lines()
         return (_text(each) for each in [(*lines, *((_OWNS, who, str(s)) for s, who in owners))])
 
     def restore(self, chunks: Iterable[bytes]) -> dict[SessionId, str]:
-        """Replace the table by a captured one; return whose sessions are. No chunks: no rights."""
+        """Replace the table from ``chunks``, which may be empty, and return the session owners."""
         grants: dict[Grant, None] = {}
         owners: dict[SessionId, str] = {}
         self.did.clear()
@@ -276,7 +278,7 @@ class AccessControlList:
 
 
 def _covering(paths: Mapping[str, Grant], path: str | None) -> Grant | None:
-    """Return the grant at a path or above it; for no path, any."""
+    """Return the grant for ``path`` or its nearest ancestor, or any grant if ``path`` is None."""
     if path is None:
         return next(iter(paths.values()))
     while path not in paths:
@@ -287,12 +289,12 @@ def _covering(paths: Mapping[str, Grant], path: str | None) -> Grant | None:
 
 
 def plain(name: str) -> str:
-    """Return a name without the token that proved it."""
+    """Return a name without its token hash."""
     return name.partition(PROVED_BY)[0]
 
 
 def no_rights(name: str) -> NotAllowed:
-    """Return the error for who has no right at all, or has not proved a name."""
+    """Return the error for a client that is unauthenticated or has no permissions."""
     if not name:
         return NotAllowed(
             f"{NOT_ALLOWED}this cluster has rights, and who asks proved no name: show a certificate"
@@ -305,7 +307,7 @@ def no_rights(name: str) -> NotAllowed:
 
 
 def refusal(name: str, lacking: Grant) -> NotAllowed:
-    """Return the error for who lacks a grant, with the command that would give it."""
+    """Return the error for a missing permission, including the command that grants it."""
     if not name:
         return no_rights(name)
     name = plain(name)
@@ -313,7 +315,7 @@ def refusal(name: str, lacking: Grant) -> NotAllowed:
     what = f"{lacking.right} {lacking.path}".strip()
     where = f" in {lacking.machine}" if lacking.machine else ""
     if lacking.path:
-        lacking = lacking._replace(machine="")  # hardly another machine knows that path
+        lacking = lacking._replace(machine="")  # the path is rarely used in another machine
     return NotAllowed(
         f"{NOT_ALLOWED}{name} may not {what}{where}; an administrator can allow it:"
         f" paxos access grant {lacking}"
@@ -327,7 +329,7 @@ def not_owner(name: str, ownership: Ownership) -> NotAllowed:
 
 
 def read_answer(answer: bytes) -> tuple[str, AccessControlList]:
-    """Return who asked, and the rights that the answer to ``query`` told."""
+    """Parse the result of ``query`` into the caller's name and the ACL."""
     first, _, rest = answer.partition(b"\n")
     rights = AccessControlList()
     rights.restore([rest])
@@ -335,17 +337,20 @@ def read_answer(answer: bytes) -> tuple[str, AccessControlList]:
 
 
 def change(verb: str, grants: Iterable[Grant]) -> bytes:
-    """Return the command that grants, or revokes, all of these."""
+    """Return the command that grants or revokes all of ``grants``."""
     return _text([(verb, *grant) for grant in grants])
 
 
 def _has_controls(text: str) -> bool:
-    """Whether a text has a control character: those never change, unlike what can be printed."""
+    """Whether ``text`` has a control character.
+
+    Unlike printability, this is version-independent.
+    """
     return any(character < " " or "\x7f" <= character <= "\x9f" for character in text)
 
 
 def _quoted(word: str) -> str:
-    """Return a word as it is written for a shell."""
+    """Quote a word for a POSIX shell."""
     return word if word and _PLAIN.issuperset(word) else "'" + word.replace("'", "'\\''") + "'"
 
 
@@ -369,7 +374,7 @@ def _changes(command: bytes) -> Iterator[tuple[str, Grant]]:
 
 
 def grant_fault(grant: Grant) -> str:
-    """Return why there can be no such grant; empty if there can."""
+    """Return why the grant is invalid, or an empty string if it is valid."""
     who, right, machine, path = grant
     group = who.removeprefix(GROUP)
     if who != EVERYONE and not is_name(group):

@@ -1,10 +1,11 @@
-"""What a leader does when an administrator asks: changes of membership, and handing over the lead.
+"""The leader's handling of membership changes and leadership transfers.
 
-It is the replica's hand, not a role: it carries facts between agreement (who has promised, who
-votes), the elector (who is reached), and its own two parts: the change under way (``membership``)
-and the hand-over under way. It guards that a change is proposed only once its voters can carry it,
-and that a leader which was removed stays until the change is settled and another one leads. That
-no slot is decided by the wrong voters is guarded by agreement, whatever is asked for here.
+``Administration`` combines the promises from ``agreement``, reachability from the elector, and the
+change in progress from ``membership``. It proposes a change only when the new voters are ready. A
+removed leader stays until the change is settled and another node leads.
+
+Safety does not depend on this module: ``agreement`` ensures that each slot is decided by its own
+voters, whatever is requested here.
 """
 
 from __future__ import annotations
@@ -30,12 +31,12 @@ from paxos.core.messages import (
 )
 
 PATIENCE_TIMEOUTS = 10
-"""A change that cannot be carried, or a hand-over, is refused after so many election timeouts."""
+"""A blocked change or leadership transfer is refused after this many election timeouts."""
 
 
 @dataclass(slots=True)
 class Handover:
-    """A lead that is being handed over on request: to whom, until when, and who waits for it."""
+    """A requested leadership transfer: its target, its deadline and the waiting clients."""
 
     to: Voter
     until: float
@@ -43,13 +44,13 @@ class Handover:
 
 
 class Administration:
-    """One node's answers to its administrators, while it leads.
+    """Handles administrative requests while this node leads.
 
     Args:
         me: This node.
-        accepts: Whether it is an acceptor; if so it leads only as a full voter.
-        agreement: Proposes changes, knows who has promised and who votes.
-        elector: Knows who is reached and could lead.
+        accepts: Whether this node is an acceptor. An acceptor may lead only as a full voter.
+        agreement: Proposes changes, and tracks promises and voters.
+        elector: Tracks which nodes are reachable and could lead.
         election_timeout_s: See ``Timing``.
     """
 
@@ -70,14 +71,14 @@ class Administration:
         self._patience_s = PATIENCE_TIMEOUTS * election_timeout_s
         self._membership = Membership(self._patience_s)
         self._timeout_s = election_timeout_s
-        self._by = ""  # who asked for the change under way, where the cluster has rights
+        self._by = ""  # the requester of the current change, in a cluster with ACLs
         self._handover: Handover | None = None
-        self._told: tuple[Voter, float] | None = None  # who was told to take over, and when first
-        self._features: dict[Voter, int] = {me: FEATURE}  # what each node understands
+        self._told: tuple[Voter, float] | None = None  # the TakeOver target and first send time
+        self._features: dict[Voter, int] = {me: FEATURE}  # each node's highest feature level
         self.known = agreement.configurations.latest
         """The latest configuration that ``reconfigured`` has seen."""
 
-    # --- what stands ---
+    # --- state ---
 
     @property
     def _decided_through(self) -> Slot:
@@ -85,22 +86,22 @@ class Administration:
 
     @property
     def settled(self) -> bool:
-        """Whether this node knows that nothing is left to do for the latest configuration."""
+        """Whether this node knows that the latest configuration is settled."""
         return self._membership.is_settled(self._configurations.latest.version)
 
     @property
     def is_idle(self) -> bool:
-        """Whether no change was asked for, and none is to be settled: nearly always."""
+        """Whether no change is requested or unsettled, which is the usual case."""
         return self._membership.is_idle(self._configurations.latest.version)
 
     @property
     def invited(self) -> tuple[NodeId, ...]:
-        """The members of the configuration that was asked for."""
+        """The members of the requested configuration."""
         wanted = self._membership.wanted
         return () if wanted is None else tuple(member.node for member in wanted.members)
 
     def change(self, now: Instant) -> str:
-        """Say what the change that was asked for waits for; empty if there is none."""
+        """Describe what the requested change is waiting for. Empty if there is no change."""
         wanted = self._membership.wanted
         if wanted is None:
             return ""
@@ -108,7 +109,7 @@ class Administration:
         return f"to configuration {wanted.version}: {reasons}"
 
     def is_removed(self) -> bool:
-        """Whether this node was a member once and no slot concerns it any more."""
+        """Whether this node is a former member that is in no live configuration."""
         latest = self._configurations.latest
         return (
             self._accepts
@@ -116,26 +117,26 @@ class Administration:
             and self._me.node not in self._configurations.member_nodes(self._decided_through)
         )
 
-    # --- what happens ---
+    # --- events ---
 
     def connected(self, peer: Voter, feature: int) -> None:
-        """A connection to a node is new, and said what it understands."""
+        """Record the feature level of a newly connected peer."""
         self._features[peer] = feature
 
     def disconnected(self, peer: Voter) -> None:
-        """A connection broke. What a member understands stays known; a stranger is forgotten."""
+        """Forget a disconnected peer's feature level, unless the peer is a member."""
         if peer not in self._configurations.latest.everyone:
             self._features.pop(peer, None)
 
     def client_gone(self, client: ClientId) -> None:
-        """A client is gone; what it asked for goes on."""
+        """Forget a disconnected client. Its requested operation continues."""
         self._membership.forget(client)
         if self._handover is not None:
             waiting = [asker for asker in self._handover.askers if asker[0] != client]
             self._handover.askers = waiting
 
     def stop(self) -> list[ClientId]:
-        """This node leads no more: return who waits, to be sent elsewhere."""
+        """Reset after losing leadership, and return the waiting clients to redirect."""
         waiting = self._membership.stop()
         if self._handover is not None:
             waiting.extend(client for client, _ in self._handover.askers)
@@ -144,13 +145,13 @@ class Administration:
         return waiting
 
     def reconfigured(self, now: Instant) -> list[Effect]:
-        """If the latest configuration is new here, hear its voters' promises before it governs."""
+        """Request promises from a newly decided configuration's voters before it takes effect."""
         latest, known = self._configurations.latest, self.known
         self.known = latest
         if latest.version == known.version:
             return []
-        # Each in turn: who asked for another one than the first must not be told "done" when the
-        # last is settled, and wipe a machine that is still a member.
+        # Process every change in order. Otherwise a client whose change lost could get "done" when
+        # the last one settles, and wipe a machine that is still a member.
         effects = [
             effect
             for first, configuration in self._configurations.after(known.version)
@@ -162,12 +163,12 @@ class Administration:
         self._elector.handle_connected(now)
         return [*effects, *self._proposer.reach_out(self._decided_through, now)]
 
-    # --- a change ---
+    # --- membership changes ---
 
     def on_reconfigure(
         self, client: ClientId, request: Reconfigure, now: Instant, by: str = ""
     ) -> list[Effect]:
-        """An administrator asks this leader for a change: ``by`` name where there are rights."""
+        """Handle a change request. ``by`` is the requester's name in a cluster with ACLs."""
         latest, wanted = self._configurations.latest, request.configuration
         asker = (client, request.number)
         if self._membership.wanted is None:
@@ -182,7 +183,7 @@ class Administration:
         return self._proposer.reach_out(self._decided_through, now)
 
     def judge(self, rights: AccessControlList) -> list[Effect]:
-        """Refuse the change that was asked for if its author may not make it at this place."""
+        """Refuse the requested change if the current ACL does not permit its requester."""
         wanted = self._membership.wanted
         if wanted is None or self._proposer.is_changing or rights.administers(self._by):
             return []
@@ -193,13 +194,13 @@ class Administration:
         return replies(refused)
 
     def advance(self, now: Instant) -> list[Effect]:
-        """Propose the change that was asked for, once its voters can carry it."""
+        """Propose the requested change once its voters are ready."""
         wanted = self._membership.wanted
         if wanted is None:
             return []
         if self._proposer.is_changing:
             self._proposer.submit_change(None)
-            return []  # it is on its way, or another one is, which then comes first
+            return []  # this change is in flight, or another one that must finish first
         reasons = self._obstacles(wanted, now)
         self._proposer.submit_change(None if reasons else Change(wanted), self._by)
         refused = self._membership.give_up(reasons, self._decided_through, now)
@@ -208,7 +209,7 @@ class Administration:
         return replies(refused)
 
     def _obstacles(self, wanted: Configuration, now: Instant) -> list[str]:
-        """Say what keeps this leader from proposing ``wanted`` now."""
+        """Return the reasons why this leader cannot propose ``wanted`` yet."""
         latest = self._configurations.latest
         if not self.settled and self._is_settling(latest, now):
             missing = ", ".join(f"n{v.node}" for v in self._membership.unsettled(latest))
@@ -217,10 +218,10 @@ class Administration:
         return obstacles(wanted, latest, standings, self._configurations.alpha)
 
     def _is_settling(self, latest: Configuration, now: Instant) -> bool:
-        """Whether those that must confirm ``latest`` are there.
+        """Whether enough full voters are available to settle ``latest``.
 
-        If they are not, the way on may be the very change that replaces them; once that is settled,
-        so is all below.
+        If not, the next change must not wait, because it may be the one that replaces them.
+        Settling that change also settles all earlier ones.
         """
         able = {voter for voter, answer in self._elector.reached(now).items() if answer.sound}
         return latest.quorums.is_phase2(latest.full_voters & (able | {self._me}))
@@ -238,20 +239,20 @@ class Administration:
     # --- settling ---
 
     def must_settle(self, again: bool) -> bool:
-        """Whether to ask now for the log below the latest configuration to be made durable."""
+        """Whether to send Settle for the latest configuration now."""
         latest, below = self._configurations.latest, self._configurations.latest_first - 1
         if self.settled or self._decided_through < below:
             return False
         return again or not self._membership.is_asking(latest)
 
     def ask_settling(self) -> tuple[Settle, list[Voter]]:
-        """Return what is to be asked, and all who have not said so yet: this node may be one."""
+        """Return the Settle message and the voters yet to confirm, possibly including this node."""
         latest, below = self._configurations.latest, self._configurations.latest_first - 1
         self._membership.asked_settling(latest)
         return Settle(below), self._membership.unsettled(latest)
 
     def on_settled(self, sender: Voter, m: Settled, now: Instant) -> list[Effect]:
-        """A node has it durable."""
+        """Handle a node's confirmation that its decisions are durable."""
         latest, below = self._configurations.latest, self._configurations.latest_first - 1
         if m.through < below or self.settled:
             return []
@@ -259,10 +260,10 @@ class Administration:
         handover = self.hand_over(now) if self._is_leaving() else []
         return [*replies(answers), *handover]
 
-    # --- handing over ---
+    # --- leadership transfer ---
 
     def on_transfer(self, client: ClientId, request: TransferLeader, now: Instant) -> list[Effect]:
-        """An administrator asks this leader to hand over."""
+        """Handle a request to transfer leadership."""
         number = request.number
         if request.to == self._me.node:
             text = f"n{self._me.node} leads already"
@@ -294,9 +295,9 @@ class Administration:
         return ""
 
     def hand_over(self, now: Instant) -> list[Effect]:
-        """Tell who is to lead instead of this node, if anyone is, to campaign.
+        """Send TakeOver to the node that should lead instead of this one, if any.
 
-        This node goes on until it is outbid, so that nothing pauses if the other one cannot.
+        This node leads until it is preempted, so there is no outage if the target cannot take over.
         """
         ballot, handover = self._proposer.ballot, self._handover
         to: Voter | None = None
@@ -317,12 +318,12 @@ class Administration:
         return [Send(to.node, TakeOver(ballot))]
 
     def _may_prefer(self) -> bool:
-        """Whether a lead may move by priority: not in a change, nor where TakeOver is not known."""
+        """Whether to transfer by priority: no change is in progress and TakeOver is supported."""
         calm = self.settled and self._membership.wanted is None
         return calm and self._configurations.latest.feature >= FEATURE_MEMBERSHIP
 
     def _successor(self, now: Instant) -> Voter | None:
-        """Who is to lead instead of this node: for a timeout the same, so that no two compete."""
+        """Choose a successor. The choice is kept for one timeout, so that two do not compete."""
         able = self._elector.successors(self._proposer.ballot, self._decided_through, now)
         if self._told is not None and now.monotonic - self._told[1] < self._timeout_s:
             able = [voter for voter in able if voter == self._told[0]] or able
@@ -331,7 +332,7 @@ class Administration:
         return able[0] if able else None
 
     def outbid(self, ballot: Ballot) -> tuple[bool, list[Effect]]:
-        """Another node has a higher ballot: is that what this leader wanted? Answer who waits."""
+        """Handle preemption. Return whether it was an intended transfer, and the responses."""
         handover = self._handover
         if handover is None or handover.to.node != ballot.node:
             told = self._told is not None and self._told[0].node == ballot.node
@@ -341,18 +342,18 @@ class Administration:
         return True, handover_answers(handover, Status.DONE, self._decided_through, text)
 
     def _is_leaving(self) -> bool:
-        """Whether a settled change leaves this node no part that could lead."""
+        """Whether a settled change has removed this node from the full voters."""
         full = self._configurations.latest.full_voters
         return self._accepts and self.settled and self._me not in full
 
 
 def replies(answers: list[Answer]) -> list[Effect]:
-    """Return answers as effects."""
+    """Wrap responses in ``Reply`` effects."""
     return [Reply(client, answer) for client, answer in answers]
 
 
 def handover_answers(handover: Handover, status: Status, slot: Slot, text: str) -> list[Effect]:
-    """Answer everyone who asked for a hand-over."""
+    """Return a response for every client that waits for the leadership transfer."""
     answers = [
         (client, AdminAnswer(number, status, slot, text)) for client, number in handover.askers
     ]

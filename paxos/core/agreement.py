@@ -1,35 +1,37 @@
-"""Agreement: what stands in each slot of the log, and that it never changes.
+"""The consensus rules that ensure a decided slot never changes its value.
 
-It owns acceptor, learner, proposer and configurations, and every rule that takes two of them. Who
-leads, who is reached, clients, reads and snapshots are outside: they may be late or wrong about
-each other, and no two nodes will ever apply different values for a slot.
+``Agreement`` combines the acceptor, learner, proposer and configurations, and implements every rule
+that involves more than one of them. Leader election, failure detection, clients, reads and
+snapshots are outside it. Even if they act on late or wrong information, no two nodes apply
+different values for a slot.
 
-**Why no acknowledged write is lost.** A client is told "done" when its command was applied, and
-only decided values are applied. A value is decided when a phase-2 quorum has accepted it at one
-ballot, each voter on disk before it said so. Whoever proposes for that slot at a higher ballot has
-asked a phase-1 quorum first. The two quorums share a voter. If that one had accepted the value
-before it was asked, it reports it, and of all that is reported the value of the highest ballot is
-proposed again; had it been asked before, it would have refused to accept. So every higher ballot
-proposes the same value, and no other can be decided.
+**Why no acknowledged write is lost.** A command is acknowledged only after it is applied, and only
+decided values are applied. A value is decided when a phase-2 quorum has accepted it at one ballot,
+and each voter makes its vote durable before sending it. A proposer with a higher ballot must
+collect promises from a phase-1 quorum before it proposes for that slot. The two quorums share a
+voter. That voter accepted the value before it promised, because after promising it would have
+rejected the lower ballot. Its promise therefore reports the slot, at the deciding ballot or a
+higher one. The proposer must propose the reported value with the highest ballot. By induction over
+ballots, every higher ballot proposes the same value, so no other value can be decided.
 
-Each step of that is guarded in one file. In this order they can be read:
+Each step of the argument is enforced in one file. Read them in this order:
 
 1. ``ballot``: no two nodes have the same ballot.
-2. ``quorum``: every phase-1 quorum meets every phase-2 quorum.
-3. ``config``: all nodes know the same voters for a slot, also while members change.
-4. ``effects``: a vote leaves only in the ``then`` of the write that makes it durable.
-5. ``records``: what was promised, accepted and issued is known again after a restart.
-6. ``acceptor``: no vote below a promise; a slot that was forgotten never passes for an empty one.
-7. ``learner``: votes are counted as a set of voters, for one ballot, by who may vote in that slot.
-8. ``proposer``: no ballot is issued twice, one value per ballot and slot, and what may be decided
-   already is proposed again.
-9. ``agreement``, this file: whose requests are voted on, when a ballot must end, which decisions
-   need a record of their own, what may be forgotten.
-10. ``executor``: decided values are applied in order, without a gap, each request once.
+2. ``quorum``: every phase-1 quorum intersects every phase-2 quorum.
+3. ``config``: all nodes agree on the voters of a slot, even during a membership change.
+4. ``effects``: a vote is sent only from the ``then`` of the write that makes it durable.
+5. ``records``: promises, accepted values and issued ballots survive a restart.
+6. ``acceptor``: no vote is cast below a promise, and a compacted slot is never reported as empty.
+7. ``learner``: votes are counted as a set, for one ballot, among the voters of that slot.
+8. ``proposer``: no ballot is issued twice, a ballot proposes one value per slot, and a value that
+   may already be decided is proposed again.
+9. ``agreement`` (this file): which requests get a vote, when a ballot must end, which decisions
+   need their own record, and which slots may be compacted.
+10. ``executor``: decided values are applied in order, without gaps, and each request only once.
 
-Outside the core ``paxos.runtime.log_writer`` holds each ``then`` back until its write is durable.
+Outside the core, ``paxos.runtime.log_writer`` delays each ``then`` until its write is durable.
 
-Paxos Made Simple, sections 2 and 3.
+See Paxos Made Simple, sections 2 and 3.
 """
 
 from __future__ import annotations
@@ -63,12 +65,13 @@ from paxos.core.value import Value
 
 @dataclass(slots=True)
 class Learned:
-    """What became known decided in one step.
+    """The decisions learned in one step.
 
     Attributes:
-        ready: The slots that are decided now with all before them, in order: to be applied.
-        writes: Decisions that need a record of their own. Nothing waits for them.
-        was_preempted: Whether the ballot of this node has ended: another one decided a slot of it.
+        ready: The slots and values that extend the gap-free decided prefix, in the order to apply.
+        writes: The writes for decisions that need their own record. No message waits for them.
+        was_preempted: Whether this node's ballot ended because another ballot decided, or may have
+            decided, one of its slots.
     """
 
     ready: list[tuple[Slot, Value]]
@@ -77,24 +80,24 @@ class Learned:
 
 
 class Agreement:
-    """One node's part in deciding the log.
+    """One node's acceptor, learner and proposer, and the rules that connect them.
 
     Args:
         me: This node.
-        accepts: Whether it votes. If not it still learns, and may propose.
-        configurations: Who votes on which slot.
-        recovered: What this node remembers.
-        limits: Bounds.
-        timing: Durations: when the proposer sends again.
-        dropped: Counts by reason what is ignored.
+        accepts: Whether this node votes. A non-voter still learns, and may propose.
+        configurations: The voters of each slot.
+        recovered: The state recovered from storage.
+        limits: Size and count limits.
+        timing: Timeouts and intervals, for retransmission.
+        dropped: Counts ignored messages by reason.
 
     Attributes:
         acceptor: This node's votes.
-        learner: What it knows decided.
-        proposer: Its ballots.
-        configurations: As given.
-        disk_full: Set from outside. A node without room neither votes nor learns what would need a
-            record; it is asked again.
+        learner: The decisions that this node knows.
+        proposer: This node's ballots and proposals.
+        configurations: The constructor argument.
+        disk_full: Set by the caller. While it is true, the node neither votes nor learns decisions,
+            because both need records. Peers retransmit later.
     """
 
     def __init__(
@@ -121,37 +124,37 @@ class Agreement:
     def on_prepare(
         self, sender: Voter, m: Prepare, leader: Ballot, clock: int, out: list[Effect]
     ) -> None:
-        """Promise, or refuse. ``leader`` and ``clock`` are only passed on in the answer."""
+        """Promise or reject. ``leader`` and ``clock`` are only copied into the response."""
         if sender == self._me:
             self.proposer.handle_own_prepare(m)
         if self._may_vote(sender, m.ballot):
             through = self.learner.decided_through
             effects = self.acceptor.handle_prepare(m, through, leader, clock)
-            if sender != self._me or type(effects[0]) is not Send:  # it need not refuse itself
+            if sender != self._me or type(effects[0]) is not Send:  # send no rejection to itself
                 out.extend(effects)
 
     def on_accept(self, sender: Voter, m: Accept, leader: Ballot, out: list[Effect]) -> bool:
-        """Accept, or refuse. Return False if the request was none that a sound peer makes now."""
+        """Accept or reject a proposal. Return False if the message was dropped instead."""
         if not self._may_vote(sender, m.ballot):
             return False
         if m.slot > m.decided_through + self.configurations.alpha:
-            # Who votes there may still change: its proposer cannot know.
+            # The proposer cannot know the voters of this slot, because they may still change.
             self._dropped["beyond the window"] += 1
             return False
         effects = self.acceptor.handle_accept(m, self.learner.decided_through, leader)
         if effects is None:
             self._dropped["contradicts what is known"] += 1
             return False
-        if sender != self._me or type(effects[0]) is not Send:  # it need not refuse itself
+        if sender != self._me or type(effects[0]) is not Send:  # send no rejection to itself
             out.extend(effects)
         return True
 
     def _may_vote(self, sender: Voter, ballot: Ballot) -> bool:
         """Whether to vote on a request at ``ballot``.
 
-        Only if it comes from the node whose ballot that is: nobody else knows what was proposed at
-        it. And not on a full disk: the vote could not be made durable, and those that wait for the
-        write would pile up.
+        The sender must own the ballot, because no other node knows what was proposed at it. The
+        disk must not be full, because the vote could not become durable, and messages that wait for
+        the write would accumulate.
         """
         if not self._accepts:
             self._dropped["not an acceptor"] += 1
@@ -167,18 +170,18 @@ class Agreement:
 
     @property
     def may_campaign(self) -> bool:
-        """Whether a ballot could be made durable now: there is room, and none is on its way."""
+        """Whether a new ballot can be written: the disk has space and the last one is durable."""
         return not (self.disk_full or self.proposer.issuing)
 
     def campaign(self, above: Ballot, now: Instant) -> list[Effect]:
-        """Prepare a new ballot, above what this node has promised and above ``above``."""
+        """Start phase 1 with a ballot higher than ``above`` and than this node's promise."""
         self.learner.count_at(BALLOT_ZERO)
         above = max(above, self.acceptor.promised)
         through, ahead = self.learner.decided_through, self.learner.ahead
         return self.proposer.campaign(above, through, ahead, now)
 
     def start_leading(self, applied: Moment, now: Instant) -> bool:
-        """Begin to propose, if a quorum has promised. Return whether that happened now."""
+        """Start leading if a quorum has promised. Return whether this call started it."""
         through = self.learner.decided_through
         if not self.proposer.start_leading(through):
             return False
@@ -188,10 +191,10 @@ class Agreement:
         return True
 
     def propose(self, latest_stamp: int, now: Instant, out: list[Effect]) -> None:
-        """Give values to the slots that are due, and ask all who vote there.
+        """Assign values to the next slots, and send Accept to the voters of each slot.
 
-        This node's own vote is made like any other: an Accepted that comes back to it once it is
-        durable. The requests to the others come first, and need not wait for that.
+        This node votes like any other: it receives its own Accepted once the vote is durable. The
+        requests to other nodes are emitted first and do not wait for that write.
         """
         accepts = self.proposer.propose(self.learner.decided_through, latest_stamp, now)
         for accept in accepts:
@@ -202,29 +205,29 @@ class Agreement:
             self.on_accept(self._me, accept, accept.ballot, out)
 
     def resend(self, now: Instant) -> list[Effect]:
-        """Send again what has had no answer for too long."""
+        """Retransmit the requests whose response is overdue."""
         return self.proposer.resend(self.learner.votes, self.learner.decided_through, now)
 
     def resend_to(self, peer: Voter) -> list[Effect]:
-        """Send again, on a new connection, what this peer has not answered."""
+        """Retransmit all unanswered requests to a peer that has reconnected."""
         return self.proposer.resend_to(peer, self.learner.votes, self.learner.decided_through)
 
     def stop(self) -> None:
-        """Send nothing more at the present ballot, and count no more votes for it."""
+        """Abandon the current ballot: send nothing more at it, and stop counting its votes."""
         self.proposer.stop()
         self.learner.count_at(BALLOT_ZERO)
 
     # --- learning ---
 
     def on_promise(self, sender: Voter, m: Promise, now: Instant) -> Learned | None:
-        """Count a promise; learn what it marks decided."""
+        """Count a promise, and learn the values that it reports as decided."""
         if self.disk_full:
             return None
         decided = self.proposer.handle_promise(sender, m, self.learner.decided_through, now)
         return self._learn([(each.slot, each.value) for each in decided]) if decided else None
 
     def on_accepted(self, sender: Voter, m: Accepted) -> Learned | None:
-        """Count a vote for what this node proposed."""
+        """Count a vote for one of this node's proposals."""
         if sender == self._me:
             self.proposer.written(m.ballot, m.slot)
         if self.disk_full:
@@ -233,21 +236,21 @@ class Agreement:
         return None if value is None else self._learn([(m.slot, value)], m.ballot)
 
     def on_watermark(self, ballot: Ballot, through: Slot) -> Learned | None:
-        """The leader of ``ballot`` says that what it proposed through ``through`` is decided."""
+        """Learn that the proposals of ``ballot`` in slots up to ``through`` are decided."""
         if self.disk_full:
             return None
         marked = self.acceptor.under_watermark(ballot, through)
         return self._learn(marked, ballot, through) if marked else None
 
     def on_decided(self, m: Decided) -> Learned | None:
-        """A peer that knows them decided sends values."""
+        """Learn the decided values that a peer sent for catch-up."""
         if self.disk_full:
             self._dropped["disk full"] += 1
             return None
         return self._learn(list(enumerate(m.values, m.first)))
 
     def on_compacted(self, m: Compacted) -> None:
-        """An acceptor has forgotten a slot that was proposed: it is decided, and never empty."""
+        """Record that an acceptor has compacted a proposed slot, which is therefore decided."""
         if m.ballot == self.proposer.ballot:
             self.proposer.note_compacted(m.through)
 
@@ -257,19 +260,23 @@ class Agreement:
         ballot: Ballot | None = None,
         watermark: Slot | None = None,
     ) -> Learned:
-        """Take decided values.
+        """Learn decided values, and arrange for the decisions to become durable.
 
-        A decision is durable in one of two ways. Either a watermark record says "all that was
-        accepted here at ``ballot`` through some slot is decided", and is written with the next vote
-        anyway. Or the slot has a record of its own. It needs one if a watermark does not cover it:
-        nothing, or something else, was accepted here at that ballot; or the slot lies above a gap,
-        where this node's watermarks do not reach yet. Without one, a later watermark would make
-        recovery believe that whatever was accepted in that slot is what was decided.
+        A decision becomes durable in one of two ways. Usually a watermark record, written with the
+        next vote, states that everything accepted here at ``ballot`` up to some slot is decided. If
+        no watermark covers the slot, it needs its own ``DecidedRecord``. That is the case when:
+
+        - the decided value was not accepted here at that ballot, or
+        - the slot is above a gap, which this node's watermarks do not pass.
+
+        Without that record, a later watermark would make recovery treat the value accepted in that
+        slot as the decided one, although they may differ.
 
         Args:
             decided: The slots and their values.
-            ballot: At which they were decided, if a watermark of that ballot will follow.
-            watermark: How far its leader says that they are; None if this node is that leader.
+            ballot: The ballot that decided them, if a watermark of that ballot will follow.
+            watermark: The watermark sent by that ballot's leader, or None if this node is the
+                leader.
         """
         ready: list[tuple[Slot, Value]] = []
         writes: list[Effect] = []
@@ -280,36 +287,37 @@ class Agreement:
                 continue
             covered = self.acceptor.mark_decided(slot, value, ballot)
             if not self.proposer.handle_decided(slot, value):
-                # A higher ballot has decided. This one may say nothing more, above all no
-                # watermark: it would vouch for the value that lost, where that was accepted.
+                # A higher ballot decided another value. This ballot must send nothing more. Its
+                # watermark would mark the losing value as decided wherever it was accepted.
                 self.stop()
                 was_preempted = True
             ready += learner.decide(slot, value)
             if not covered or slot > learner.decided_through:
-                # One write each, for the shell to group: together they may be larger than its room.
+                # One effect per record: together they could exceed the space reserved for a write.
+                # The runtime groups them.
                 writes.append(Persist((DecidedRecord(slot, value),), ()))
         if ballot is not None:
             through = learner.decided_through
             if watermark is not None and watermark < through:
-                through = watermark  # it says no more than its leader did
+                through = watermark  # never exceed the leader's watermark
             self.acceptor.note_watermark(ballot, through)
         self._reconfigure(ready)
         return Learned(ready, writes, was_preempted)
 
     def _reconfigure(self, ready: list[tuple[Slot, Value]]) -> None:
-        """Note the changes of members among what is decided without a gap."""
+        """Apply the membership changes among the newly ready slots."""
         for slot, value in ready:
             if value.change is not None:
                 self.configurations.decide(slot, value.change)
 
-    # --- what others are told is decided ---
+    # --- reporting decisions to peers ---
 
     def decided_above(self, after: Slot) -> tuple[Value, ...]:
-        """Return the values above ``after``, as far as they are known decided and still held."""
+        """Return the consecutive decided values above ``after`` that are still in the log."""
         return self.acceptor.decided_run(after, self.learner.decided_through)
 
     def settle(self, sender: Voter, m: Settle, out: list[Effect]) -> None:
-        """Confirm, once it is so, that recovery here would find all through a slot decided."""
+        """Send Settled once recovery would find every slot up to ``m.through`` decided."""
         if self.learner.decided_through >= m.through and not self.disk_full:
             records = self.acceptor.flush_watermark()
             out.append(Persist(records, (Send(sender.node, Settled(m.through)),)))
@@ -317,7 +325,7 @@ class Agreement:
     # --- snapshots ---
 
     def recall(self, held: Mapping[Slot, Held]) -> Learned:
-        """Learn again, at start, what this node's own log knows decided."""
+        """Relearn the decisions in this node's own log at startup."""
         ready: list[tuple[Slot, Value]] = []
         for slot, each in sorted(held.items()):
             if each.decided and not self.learner.is_decided(slot):
@@ -326,10 +334,11 @@ class Agreement:
         return Learned(ready, [], False)
 
     def install(self, through: Slot, governing: Sequence[Governing]) -> Learned:
-        """Go on behind a durable snapshot: all that it covers is decided.
+        """Advance to a durable snapshot. Every slot that it covers is decided.
 
-        A slot that this node had proposed there may hold another value: the snapshot does not say.
-        Then its ballot ends, as it would if that were known.
+        If this node has a proposal in flight for a covered slot, the snapshot does not reveal
+        whether that value won. The ballot then ends, as it would if the value were known to have
+        lost.
         """
         self.configurations.install(governing)
         was_preempted = not self.proposer.handle_installed(through)
@@ -340,9 +349,9 @@ class Agreement:
         return Learned(ready, [], was_preempted)
 
     def forget(self, through: Slot, out: list[Effect]) -> None:
-        """Let go of all slots through ``through``, which a durable snapshot covers.
+        """Compact the slots up to ``through``, which a durable snapshot must cover.
 
-        From now on this node answers for them "decided, and forgotten", never "empty".
+        From now on, this node reports those slots as decided and compacted, never as empty.
         """
         if through > self.acceptor.compacted_through:
             self.acceptor.compact(through)

@@ -1,9 +1,8 @@
-"""The judge: whether somebody may have a command applied, be shown an answer, or use a session.
+"""Authorization of commands, queries and session use against the ACL.
 
-It brings together what a state machine says that a command or query touches (``Guarded``) and what
-the rights allow, both as they are at that place in the log. What goes beyond the rights is refused
-whole. A session belongs to the name that opened it, and is expired for any other. It owns no state
-but the rights table, and never knows what a command says.
+The state machine declares what a request accesses (``Guarded``). The authorizer checks that against
+the ACL at the same log position, and rejects the whole request if any permission is missing. A
+session belongs to the client name that opened it, and appears expired to any other.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ _WHOLE_QUERY = (Need("read"),)
 
 
 class Authorizer:
-    """Judges by one node's rights and state machines.
+    """Checks permissions for one node's state machines.
 
     Args:
-        machines: By the names that commands carry.
+        machines: State machines by the name that commands use.
         sessions: The session table.
 
     Attributes:
-        rights: Who may do what. Asked only once there is a grant.
+        rights: The ACL. It is enforced only once it has a grant.
     """
 
     def __init__(self, machines: Mapping[str, StateMachine], sessions: SessionTable) -> None:
@@ -38,34 +37,34 @@ class Authorizer:
         self._guarded = {n: m for n, m in machines.items() if isinstance(m, Guarded)}
 
     def open_session(self, name: str) -> SessionId:
-        """Open a session that belongs to ``name``; return an id without one if it has no right."""
+        """Open a session for ``name``. A client without permissions gets an unusable ID."""
         if not self.rights.grants:
             return self._sessions.open()
         return self._sessions.open(name) if self.rights.is_known(name) else self._sessions.skip_id()
 
     def session_of(self, session: SessionId, name: str) -> Session | None:
-        """Return a session for use if ``name`` opened it."""
+        """Return the session and mark it as used, or return None unless ``name`` opened it."""
         if name and self._sessions.owner(session) == name:
             return self._sessions.use(session)
         return None
 
     def check_command(self, name: str, machine: str, command: bytes) -> None:
-        """Refuse a command that touches more than ``name`` may.
+        """Check that ``name`` has every permission that the command needs.
 
         Raises:
-            NotAllowed: It does.
-            CommandFailed: It is no command.
+            NotAllowed: A permission is missing.
+            CommandFailed: The command is malformed.
         """
         guarded = self._guarded.get(machine)
         needs = _WHOLE_COMMAND if guarded is None else guarded.command_needs(command)
         self._check(name, machine, needs)
 
     def check_query(self, name: str, machine: str, query: bytes) -> None:
-        """Refuse a query or watch whose answer would show more than ``name`` may see.
+        """Check that ``name`` may read everything that a query or watch could return.
 
         Raises:
-            NotAllowed: It would.
-            CommandFailed: It is no query.
+            NotAllowed: A permission is missing.
+            CommandFailed: The query is malformed.
         """
         guarded = self._guarded.get(machine)
         needs = _WHOLE_QUERY if guarded is None else guarded.query_needs(query)
@@ -73,7 +72,7 @@ class Authorizer:
 
     def _check(self, name: str, machine: str, needs: Iterable[Need | Ownership]) -> None:
         if machine == ACCESS:
-            return  # judged by what it says
+            return  # the ACL checks its own commands and queries
         for need in needs:
             if isinstance(need, Ownership):
                 if not self._owns(name, machine, need):

@@ -1,9 +1,10 @@
-"""Backpressure for reads and watches with large answers.
+"""Backpressure for reads and watches with large responses.
 
-A query of a few bytes can have an answer of megabytes, and a client may send thousands at once. A
-replica that computed all those answers in one step would run out of memory. So it counts the large
-answers of each client. Once they exceed a window, it defers that client's other reads and watches.
-The runtime reports how much the client has left to read, and submits the deferred requests again.
+A query of a few bytes can have a response of megabytes, and a client may send thousands at once. A
+replica that computed all those responses in one step would run out of memory, so it counts each
+client's large responses. Once they exceed a window, it defers that client's other reads and
+watches. The runtime reports how much the client has left to read, and resubmits the deferred
+requests.
 """
 
 from __future__ import annotations
@@ -16,18 +17,21 @@ from paxos.core.messages import FreshRead, Read, Watch
 from paxos.core.reads.staleness import TakenRead
 
 SMALL_ANSWER_BYTES_MAX = 1024
-"""Answers up to this size are not counted: ``reads_max`` of them take only 10 MB."""
+"""Responses up to this size are not counted: ``reads_max`` of them take only 10 MB."""
 
 RESUMED_MAX = 256
-"""Deferred requests that are resumed together. Most may be deferred again, so it is not all."""
+"""The number of deferred requests resumed at once.
+
+It is limited because most may be deferred again.
+"""
 
 
 class Backpressure:
-    """The unsent answers and deferred requests of each client.
+    """The unsent responses and deferred requests of each client.
 
     Attributes:
-        window_bytes: The limit on a client's unsent answers. Unlimited until a runtime sets it.
-        unsent: Bytes of unsent answers, for the clients that have large ones.
+        window_bytes: The limit on a client's unsent responses. Unlimited until a runtime sets it.
+        unsent: Bytes of unsent responses, for the clients that have large ones.
         congested: The clients that are over the window.
         deferred: The requests that wait for their client to read.
     """
@@ -39,7 +43,7 @@ class Backpressure:
         self.deferred: dict[ClientId, deque[Read | Watch]] = {}
 
     def count(self, client: ClientId, size: int) -> None:
-        """Count an answer of ``size`` bytes."""
+        """Count a response of ``size`` bytes."""
         self.unsent[client] = self.unsent.get(client, 0) + size
         if self.unsent[client] > self.window_bytes:
             self.congested.add(client)

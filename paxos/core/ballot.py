@@ -1,7 +1,7 @@
-"""Ballots: the totally ordered numbers under which proposers compete.
+"""Ballots: totally ordered proposal numbers, comparable to terms in Raft.
 
-"Different proposals have different numbers" (Paxos Made Simple, section 2.2): a ballot is
-(round, node), so two nodes can never issue the same one. Rounds are compared first.
+A ballot is a (round, node) pair, compared by round first. Two nodes therefore never issue the same
+ballot, as Paxos Made Simple requires (section 2.2: "different proposals have different numbers").
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ class Ballot(NamedTuple):
         return f"{self.round}.{self.node}"
 
     def next_for(self, node: NodeId) -> Ballot:
-        """Return the lowest ballot of ``node`` that is above this one in its round."""
+        """Return the ballot of ``node`` in the next round."""
         return Ballot(self.round + 1, node)
 
 
 BALLOT_ZERO = Ballot(0, 0)
-"""Below every ballot a node can issue: "has promised nothing"."""
+"""Lower than every ballot that a node can issue. As a promise, it means that none was made."""

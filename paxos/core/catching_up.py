@@ -1,8 +1,7 @@
-"""Catching up: whom this node asks for decided slots that it lacks, and when it asks another.
+"""Log catch-up: choosing the peer from which to request missing decided slots.
 
-It is the replica's hand, not a role: it looks at what agreement knows and at whom the elector
-hears. One peer is asked at a time. A wrong choice costs time, never data: what comes is decided,
-whoever sends it.
+One peer is asked at a time. A poor choice causes delay but no data loss, because any peer sends
+only decided values. Retries are paced by messages from the peer that show it is alive and ahead.
 """
 
 from __future__ import annotations
@@ -14,22 +13,23 @@ from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import CatchUp
 
 CATCH_UP_PATIENCE = 3
-"""After this many further signs of life of the peer asked, another is asked to help."""
+"""Another peer may be asked after the current one sends this many messages but no values."""
 
 CATCH_UP_REPEAT = 2
-"""It is repeated to the same peer after so many more, while no other shows that it knows more.
+"""The same peer is asked again after this many additional messages, if no other peer is ahead.
 
-A peer may know that slots are decided and have neither their values nor a snapshot: a witness.
+Other peers get the first chance because a witness may know that slots are decided, yet have neither
+their values nor a snapshot.
 """
 
 
 class CatchingUp:
-    """One node's requests for what it lacks.
+    """One node's catch-up requests.
 
     Args:
         me: This node.
-        agreement: Says what is known decided here.
-        elector: Says who leads and who is reached.
+        agreement: Provides the decisions that this node knows.
+        elector: Provides the leader and the reachable peers.
     """
 
     def __init__(self, me: Voter, agreement: Agreement, elector: Elector) -> None:
@@ -38,17 +38,17 @@ class CatchingUp:
         self._acceptor = agreement.acceptor
         self._elector = elector
         self._asked: Voter | None = None
-        self._signs = 0  # of life of the peer asked, since it was
+        self._signs = 0  # messages from that peer since the request
 
     def heard(self, sender: Voter, through: Slot, now: Instant, out: list[Effect]) -> None:
-        """A peer knows of decisions through ``through``; ask it for those this node lacks.
+        """Request missing slots from a peer that knows the decisions up to ``through``.
 
-        Not another follower, though, while the leader's own watermark is bound to come: this node
-        holds the next slot as accepted from the leader it hears.
+        Another follower is not asked if this node has accepted the next slot from the current
+        leader, because the leader's watermark will decide it.
         """
         if through <= self._learner.decided_through or sender == self._me:
             if sender == self._asked:
-                self._signs = CATCH_UP_PATIENCE  # it has given what it had: any other may be asked
+                self._signs = CATCH_UP_PATIENCE  # this peer has nothing more, so allow another
             return
         leader = self._elector.leader(now)
         held = self._acceptor.held(self._learner.decided_through + 1)
@@ -64,20 +64,20 @@ class CatchingUp:
             self._ask(sender, out)
 
     def heard_in_passing(self, sender: Voter, through: Slot, out: list[Effect]) -> None:
-        """The same, from a request to accept: they come too often to be signs of life."""
+        """Like ``heard``, for Accept messages, which are too frequent to pace retries."""
         if self._asked is None and through > self._learner.decided_through:
             self._ask(sender, out)
 
     def _ask(self, peer: Voter, out: list[Effect]) -> None:
-        """Ask a peer for what is decided above what this node knows."""
+        """Request the decided values above this node's decided prefix."""
         self._asked, self._signs = peer, 0
         out.append(Send(peer.node, CatchUp(self._learner.decided_through)))
 
     def answered(self) -> None:
-        """Values have come: whoever knows more may be asked for the next."""
+        """Record that values arrived, so that any peer may be asked for more."""
         self._asked = None
 
     def disconnected(self, peer: Voter) -> None:
-        """A connection broke: a peer that was asked over it will not answer."""
+        """Abandon the outstanding request if it was sent to the disconnected peer."""
         if peer == self._asked:
             self._asked = None

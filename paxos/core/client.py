@@ -1,14 +1,14 @@
-"""The pure client: what a program asks of a cluster, as events in and effects out.
+"""The client protocol without I/O: sessions, retries, deadlines and failover between endpoints.
 
-Owns tokens, the session, request numbers, what was sent on which attempt, and the choice of the
-endpoint to talk to. Must never know of sockets, bytes on the wire, tasks or clocks: ``now`` and the
-random numbers are arguments. Guards the client's half of exactly once:
+Each operation is identified by a *token*. The caller supplies events, the time and the randomness,
+and executes the returned effects. These rules are the client's half of exactly-once execution:
 
-- a number stands for one command of its session, for ever;
-- a token ends once, with one of four outcomes: Done or Failed (it was applied), Refused (it was
-  not and never will be), Unknown (nobody can say);
-- Refused only if no attempt is in doubt. An attempt is in doubt from the moment it leaves until
-  an answer to it says that it was not taken; if its connection went first, it is so for ever.
+- Within a session, a request number always identifies the same command. The pair acts as an
+  idempotency key.
+- A token ends once, with one of four outcomes: Done or Failed (applied), Refused (not applied, and
+  never will be), or Unknown (possibly applied).
+- The outcome is Refused only if no attempt is in doubt. An attempt is in doubt from when it is sent
+  until a response rejects it. If the connection closes first, it stays in doubt permanently.
 """
 
 from __future__ import annotations
@@ -68,14 +68,14 @@ if TYPE_CHECKING:
 
 
 MACHINE_NAME_LENGTH_MAX = 255
-"""The longest name of a state machine, in characters."""
+"""The maximum length of a state machine name, in characters."""
 
 
 _SIGN_OF_LIFE = 0
-"""Number of a read that only asks whether anybody is there: below every token."""
+"""The read number of a keepalive probe. It is lower than every token."""
 
 
-# Plain numbers: comparing members of an enumeration costs several times as much, per command.
+# Plain integers, because comparing enum members is slower and this happens for every command.
 _DONE, _FAILED = Status.DONE.value, Status.FAILED.value
 
 _APPLIED = (_DONE, _FAILED)
@@ -90,30 +90,34 @@ _token_of = attrgetter("token")
 
 @dataclass(frozen=True, slots=True)
 class ClientOptions:
-    """Bounds and durations of one client. Sizes are in bytes, durations in seconds.
+    """The limits and timeouts of one client. Sizes are in bytes and durations in seconds.
 
     Attributes:
-        command_bytes_max: A longer command is refused before it leaves.
-        requests_max: Requests, reads and watches not yet ended. What would be over it is refused
-            before it leaves.
-        window_max: Request numbers given out above ``acked_through``. Well below the replicas'
-            ``session_requests_max``, so that they never have to refuse.
-        submission_commands_max: Commands in one Submit. A leader gives slots to whole Submits, so
-            few of them keep others waiting less; hardly more are cheaper.
-        submission_bytes_max: Bytes of commands in one Submit, unless a single one is longer.
-        backoff_min_s: The first pause before trying elsewhere is this long, less up to half.
-        backoff_max_s: No pause is longer. Each round over all endpoints in vain doubles it.
-        silence_timeout_s: A connection on which an answer is due and nothing at all was heard for
-            this long is given up, and so is a dial.
-        watch_silence_timeout_s: The same while only watches wait, which may well have nothing to
-            tell: after half of it the replica is asked for a sign of life, which any gives at once.
-            It is what finds a replica that hangs, or a connection that died without a word.
-        silence_timeout_max_s: Who asks again sooner than a slow cluster can answer makes it slower
-            still. So a connection given up although it was up makes the next one last up to twice
-            as long, but no longer than this, and what ends a request or read with an answer makes
-            it ``silence_timeout_s`` again.
-        query_bytes_max: A longer query of a read or watch is refused before it is sent. The default
-            leaves room in a frame for the other fields.
+        command_bytes_max: A longer command is refused without being sent.
+        requests_max: The maximum number of unfinished commands, reads and watches. Further ones are
+            refused without being sent.
+        window_max: The maximum number of request numbers assigned above ``acked_through``. Keep it
+            well below the replicas' ``session_requests_max``, so that they never have to refuse.
+        submission_commands_max: The maximum number of commands in one Submit. The leader never
+            splits a Submit across slots, so a small value reduces latency for other clients. A
+            larger one saves little.
+        submission_bytes_max: The maximum size of the commands in one Submit. A single command may
+            exceed it.
+        backoff_min_s: The initial delay before trying another endpoint. Jitter reduces it by up to
+            half.
+        backoff_max_s: The maximum delay. The delay doubles after each failed round of all
+            endpoints.
+        silence_timeout_s: The response timeout. The client abandons a connection that is silent for
+            this long while a response is due. It is also the connect timeout.
+        watch_silence_timeout_s: The idle timeout while only watches are pending. After half of it,
+            the client sends a keepalive probe, which any replica answers immediately. This detects
+            a hung replica or a dead connection.
+        silence_timeout_max_s: The maximum response timeout. Each timeout on an established
+            connection up to doubles the next one, because early retries would slow an overloaded
+            cluster further. A response that completes a command or read resets it to
+            ``silence_timeout_s``.
+        query_bytes_max: A longer query of a read or watch is refused without being sent. The
+            default leaves space in a frame for the other fields.
     """
 
     command_bytes_max: int = 2 * 1024 * 1024
@@ -129,29 +133,29 @@ class ClientOptions:
     query_bytes_max: int = 8 * 1024 * 1024 - 2048
 
 
-# --- what a client remembers --------------------------------------------------------------------
+# --- client state ---
 
 
 class _Session:
-    """A session, and what is numbered in it."""
+    """A session and its outstanding requests."""
 
     __slots__ = ("following", "id", "sent")
 
     def __init__(self, session: SessionId) -> None:
         self.id = session
         self.following: RequestNumber = 1
-        """The next number to give out."""
+        """The next request number to assign."""
         self.sent: dict[RequestNumber, _Request] = {}
-        """Every request that was numbered and has not ended, by rising number. Each has left."""
+        """The unfinished requests, by ascending number. Each was sent at least once."""
 
     @property
     def acked_through(self) -> RequestNumber:
-        """Everything at or below it has ended."""
+        """Every request up to this number has ended."""
         return next(iter(self.sent), self.following) - 1
 
 
 class _Request:
-    """One command. ``frame`` and ``doubtful`` are what is known of its attempts."""
+    """One command. ``frame`` and ``doubtful`` track its attempts."""
 
     __slots__ = ("command", "doubtful", "frame", "machine", "number", "session", "token")
 
@@ -162,18 +166,18 @@ class _Request:
         self.session: _Session | None = None
         self.number: RequestNumber = 0
         self.frame: RequestNumber = 0
-        """First number of the Submit it left in, while that is unanswered on this connection."""
+        """The first number of its unanswered Submit on the current connection, or 0."""
         self.doubtful = False
-        """Whether an attempt was still unanswered when its connection went."""
+        """Whether an attempt was still unanswered when its connection closed."""
 
     @property
     def name(self) -> RequestName | None:
-        """What names it, once it has a number."""
+        """The request name, or None until a number is assigned."""
         return None if self.session is None else RequestName(self.session.id, self.number)
 
 
 class _Question:
-    """One read or watch; its token is its number on the wire."""
+    """One read or watch. Its token is also its number on the wire."""
 
     __slots__ = ("message", "reason", "sent_at", "token")
 
@@ -181,16 +185,16 @@ class _Question:
         self.token = message.number
         self.message = message
         self.reason = ""
-        """Why it was refused last, if it was and is to be asked again."""
+        """The reason for the last refusal, if the read is being retried."""
         self.sent_at = 0.0
-        """When it left over the present connection, on a clock that runs while machines sleep."""
+        """When it was sent on the current connection, on a clock that includes suspended time."""
 
 
 class _Link(Enum):
-    """Where the client stands with its connection."""
+    """The state of the client's connection."""
 
     AWAY = "away"
-    """None. ``_here`` is dialled at ``_dial_at``, if there is anything to ask by then."""
+    """Disconnected. The client connects to ``_here`` at ``_dial_at`` if it has work by then."""
     DIALLING = "dialling"
     UP = "up"
 
@@ -198,16 +202,17 @@ class _Link(Enum):
 class Client:
     """A client of one cluster, without I/O.
 
-    The shell calls ``submit``, ``read``, ``watch`` and ``cancel`` whenever it likes, then
-    ``flush`` once; it calls ``handle`` for each event, and carries out in order what both return.
+    The runtime calls ``submit``, ``read``, ``watch`` and ``cancel`` any number of times, and then
+    ``flush`` once. It calls ``handle`` for each event. It executes the effects that ``flush`` and
+    ``handle`` return, in order.
 
     Args:
-        endpoints: Where replicas listen, opaque; the first is tried first.
-        rng: Draws nonces, and spreads pauses.
-        options: Bounds and durations.
+        endpoints: The replicas' addresses, as opaque strings. The first is tried first.
+        rng: Generates nonces and backoff jitter.
+        options: Limits and timeouts.
 
     Raises:
-        ValueError: No endpoints.
+        ValueError: ``endpoints`` is empty.
     """
 
     def __init__(
@@ -215,48 +220,48 @@ class Client:
     ) -> None:
         if not endpoints:
             raise ValueError("a client needs at least one endpoint")
-        self._given = tuple(dict.fromkeys(endpoints))  # twice in the ring, one hides the next
-        self._endpoints = self._given  # where to look: what was given, then what was learned
+        self._given = tuple(dict.fromkeys(endpoints))  # a duplicate would break the rotation
+        self._endpoints = self._given  # the configured endpoints plus discovered ones
         self._rng = rng
         self._options = options
         self._seen_through: Slot = 0
-        # Tokens. Those below _flushed may leave, the rest wait for flush().
+        # Tokens below _flushed may be sent. The rest wait for flush().
         self._next_token = 1
         self._flushed = 1
         self._open: dict[int, _Request | _Question] = {}  # every token that has not ended
-        self._deadlines: list[tuple[float, int, list[int]]] = []  # heap: when, start, [start, stop]
-        self._late: list[ClientEffect] = []  # effects of calls that return none: told next
-        # Requests. A request stands in _unsent, by token, or in its session's `sent`.
+        self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
+        self._late: list[ClientEffect] = []  # effects for the next flush() or handle()
+        # Each request is either in _unsent, by token, or in its session's `sent`.
         self._unsent: dict[int, _Request] = {}
-        self._session: _Session | None = None  # where new numbers come from
-        self._sessions: dict[SessionId, _Session] = {}  # that, and expired ones with requests
-        self._nonce = 0  # of the session that is being opened; 0 for none
-        self._opening = False  # whether that was asked for on this connection
-        self._resend = False  # whether a numbered request may be missing on this connection
-        self._submit_after = -math.inf  # a replica is overloaded: nothing leaves before
-        # Reads and watches that have not ended, by token: each in one of three.
+        self._session: _Session | None = None  # the session for new requests
+        self._sessions: dict[SessionId, _Session] = {}  # also expired ones with open requests
+        self._nonce = 0  # of the session being opened, or 0
+        self._opening = False  # whether OpenSession was sent on this connection
+        self._resend = False  # whether a numbered request may need to be sent on this connection
+        self._submit_after = -math.inf  # after Overloaded, submit nothing before this time
+        # Unfinished reads and watches, by token. Each is in exactly one of these three.
         self._unasked: dict[int, _Question] = {}
-        self._reads: dict[int, _Question] = {}  # asked on this connection
-        self._watches: dict[int, _Question] = {}  # asked on this connection
-        self._unwatched: list[int] = []  # cancelled, and not yet told to this connection's replica
-        self._ask_after = -math.inf  # a replica refused a read: nothing is asked before
+        self._reads: dict[int, _Question] = {}  # sent on this connection
+        self._watches: dict[int, _Question] = {}  # sent on this connection
+        self._unwatched: list[int] = []  # canceled watches whose CancelWatch is not yet sent
+        self._ask_after = -math.inf  # after a refused read, send no read before this time
         # The connection.
         self._link = _Link.AWAY
-        self._here = self._endpoints[0]  # the endpoint of the connection, or the next to dial
-        self._position = 0  # where in _endpoints the last one tried stands
+        self._here = self._endpoints[0]  # the current endpoint, or the next to connect to
+        self._position = 0  # the index in _endpoints of the last one tried
         self._dial_at = -math.inf
-        self._quiet_since = -math.inf  # when something was last heard, or first waited for
-        self._called_at = math.inf  # when a sign of life was asked for since then
-        self._feature = FEATURE  # what the replica there understands
-        self._slept = 0.0  # how long this machine has slept, as told last
-        self._leads = False  # whether to believe that it leads: till it refuses, or answers again
-        self._setbacks = 0  # connections in a row on which nothing was heard
-        self._patience_s = options.silence_timeout_s  # how long silence is borne, once connected
-        self._bounces = 0  # times in a row a replica sent us elsewhere, and nothing was done
-        self._shunned = ""  # the endpoint that failed last; until then a hint to it is not followed
+        self._quiet_since = -math.inf  # when the last message arrived, or the wait began
+        self._called_at = math.inf  # when a keepalive probe was sent since then
+        self._feature = FEATURE  # the connected replica's highest feature level
+        self._slept = 0.0  # this machine's total suspended time, as last reported
+        self._leads = False  # whether the replica is presumed to lead; cleared by a refused read
+        self._setbacks = 0  # failed connections since the last response
+        self._patience_s = options.silence_timeout_s  # the current response timeout
+        self._bounces = 0  # consecutive redirects without progress
+        self._shunned = ""  # the last failed endpoint; redirects to it are ignored for a while
         self._shunned_why = ""
         self._shunned_until = -math.inf
-        self._obstacle = "no replica answered"  # what stands in the way, for a person
+        self._obstacle = "no replica answered"  # the cause of the delay, for error messages
         self._answers: dict[type[ClientAnswer], Callable[[Any, float, list[ClientEffect]], None]]
         self._answers = {
             SessionOpened: self._handle_session_opened,
@@ -270,44 +275,45 @@ class Client:
             SnapshotChunk: self._handle_unasked,
         }
 
-    # --- what a program asks --------------------------------------------------------------------
+    # --- public interface ---
 
     @property
     def seen_through(self) -> Slot:
-        """The highest slot of any answer so far."""
+        """The highest slot in any response so far."""
         return self._seen_through
 
     @property
     def room(self) -> int:
-        """How many more requests there may be."""
+        """The number of further requests that ``requests_max`` allows."""
         return self._options.requests_max - len(self._open)
 
     @property
     def oldest(self) -> tuple[RequestName | None, str]:
-        """The command that has waited longest, if one that has left does, and what is in the way.
+        """The name of the oldest sent command that is unfinished, or None, and why it is delayed.
 
-        Replicas can be asked about it. Of one that has not left they know nothing.
+        Replicas can be queried for that name. They know nothing of a command that was not sent.
         """
         waiting = (request for each in self._sessions.values() for request in each.sent.values())
         oldest = min(waiting, key=_token_of, default=None)
         return None if oldest is None else oldest.name, self._obstacle
 
     def saw(self, slot: Slot) -> None:
-        """Note what another client of the same program has seen: session reads reflect it too."""
+        """Record a slot that another client has seen, so that session reads reflect it too."""
         self._seen_through = max(self._seen_through, slot)
 
     def move(self, endpoint: str, now: float) -> list[ClientEffect]:
-        """Leave the present connection for another endpoint, with all that waits for an answer."""
+        """Switch to another endpoint, and retry all unanswered requests there."""
         out = self._taken_late()
         self._leave(endpoint, now)
         return self._settle(now, out)
 
     def learn(self, endpoints: Sequence[str]) -> None:
-        """Hear where the replicas are now: those given at first, as they were given, then others.
+        """Replace the discovered endpoints with the current members' addresses.
 
-        What was learned before is forgotten, so that a client follows a cluster whose members come
-        and go for years. Where none is any more is tried last: the cluster may have other names for
-        its members than this client, which reaches them through a proxy.
+        The new order is: configured endpoints that are members, other members, and then configured
+        endpoints that are not members. The last group is kept because the client may reach the
+        members through a proxy, under other names. Endpoints discovered earlier are dropped, so
+        that the list does not grow as members are replaced.
         """
         members = [each for each in dict.fromkeys(endpoints) if each]
         present = [each for each in self._given if each in members]
@@ -316,17 +322,17 @@ class Client:
         self._endpoints = (*present, *others, *gone)
 
     def submit(self, machine: str, commands: Sequence[bytes], deadline: float) -> range:
-        """Have commands applied, each exactly once. They leave with the next ``flush``.
+        """Queue commands to be applied exactly once each. The next ``flush`` sends them.
 
-        In quiet times they are applied in this order; across a failure they may not be.
+        They are normally applied in this order, but a failure may reorder them.
 
         Args:
-            machine: Name of the state machine.
-            commands: What its ``apply`` gets.
-            deadline: When each that has no answer ends Refused or Unknown; may be infinite.
+            machine: The name of the state machine.
+            commands: The arguments for its ``apply``.
+            deadline: When unanswered commands end as Refused or Unknown. May be infinite.
 
         Returns:
-            One token for each command. Each will end once, unless it is cancelled.
+            One token per command. Each ends exactly once, unless it is canceled.
 
         Raises:
             ValueError: The name is too long.
@@ -360,17 +366,18 @@ class Client:
         at_least: Slot | None = None,
         max_age: int | None = None,
     ) -> int:
-        """Ask a state machine. The question leaves with the next ``flush``.
+        """Queue a read of a state machine. The next ``flush`` sends it.
 
         Args:
-            level: How fresh the answer must be.
-            machine: Name of the state machine.
-            query: What its ``query`` gets.
-            deadline: When it ends Refused; may be infinite.
-            at_least: The slot that a SESSION read must reflect, or one of a bounded age; the
-                highest seen if None.
-            max_age: Any replica may answer, from a state that reflects all that was acknowledged so
-                many microseconds before; 0 is linearizable. ``level`` then says nothing more.
+            level: The consistency level.
+            machine: The name of the state machine.
+            query: The argument for its ``query``.
+            deadline: When the read ends as Refused. May be infinite.
+            at_least: The slot that a SESSION or bounded-staleness read must reflect. Defaults to
+                the highest slot seen.
+            max_age: The staleness bound in microseconds. Any replica may serve the read, from a
+                state that reflects every write acknowledged at least that long before. 0 means
+                linearizable. If set, it overrides ``level``.
 
         Returns:
             A token that ends as Done, Failed or Refused.
@@ -389,7 +396,7 @@ class Client:
         at_least: Slot | None = None,
         max_age: int | None = None,
     ) -> range:
-        """Do as ``read`` does for each of several queries, and cheaper; return their tokens."""
+        """Queue several reads more efficiently than ``read`` does, and return their tokens."""
         check_name(machine)
         if at_least is None:
             at_least = self._seen_through if level is Level.SESSION or max_age else 0
@@ -401,12 +408,12 @@ class Client:
         return self._ask(reads, deadline)
 
     def watch(self, machine: str, query: bytes, deadline: float) -> int:
-        """Wait until a state machine has something to tell, however often the connection changes.
+        """Queue a watch, which waits for a state machine event and survives reconnections.
 
         Args:
-            machine: Name of the state machine.
-            query: What its ``watch`` gets.
-            deadline: When it ends Refused; may be infinite.
+            machine: The name of the state machine.
+            query: The argument for its ``watch``.
+            deadline: When the watch ends as Refused. May be infinite.
 
         Returns:
             A token that ends as Done, Failed or Refused.
@@ -419,26 +426,26 @@ class Client:
         return self._ask((watch,), deadline)[0]
 
     def cancel(self, token: int) -> None:
-        """Stop waiting: nothing more is said of ``token``. A command may be applied all the same.
+        """Cancel ``token``, so that it gets no outcome. A command may still be applied.
 
-        A token that has ended, or never was, is no error.
+        Finished and unknown tokens are ignored.
         """
         entry = self._open.get(token)
         if entry is not None:
             self._forget(entry)
 
     def flush(self, now: float, slept: float = 0.0) -> list[ClientEffect]:
-        """Send what was asked since the last time: one Submit for each run of one machine.
+        """Send the queued operations. Consecutive commands for one machine share a Submit.
 
         Args:
-            now: Seconds on a clock that may stand still while the machine sleeps.
-            slept: How long it has slept so far, in seconds, as ``now`` did not count it.
+            now: Monotonic seconds. This clock may stop while the machine is suspended.
+            slept: The total suspended time that ``now`` did not count, in seconds.
         """
         self._flushed, self._slept = self._next_token, slept
         return self._settle(now, self._taken_late())
 
     def handle(self, event: ClientEvent, now: float, slept: float = 0.0) -> list[ClientEffect]:
-        """Take in what happened; return what is to be done, in order. Clocks are as for flush."""
+        """Handle an event and return the effects in order. The clocks are as for ``flush``."""
         self._slept = slept
         out = self._taken_late()
         match event:
@@ -460,33 +467,33 @@ class Client:
                 if endpoint == self._here and self._link is not _Link.AWAY:
                     self._try_next(now, why)
             case DeadlinePassed():
-                pass  # What is due is looked for after every event.
+                pass  # Timers are checked after every event.
             case _:
                 assert_never(event)
         return self._settle(now, out)
 
     def next_deadline(self) -> float:
-        """When to call ``handle(DeadlinePassed(), ...)`` at the latest; infinite if never."""
+        """Return when the next ``DeadlinePassed`` event is due, or infinity if none is."""
         due = self._deadlines[0][0] if self._deadlines else math.inf
         if self._link is _Link.AWAY:
             return min(due, self._dial_at) if self._open else due
         if self._link is _Link.UP:
-            # A pause that is over has been set back to "none" by the last settling.
+            # _settle() has already reset any expired pause to -inf.
             for pause in (self._submit_after, self._ask_after):
                 if pause != -math.inf:
                     due = min(due, pause)
         answer_due = self._answer_due()
         return min(due, self._silent_at(answer_due), self._call_at(answer_due))
 
-    # --- answers --------------------------------------------------------------------------------
+    # --- responses ---
 
     def _handle_session_opened(
         self, message: SessionOpened, now: float, out: list[ClientEffect]
     ) -> None:
         if not self._nonce or message.nonce != self._nonce:
-            return  # The answer to an earlier sending of the same wish: one session is enough.
+            return  # A response to a duplicate OpenSession. One session is enough.
         if message.session in self._sessions:
-            return  # Nonsense: its numbers have been used.
+            return  # Invalid: this session's request numbers are already in use.
         self._nonce, self._opening = 0, False
         self._session = self._sessions[message.session] = _Session(message.session)
         self._progressed()
@@ -501,7 +508,7 @@ class Client:
         for number, status, slot, data in message.results:
             request = sent.get(number)
             if request is None:
-                continue  # It has ended: a second answer, or one after the deadline.
+                continue  # Already ended: a duplicate response, or one after the deadline.
             if status in _APPLIED:
                 token = request.token
                 del sent[number], entered[token]
@@ -522,7 +529,7 @@ class Client:
         expired: dict[int, _Request],
         out: list[ClientEffect],
     ) -> None:
-        """One attempt was not applied. Only if it was the only one does that say anything."""
+        """Handle a rejected attempt. It is conclusive only if no earlier one is in doubt."""
         session = request.session
         assert session is not None
         if status == Status.EXPIRED and session is self._session:
@@ -550,7 +557,7 @@ class Client:
         self._submit_after = max(self._submit_after, now + max(hint, self._pause(0)))
 
     def _take_back(self, session_id: SessionId, first: RequestNumber) -> bool:
-        """Note that the Submit that began at ``first`` was not taken; False if there is none."""
+        """Mark the Submit that starts at ``first`` for resending. Return whether it was found."""
         session = self._sessions.get(session_id)
         if session is None:
             return False
@@ -572,7 +579,7 @@ class Client:
             return
         question = self._reads.pop(token, None) or self._watches.pop(token, None)
         if question is None and status in _APPLIED:
-            # Asked, then given up because of something else; the answer is as good as ever.
+            # The read was requeued for another reason, but this response is still valid.
             question = self._unasked.pop(token, None)
         if question is None:
             return
@@ -600,23 +607,23 @@ class Client:
             out.append(Ended(token, Refused(_text(message.data))))
 
     def _ask_later(self, now: float) -> None:
-        """A replica refused a read that only a leader can answer: ask again, perhaps elsewhere."""
+        """Schedule the retry of a refused linearizable read, possibly at another endpoint."""
         if self._ask_after != -math.inf:
-            return  # One of many that were refused together.
+            return  # A retry is already scheduled.
         pause = now + self._pause(0)
         if self._leads:
-            # It may only have too much to do. The next time, with nothing done between, move on.
+            # The leader may just be busy. Move on if it refuses again without any progress.
             self._leads = False
             self._ask_after = pause
         else:
             self._leave(self._next_endpoint(), pause)
 
     def _handle_unasked(self, message: ClientAnswer, now: float, out: list[ClientEffect]) -> None:
-        """Nothing that was asked here."""
+        """Ignore a response to a kind of request that this client never sends."""
 
     def _handle_redirect(self, leader_url: str | None, now: float) -> None:
         if self._link is not _Link.UP:
-            return  # From the connection that was left: it has been followed.
+            return  # From the previous connection, whose redirect was already followed.
         self._setbacks = 0
         if leader_url is None:
             self._obstacle = "no replica led"
@@ -634,7 +641,7 @@ class Client:
         self._bounces += 1
         self._leave(target, now if at_once else now + self._pause(0))
 
-    # --- the connection -------------------------------------------------------------------------
+    # --- connection management ---
 
     def _handle_connected(self, endpoint: str, now: float) -> None:
         if endpoint == self._here and self._link is _Link.DIALLING:
@@ -643,14 +650,14 @@ class Client:
             self._quiet_since, self._called_at = now, math.inf
 
     def _progressed(self) -> None:
-        """The replica answered as only a leader does."""
+        """Reset the retry state after a response that only a leader sends."""
         self._leads = True
         self._bounces = 0
         self._patience_s = self._options.silence_timeout_s
         self._obstacle = "too much was waiting before it"
 
     def _answer_due(self) -> float:
-        """When an answer is overdue unless something is heard; infinite if none is awaited."""
+        """Return when the response timeout expires, or infinity if no response is due."""
         quiet = self._quiet_since
         if self._link is _Link.DIALLING:
             return quiet + self._options.silence_timeout_s
@@ -665,13 +672,13 @@ class Client:
         return any(map(_sent, self._sessions.values()))
 
     def _silent_at(self, answer_due: float) -> float:
-        """When the connection is given up unless something is heard; infinite if never."""
+        """Return when a silent connection is abandoned, or infinity if never."""
         if answer_due == math.inf and self._watches:
             return self._called_at + self._half_watch_silence_s
         return answer_due
 
     def _call_at(self, answer_due: float) -> float:
-        """When to ask for a sign of life; infinite if there is no need to."""
+        """Return when to send a keepalive probe, or infinity if none is needed."""
         if answer_due == math.inf and self._watches and self._called_at == math.inf:
             return self._quiet_since + self._half_watch_silence_s
         return math.inf
@@ -681,14 +688,17 @@ class Client:
         return max(self._options.watch_silence_timeout_s, self._patience_s) / 2
 
     def _bear_longer(self) -> None:
-        """A replica was silent for too long: it may have too much to do, as may the next one."""
+        """Double the response timeout, with jitter, up to ``silence_timeout_max_s``.
+
+        A timeout may mean that the whole cluster is overloaded, so the next replica gets more time.
+        """
         options = self._options
         longest = min(2.0 * self._patience_s, options.silence_timeout_max_s)
         spread = longest * (1.0 - self._rng.random() / 2)
         self._patience_s = max(spread, options.silence_timeout_s)
 
     def _try_next(self, now: float, why: str = "") -> None:
-        """The connection is dead: try the next endpoint, the first time without a pause."""
+        """Fail over to the next endpoint: immediately the first time, then with backoff."""
         setbacks = self._setbacks
         self._setbacks += 1
         self._obstacle = "no replica answered"
@@ -709,7 +719,7 @@ class Client:
         return longest * (1.0 - self._rng.random() / 2)
 
     def _leave(self, endpoint: str, dial_at: float) -> None:
-        """Give up the connection. What had no answer on it is in doubt from now on."""
+        """Abandon the connection. Its unanswered commands are permanently in doubt."""
         for session in self._sessions.values():
             for request in session.sent.values():
                 if request.frame:
@@ -726,14 +736,14 @@ class Client:
         self._here = endpoint
         self._dial_at = dial_at
 
-    # --- what is due ----------------------------------------------------------------------------
+    # --- timers and bookkeeping ---
 
     def _taken_late(self) -> list[ClientEffect]:
         out, self._late = self._late, []
         return out
 
     def _settle(self, now: float, out: list[ClientEffect]) -> list[ClientEffect]:
-        """Do everything that is due, whatever the event was."""
+        """Perform all work that is due. This runs after every event."""
         self._expire(now, out)
         answer_due = self._answer_due()
         if now >= self._silent_at(answer_due):
@@ -747,7 +757,7 @@ class Client:
                 self._quiet_since, self._called_at = (
                     now,
                     math.inf,
-                )  # Nobody had a reason to say anything.
+                )  # No response was due until now, so the silence does not count.
             elif now >= self._call_at(self._answer_due()):
                 self._called_at = now
                 out.append(Transmit(Read(_SIGN_OF_LIFE, Level.LOCAL, "", b"", 0)))
@@ -758,7 +768,7 @@ class Client:
         return out
 
     def _expire(self, now: float, out: list[ClientEffect]) -> None:
-        """End what is over its deadline, and forget deadlines of what has ended."""
+        """End the operations whose deadline has passed, and drop obsolete deadlines."""
         heap, entered = self._deadlines, self._open
         while heap:
             deadline, _, tokens = heap[0]
@@ -801,7 +811,7 @@ class Client:
             self._retire(entry.session)
 
     def _retire(self, session: _Session) -> None:
-        """Forget an expired session once nothing is numbered in it."""
+        """Forget an expired session once it has no unfinished requests."""
         if session is not self._session and not session.sent:
             self._sessions.pop(session.id, None)
 
@@ -810,13 +820,13 @@ class Client:
             return
         heap, entered = self._deadlines, self._open
         if len(heap) > 2 * len(entered) + 64:
-            # Most are of tokens that ended behind one that has not.
+            # Most entries are for finished tokens, stuck behind an unfinished one.
             heap[:] = [due for due in heap if any(token in entered for token in range(*due[2]))]
             heapify(heap)
         heappush(heap, (deadline, start, [start, stop]))
 
     def _ask(self, messages: Sequence[Read | Watch], deadline: float) -> range:
-        """Take questions that are numbered with the next tokens, as many as there is room for."""
+        """Queue reads or watches that carry the next tokens. Refuse those over the limits."""
         tokens = range(self._next_token, self._next_token + len(messages))
         self._next_token = tokens.stop
         room, entered, unasked = self.room, self._open, self._unasked
@@ -837,7 +847,7 @@ class Client:
         most = self._options.requests_max
         return Refused(f"a client may have {most} requests under way, and these would be more")
 
-    # --- what leaves ----------------------------------------------------------------------------
+    # --- sending ---
 
     def _send(self, now: float, out: list[ClientEffect]) -> None:
         if self._unwatched:
@@ -881,7 +891,7 @@ class Client:
             out.append(Transmit(OpenSession(self._nonce)))
 
     def _number(self, session: _Session) -> list[_Request]:
-        """Give the next numbers to what waits for one, as many as the window has room for."""
+        """Assign request numbers to flushed commands, as far as the window allows."""
         unsent, flushed, sent = self._unsent, self._flushed, session.sent
         number = session.following
         room = self._options.window_max - (number - 1 - session.acked_through)
@@ -905,7 +915,7 @@ class Client:
     def _transmit(
         self, session: _Session, requests: list[_Request], out: list[ClientEffect]
     ) -> None:
-        """Send numbered requests, in rising order, in as few Submits as the bounds allow."""
+        """Send numbered requests in ascending order, in as few Submits as the limits allow."""
         if not requests:
             return
         options, acked_through = self._options, session.acked_through
@@ -933,7 +943,7 @@ class Client:
 
 
 def check_name(machine: str) -> None:
-    """Refuse what no state machine can be named."""
+    """Raise ValueError if the state machine name is too long."""
     if len(machine) > MACHINE_NAME_LENGTH_MAX:
         raise ValueError(
             f"a state machine's name has at most {MACHINE_NAME_LENGTH_MAX} characters:"

@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     pass
 
 
-# --- events: what can happen to a client --------------------------------------------------------
+# --- events ---
 
 
 @dataclass(slots=True)
 class Connected:
-    """The connection that a Connect asked for is up, handshake included.
+    """The connection requested by ``Connect`` is established, and its handshake is complete.
 
-    ``feature`` is the highest that the replica at its other end understands.
+    ``feature`` is the highest feature level that the replica supports.
     """
 
     endpoint: str
@@ -37,7 +37,7 @@ class Connected:
 
 @dataclass(slots=True)
 class Disconnected:
-    """That connection broke, or could not be made; ``why`` is for a person."""
+    """The connection closed or could not be established. ``why`` is a human-readable reason."""
 
     endpoint: str
     why: str = ""
@@ -48,7 +48,7 @@ class Disconnected:
 
 @dataclass(slots=True)
 class Answered:
-    """A message came. ``leader_url`` is what a Redirect's hint means, None if it means nothing."""
+    """A response arrived. For a Redirect, ``leader_url`` is the leader's address, if known."""
 
     message: ClientAnswer
     leader_url: str | None = None
@@ -59,7 +59,7 @@ class Answered:
 
 @dataclass(slots=True)
 class ReadsAnswered:
-    """Answers to reads and watches came together: as ``Answered`` for each, for half the cost."""
+    """Several read or watch responses arrived. This is faster than one ``Answered`` for each."""
 
     messages: Sequence[ReadAnswer]
 
@@ -69,7 +69,7 @@ class ReadsAnswered:
 
 @dataclass(slots=True)
 class DeadlinePassed:
-    """``Client.next_deadline()`` has come."""
+    """The time returned by ``Client.next_deadline()`` has passed."""
 
     def __str__(self) -> str:
         return "deadline"
@@ -78,15 +78,18 @@ class DeadlinePassed:
 ClientEvent = Connected | Disconnected | Answered | ReadsAnswered | DeadlinePassed
 
 
-# --- outcomes: how a token ends -----------------------------------------------------------------
+# --- outcomes ---
 
 
 @dataclass(slots=True)
 class Done:
-    """Applied, or read: the state machine's answer, and the slot it stands in or reflects.
+    """The command was applied, or the read succeeded.
 
-    ``age`` is that of a read with ``max_age``: it reflects everything that was acknowledged, to
-    anybody, so many seconds before this outcome, or later.
+    Attributes:
+        slot: The slot of the command, or the slot that the read reflects.
+        data: The state machine's result.
+        age: For a read with ``max_age``, an upper bound on its staleness in seconds. The result
+            reflects every write acknowledged to any client at least this long before this outcome.
     """
 
     slot: Slot
@@ -99,7 +102,7 @@ class Done:
 
 @dataclass(slots=True)
 class Failed:
-    """Applied, or read, and the state machine refused it on every replica alike."""
+    """The state machine rejected the command or query, as it does on every replica."""
 
     slot: Slot
     reason: str
@@ -114,7 +117,7 @@ class Failed:
 
 @dataclass(slots=True)
 class Refused:
-    """Not applied, and never will be. It is safe to ask again."""
+    """The request was not applied and never will be. It is safe to retry."""
 
     reason: str
 
@@ -128,9 +131,9 @@ class Refused:
 
 @dataclass(slots=True)
 class Unknown:
-    """It may have been applied, or may still be. Only the state can tell.
+    """The command may have been applied, or may be applied later. Read the state to find out.
 
-    ``request`` is what names it to people, and to the replicas if they are asked about it.
+    ``request`` identifies the command, in messages and when querying replicas about it.
     """
 
     reason: str
@@ -147,14 +150,15 @@ class Unknown:
 Outcome = Done | Failed | Refused | Unknown
 
 
-# --- effects: what a client wants done ----------------------------------------------------------
+# --- effects ---
 
 
 @dataclass(slots=True)
 class Connect:
-    """Leave the present connection, if there is one, and dial ``endpoint``.
+    """Close the current connection, if any, and connect to ``endpoint``.
 
-    Answered with Connected or Disconnected; nothing more is heard of the connection left.
+    The runtime reports ``Connected`` or ``Disconnected``, and no further events of the old
+    connection.
     """
 
     endpoint: str
@@ -165,7 +169,7 @@ class Connect:
 
 @dataclass(slots=True)
 class Transmit:
-    """Send a message on the present connection."""
+    """Send a message on the current connection."""
 
     message: ClientMessage
 
@@ -175,7 +179,7 @@ class Transmit:
 
 @dataclass(slots=True)
 class Ended:
-    """A token has ended. Nothing more is ever said of it."""
+    """The final outcome of a token."""
 
     token: int
     outcome: Outcome

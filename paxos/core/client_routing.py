@@ -1,8 +1,7 @@
-"""What a replica owes its clients: where results go, and which reads and watches wait here.
+"""Per-connection state of a replica's clients: result routes, waiting reads and watches.
 
-All of it is this node's alone: nothing here is replicated, and losing it costs a client a retry. It
-never knows time, who leads, or what a query means. Every table is bounded per connection, so that
-no client can take another's room.
+This state is not replicated. If it is lost, clients retry. Every table has a per-connection limit,
+so that one client cannot use up the capacity of others.
 """
 
 from __future__ import annotations
@@ -18,19 +17,19 @@ from paxos.core.messages import Read, Watch
 
 
 class Routes:
-    """Which client waits for what: sessions' results, or sessions that are being opened.
+    """A map from sessions, or from session nonces, to the client that waits for their results.
 
     Args:
-        bound: How many things one client can wait for; the oldest is forgotten first.
+        bound: The maximum number of keys per client. The oldest is evicted first.
     """
 
     def __init__(self, bound: int) -> None:
         self._bound = bound
         self._owner: dict[Hashable, ClientId] = {}
-        self._waits: dict[ClientId, dict[Hashable, None]] = {}  # each client's, oldest first
+        self._waits: dict[ClientId, dict[Hashable, None]] = {}  # each client's keys, oldest first
 
     def add(self, client: ClientId, key: Hashable) -> None:
-        """Send what comes of ``key`` to ``client`` from now on."""
+        """Route the results for ``key`` to ``client`` from now on."""
         before = self._owner.get(key)
         if before == client:
             return
@@ -48,7 +47,7 @@ class Routes:
         return self._owner.get(key)
 
     def clients(self) -> list[ClientId]:
-        """Return every client that has asked for something."""
+        """Return every client that has added a route."""
         return list(self._waits)
 
     def gone(self, client: ClientId) -> None:
@@ -58,35 +57,37 @@ class Routes:
 
 
 class ClientRouting:
-    """The connected clients of one node, by the number the shell gave their connections.
+    """The connected clients of one node, by connection ID.
+
+    ``waiting`` and ``watching`` are plain attributes because they are checked for every slot. Treat
+    them as read-only.
 
     Attributes:
-        waiting: Reads that wait for a slot. Like ``watching`` it is plain, as it is looked at with
-            every slot; only this class changes either.
-        watching: Watches that wait, by client and number.
-        watched: How many of them wait for each state machine.
-        watched_from: No watch that waits, or has waited, is for a later slot.
+        waiting: The reads that wait for a slot to be applied.
+        watching: The pending watches, by client and number.
+        watched: The number of pending watches for each state machine.
+        watched_from: The highest ``at_least`` of any current or past watch.
     """
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self.proved: dict[ClientId, ClientProved] = {}
-        self.sessions = Routes(limits.routes_max)  # by session id, with a name if one is in the log
+        self.sessions = Routes(limits.routes_max)  # by session ID, or by (ID, name) with ACLs
         self.openings = Routes(limits.routes_max)  # by nonce
-        self._reads: dict[ClientId, int] = {}  # how many wait, here or for a barrier
-        self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by the slot needed
+        self._reads: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
+        self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by required slot
         self._arrivals = 0
         self.watching: dict[ClientId, dict[int, Watch]] = {}
         self.watched: Counter[str] = Counter()
         self.watched_from = Slot(0)
 
     def name(self, client: ClientId) -> str:
-        """Return the name that a client has proved; empty if none."""
+        """Return the client's authenticated name, or an empty string."""
         proved = self.proved.get(client)
         return "" if proved is None else proved.name
 
     def is_waiting(self, client: ClientId) -> bool:
-        """Whether a read or watch of the client waits here, or for a barrier."""
+        """Whether the client has a pending read or watch."""
         return client in self._reads or client in self.watching
 
     def routed(self) -> list[ClientId]:
@@ -96,7 +97,7 @@ class ClientRouting:
     # --- reads ---
 
     def admit_read(self, client: ClientId) -> bool:
-        """Count one more waiting read, unless the client has too many."""
+        """Count a waiting read. Return False if the client is at its limit."""
         count = self._reads.get(client, 0)
         if count >= self._limits.reads_max:
             return False
@@ -104,19 +105,19 @@ class ClientRouting:
         return True
 
     def release_read(self, client: ClientId) -> None:
-        """An admitted read was answered, or sent elsewhere."""
+        """Stop counting an admitted read that was served, refused or redirected."""
         count = self._reads.pop(client, 0)
         if count > 1:
             self._reads[client] = count - 1
 
     def await_slot(self, slot: Slot, client: ClientId, read: Read) -> None:
-        """Let an admitted read wait until ``slot`` is applied."""
+        """Queue an admitted read until ``slot`` is applied."""
         if client in self._reads:
             self._arrivals += 1
             heapq.heappush(self.waiting, (slot, self._arrivals, client, read))
 
     def reads_at(self, applied_through: Slot) -> list[tuple[ClientId, Read]]:
-        """Take the reads that may be answered now, and release them."""
+        """Remove, release and return the reads whose required slot is applied."""
         ready: list[tuple[ClientId, Read]] = []
         while self.waiting and self.waiting[0][0] <= applied_through:
             _, _, client, read = heapq.heappop(self.waiting)
@@ -127,7 +128,7 @@ class ClientRouting:
     # --- watches ---
 
     def add_watch(self, client: ClientId, watch: Watch) -> bool:
-        """Let a watch wait, unless the client has too many."""
+        """Register a watch. Return False if the client is at its limit."""
         self.drop_watch(client, watch.number)
         watches = self.watching.setdefault(client, {})
         if len(watches) >= self._limits.watches_max:
@@ -138,7 +139,7 @@ class ClientRouting:
         return True
 
     def drop_watch(self, client: ClientId, number: int) -> None:
-        """The watch was answered, or nobody waits for it any more."""
+        """Remove a watch that has completed or was canceled."""
         watches = self.watching.get(client, {})
         watch = watches.pop(number, None)
         if watch is not None:

@@ -1,10 +1,12 @@
-"""Configurations: who votes, for which slots. A configuration is a value that governs slots.
+"""Membership configurations, and the range of slots that each one governs.
 
-It owns the timeline: a change decided at slot s governs from s + alpha on (Lamport's alpha-window,
-Paxos Made Simple, section 3; "Reconfiguring a State Machine", Lamport, Malkhi, Zhou 2010), so every
-question about voters names the slot it is asked for. It guards invariant 8's "all nodes that know
-configuration(s) agree on it": which change is void is decided here, by one rule, from the log
-alone. It never knows who leads, who is reached, or how a change is carried out.
+A change decided at slot s takes effect at slot s + alpha. This is Lamport's alpha window (Paxos
+Made Simple, section 3; Lamport, Malkhi and Zhou, "Reconfiguring a State Machine", 2010). Every
+lookup of voters therefore takes a slot. A configuration is *live* if it governs one of the alpha
+slots above ``decided_through``.
+
+Invariant: all nodes that know the configuration of a slot agree on it (invariant 8). Whether a
+decided change takes effect depends only on the log. See ``Configurations.decide``.
 """
 
 from __future__ import annotations
@@ -21,21 +23,22 @@ from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.quorum import QuorumSystem
 
 FEATURE_FIRST = 1
-"""What every release understands: a fixed set of voters, a log that is never compacted."""
+"""The feature level that every release supports: fixed voters and no log compaction."""
 FEATURE_MEMBERSHIP = 2
-"""Snapshots, compaction and changes of membership. All members must understand it."""
+"""Snapshots, log compaction and membership changes. All members must support this level."""
 FEATURE_COPIES = 3
-"""An older copy of a data directory is found out: nodes tell each other how far their logs reach,
-and remember it."""
+"""Rollback detection for data directories: nodes exchange and persist their log positions."""
 FEATURE_CALENDAR = 3
-"""Stamps have two parts: elapsed time, and a calendar that follows the voters' clocks."""
+"""Two-part timestamps: elapsed time, and a calendar that follows the voters' wall clocks."""
 FEATURE_AGES = 3
-"""Any replica answers linearizable reads and those of a bounded age: it asks the leader for a
-barrier only."""
+"""Follower reads, both linearizable and with bounded staleness.
+
+Any replica serves them, and requests only a read barrier from the leader.
+"""
 FEATURE_RIGHTS = 3
-"""The log names who sent a submission, and says who may do what."""
+"""ACLs: the log records the sender of each submission, and the permissions."""
 FEATURE_REQUESTS = 4
-"""Replicas tell what became of one request, and each other which command gave other results."""
+"""Replicas report the outcome of a given request, and identify the command that diverged."""
 FEATURE_RESULTS = 4
 FEATURE_OWNERS = 5
 """Commands carry their caller's name, leases have owners, and the permissions ``submit`` and
@@ -43,32 +46,32 @@ FEATURE_OWNERS = 5
 FEATURE_QUOTAS = 5
 """The built-in state machines limit their state and history in bytes."""
 FEATURE = FEATURE_QUOTAS
-"""The highest feature version that this release understands."""
+"""The highest feature level that this release supports."""
 
 NODES_MAX = 99
-"""The members of one configuration. A bound on what a message can carry, not advice."""
+"""The maximum number of members. It limits message sizes and is not a recommended cluster size."""
 
 
 class Part(IntEnum):
-    """What a member takes part in."""
+    """The role of a member."""
 
     LEARNER = 0
-    """Follows the log and keeps the state. Its votes count for nothing."""
+    """Replicates the log and the state, but does not vote."""
     VOTER = 1
-    """Votes, and keeps the state."""
+    """Votes and keeps the state. Also called a full voter."""
     WITNESS = 2
-    """Votes and keeps values until others have them, but runs no state machine; never leads."""
+    """Votes and stores values until others have them. Runs no state machine and never leads."""
 
 
 class Member(NamedTuple):
     """One node of a configuration.
 
     Attributes:
-        node: Its id; never used again once it has been removed.
-        incarnation: Of its data directory.
-        part: What it takes part in.
-        url: Where it listens; opaque here.
-        priority: Of voters that could lead, one of the highest priority is preferred.
+        node: The node ID. It is never reused after the node is removed.
+        incarnation: The incarnation of the node's data directory.
+        part: The member's role.
+        url: The address that the node listens on. The core does not interpret it.
+        priority: The leader priority. The eligible voter with the highest value is preferred.
     """
 
     node: NodeId
@@ -79,31 +82,32 @@ class Member(NamedTuple):
 
     @property
     def voter(self) -> Voter:
-        """The node in this life, as votes are counted."""
+        """The node ID and incarnation under which this member's votes are counted."""
         return Voter(self.node, self.incarnation)
 
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members of a range of slots, and what a quorum is among those that vote.
+    """A membership configuration: the members and the quorum system for a range of slots.
 
     Args:
-        version: 1 at founding; each change adds one.
-        quorums: The voters and what suffices.
-        members: Everyone, in order of node id. Left out: the voters, all of them full ones.
-        feature: What every member must understand.
-        next_node: Every node id that was ever used is below this one; so none is used again.
-            Left out: one above the highest member.
+        version: 1 at bootstrap, incremented by each change.
+        quorums: The voters and their quorums.
+        members: All members, sorted by node ID. Defaults to the voters, all as full voters.
+        feature: The feature level that every member must support.
+        next_node: Higher than every node ID ever used, which prevents reuse. Defaults to the
+            highest member ID plus one.
 
     Attributes:
-        voters: All who vote, witnesses too, in order of node id.
-        full_voters: Those who vote and keep the state: the only ones that may lead.
-        everyone: All members, learners too, in order of node id.
-        nodes: Their ids, in that order.
+        voters: All voters, including witnesses, sorted by node ID.
+        full_voters: The voters that keep the state. Only they may lead.
+        everyone: All members, including learners, sorted by node ID.
+        nodes: The node IDs of ``everyone``, in the same order.
 
     Raises:
-        ConfigurationInvalid: Two members share a node id; the members that vote are not those of
-            the quorums; the full voters hold no phase-2 quorum; or a number is out of range.
+        ConfigurationInvalid: Two members share a node ID, the voting members differ from the voters
+            in ``quorums``, the full voters do not form a phase-2 quorum, or a number is out of
+            range.
     """
 
     version: int
@@ -111,7 +115,7 @@ class Configuration:
     members: tuple[Member, ...] = ()
     feature: int = FEATURE
     next_node: NodeId = 0
-    # What follows from those, once for all: every message asks for some of it.
+    # Derived fields, precomputed because handling any message needs some of them.
     voters: tuple[Voter, ...] = field(init=False, repr=False, compare=False)
     full_voters: frozenset[Voter] = field(init=False, repr=False, compare=False)
     everyone: tuple[Voter, ...] = field(init=False, repr=False, compare=False)
@@ -148,20 +152,20 @@ class Configuration:
             raise ConfigurationInvalid("version and feature are numbered from 1")
 
     def member(self, node: NodeId) -> Member | None:
-        """Return the member with this id, if there is one."""
+        """Return the member with this ID, or None."""
         return next((member for member in self.members if member.node == node), None)
 
     def at_addresses(self, urls: Mapping[Voter, str]) -> Configuration:
-        """Return the same with its members where ``urls`` says; others listen nowhere known."""
+        """Return a copy with the URLs in ``urls``. Members not listed get an empty URL."""
         members = tuple(each._replace(url=urls.get(each.voter, "")) for each in self.members)
         return replace(self, members=members)
 
 
 class Change(NamedTuple):
-    """What a slot says when it changes the configuration.
+    """A log entry that changes the membership configuration.
 
-    ``configuration`` bears the version that it would get: one above that of the configuration it
-    was made from. It is void unless that one is still the latest when it is decided.
+    The version of ``configuration`` is one above that of the configuration it was derived from. The
+    change is ignored unless that configuration is still the latest when the change is decided.
     """
 
     configuration: Configuration
@@ -171,24 +175,24 @@ class Change(NamedTuple):
 
 
 class Governing(NamedTuple):
-    """A configuration, and from which slot on it governs."""
+    """A configuration and the first slot that it governs."""
 
     first: Slot
     configuration: Configuration
 
 
 class Configurations:
-    """Which configuration governs which slot, as far as this node knows.
+    """The timeline of the configurations that this node knows.
 
     Args:
-        founding: Governs from slot 1 on.
-        alpha: How far above ``decided_through`` a slot may be proposed. Fixed at founding.
+        founding: The bootstrap configuration, which takes effect at slot 1.
+        alpha: How far above ``decided_through`` a slot may be proposed. Fixed at bootstrap.
 
     Attributes:
-        alpha: As given.
-        latest: The latest decided configuration; it may not govern yet.
-        latest_first: The slot from which on it governs. Above that it is the only one: most
-            questions are about such slots, and are answered by one comparison.
+        alpha: The constructor argument.
+        latest: The latest decided configuration. It may not be in effect yet.
+        latest_first: The first slot that ``latest`` governs. Most lookups are for this slot or a
+            later one, and take one comparison.
     """
 
     def __init__(self, founding: Configuration, alpha: int) -> None:
@@ -196,7 +200,7 @@ class Configurations:
             raise ConfigurationInvalid(f"alpha must be at least 1, not {alpha}")
         self.alpha = alpha
         self._founding = founding
-        self._timeline = [Governing(1, founding)]  # in order of first slot and of version
+        self._timeline = [Governing(1, founding)]  # sorted by first slot, and so by version
         self._firsts = [1]
         self._note_latest()
 
@@ -205,38 +209,39 @@ class Configurations:
         self._only = (self.latest,)
 
     def at(self, slot: Slot) -> Configuration:
-        """Return the configuration that governs ``slot``, the oldest known one at the least."""
+        """Return the configuration of ``slot``, or the oldest known one for an earlier slot."""
         if slot >= self.latest_first:
             return self.latest
         return self._timeline[max(0, bisect_right(self._firsts, slot) - 1)].configuration
 
     def live(self, decided_through: Slot) -> tuple[Configuration, ...]:
-        """Return every configuration that governs a slot in (decided_through, + alpha]."""
+        """Return the configurations that govern the alpha slots above ``decided_through``."""
         if decided_through + 1 >= self.latest_first:
             return self._only
         return tuple(each.configuration for each in self.governing(decided_through))
 
     def after(self, version: int) -> tuple[Governing, ...]:
-        """Return every known configuration above ``version``, with its first slot: oldest first.
+        """Return the known configurations newer than ``version``, oldest first.
 
-        A window has room for several changes, and one event may decide more than one of them.
+        One window can contain several changes, and one event can decide more than one of them.
         """
         return tuple(each for each in self._timeline if each.configuration.version > version)
 
     def governing(self, through: Slot) -> tuple[Governing, ...]:
-        """Return what governs the slots in (through, + alpha], with its first slots: oldest first.
+        """Return the configurations of the alpha slots above ``through``, oldest first.
 
-        A snapshot at ``through`` must hold it; see ``recorded``.
+        A snapshot at ``through`` must contain them. See ``recorded``.
         """
         start = max(0, bisect_right(self._firsts, through + 1) - 1)
         stop = bisect_right(self._firsts, through + self.alpha)
         return tuple(self._timeline[start:stop])
 
     def recorded(self, through: Slot) -> tuple[Governing, ...]:
-        """Return ``governing(through)`` as a snapshot holds it: the same bytes on every node.
+        """Return ``governing(through)`` in its snapshot form, which is identical on every node.
 
-        Where the founding nodes listen stands in each node's own file, and files may differ: a
-        name here, a translated address there. What a change says was decided, addresses too.
+        The URLs of the bootstrap configuration are removed. They come from each node's own cluster
+        file and may differ, for example because of address translation. The URLs in later
+        configurations were decided through the log, so they are kept.
         """
         return tuple(
             Governing(first, configuration.at_addresses({}))
@@ -246,22 +251,23 @@ class Configurations:
         )
 
     def voter_nodes(self, decided_through: Slot) -> tuple[NodeId, ...]:
-        """Return the node ids of every voter of a live configuration, in order."""
+        """Return the sorted node IDs of the voters of all live configurations."""
         live = self.live(decided_through)
         return tuple(sorted({voter.node for each in live for voter in each.voters}))
 
     def member_nodes(self, decided_through: Slot) -> tuple[NodeId, ...]:
-        """Return the node ids of every member of a live configuration, learners too, in order."""
+        """Return the sorted node IDs of all members of live configurations, including learners."""
         live = self.live(decided_through)
         if len(live) == 1:
             return live[0].nodes
         return tuple(sorted({node for each in live for node in each.nodes}))
 
     def decide(self, slot: Slot, change: Change) -> bool:
-        """Note a decided change. Slots must come in order, each once.
+        """Apply a decided change. Slots must be passed in order, each once.
 
         Returns:
-            Whether it stands; a change that was not made from the latest configuration is void.
+            Whether the change takes effect. It does only if it was derived from the latest
+                configuration.
         """
         if change.configuration.version != self.latest.version + 1:
             return False
@@ -273,13 +279,13 @@ class Configurations:
         return True
 
     def install(self, governing: Sequence[Governing]) -> None:
-        """Take over what a snapshot says; it knows at least as much as this node does."""
+        """Replace the timeline with that of a snapshot, which must be at least as recent."""
         ensure(governing, "a snapshot without a configuration")
         ensure(
             all(a.first < b.first for a, b in pairwise(governing)),
             "a snapshot's configurations are out of order",
         )
-        # Where the founding nodes listen no snapshot says: this node's file does.
+        # Snapshots omit the bootstrap URLs, so take them from this node's cluster file.
         urls = {member.voter: member.url for member in self._founding.members}
         self._timeline = [
             Governing(first, configuration.at_addresses(urls))

@@ -1,10 +1,12 @@
-"""What a replica wants done. ``Replica.handle`` returns exactly these, in order.
+"""Effects: the I/O that ``Replica.handle`` asks the runtime to perform, in order.
 
-"Durable before visible" is structural: what may leave only after a write sits in that write's
-``then``. Promise and Accepted (and Prepare: a ballot reused after a crash is a safety bug) are
-constructed nowhere else. The shell runs effects in order, may group the writes of several Persist
-effects into one, and runs a ``then`` only when its records *and all earlier ones* are durable. A
-Send to the replica's own node is given back to it as ``Received``.
+The types enforce "durable before visible": a message that depends on a write is placed in the
+``then`` of that ``Persist``. Promise, Accepted and Prepare are constructed nowhere else. Prepare is
+included because reusing a ballot after a crash would violate safety.
+
+The runtime executes effects in order, and may combine several ``Persist`` effects into one write
+and fsync (group commit). It sends a ``then`` only when its records *and all earlier records* are
+durable. A ``Send`` to the replica's own node is delivered back as ``Received``.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from paxos.core.snapshot import Snapshot
 
 @dataclass(slots=True)
 class Send:
-    """Send a message to a node. May be lost, and is then repaired by the protocol."""
+    """Send a message to a node. The message may be lost; the protocol recovers from that."""
 
     to: NodeId
     message: PeerMessage
@@ -30,9 +32,9 @@ class Send:
 
 @dataclass(slots=True)
 class Persist:
-    """Make ``records`` durable behind all earlier ones, then do ``then``.
+    """Make ``records`` durable after all earlier records, then send the messages in ``then``.
 
-    With no records it is a barrier: ``then`` waits for earlier writes.
+    Without records, this is a write barrier: ``then`` waits for the earlier writes.
     """
 
     records: tuple[Record, ...]
@@ -46,7 +48,7 @@ class Persist:
 
 @dataclass(slots=True)
 class Reply:
-    """Answer a client. Dropped if its connection is gone: it will ask again."""
+    """Send a response to a client. If the connection is closed, drop it; the client retries."""
 
     client: ClientId
     message: ClientAnswer
@@ -57,10 +59,10 @@ class Reply:
 
 @dataclass(slots=True)
 class SaveSnapshot:
-    """Write a snapshot durably, beside the log, a little at a time; then say ``SnapshotSaved``.
+    """Write a snapshot incrementally, separately from the log, then report ``SnapshotSaved``.
 
-    Its parts are those of this moment however late they are read: the state machines see to that.
-    At most one is under way. What may be compacted by it is compacted only after SnapshotSaved.
+    The state machines guarantee that the parts reflect the moment of capture, however late they are
+    read. At most one save is in progress. The log is compacted only after ``SnapshotSaved``.
     """
 
     snapshot: Snapshot
@@ -71,9 +73,9 @@ class SaveSnapshot:
 
 @dataclass(slots=True)
 class Compact:
-    """Free what the log holds at or below ``through``: a durable snapshot covers it.
+    """Delete the log entries up to ``through``, which a durable snapshot covers.
 
-    Only ever the consequence of ``SnapshotSaved`` or ``SnapshotFetched``.
+    This effect only ever follows ``SnapshotSaved`` or ``SnapshotFetched``.
     """
 
     through: Slot
@@ -84,7 +86,7 @@ class Compact:
 
 @dataclass(slots=True)
 class ServeSnapshot:
-    """Read a chunk of a durable snapshot at ``offset`` and send it to ``to``, within its rate."""
+    """Send the chunk at ``offset`` of a durable snapshot to ``to``, subject to the rate limit."""
 
     to: NodeId
     name: SnapshotName
@@ -96,10 +98,10 @@ class ServeSnapshot:
 
 @dataclass(slots=True)
 class StoreChunk:
-    """Keep a fetched piece of a snapshot, behind those before it.
+    """Append a fetched chunk to the snapshot download. An ``offset`` of 0 restarts the download.
 
-    An ``offset`` of 0 begins anew. Once it is all there the shell checks it from end to end, makes
-    it durable, and says ``SnapshotFetched`` or ``SnapshotSpoilt``.
+    After the last chunk, the runtime verifies the whole snapshot, makes it durable, and reports
+    ``SnapshotFetched`` or ``SnapshotSpoilt``.
     """
 
     name: SnapshotName

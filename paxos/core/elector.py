@@ -1,23 +1,26 @@
-"""The elector: who is reached, who leads, and when this node should campaign or give way.
+"""Leader election and failover: heartbeats, failure detection, pre-votes and stepping down.
 
-It owns this node's numbered heartbeats and what their answers say. It decides nothing about safety:
-a wrong verdict costs time, never data. It guards invariant 13 (one leader within a bound once some
-node reaches quorums) and the leader's stability (a node that comes back from a partition does not
-depose a leader that works).
+The elector affects only liveness. A wrong verdict causes delay, never data loss. It ensures that a
+leader is elected in bounded time once some node can reach quorums (invariant 13), and that a node
+returning from a partition does not depose a working leader.
 
-Words: *reached* = answered my own heartbeat within an election timeout; *connected* = reached,
-sound, and its promise not above the ballot in question. An answer that names no connected leader is
-a pre-vote.
+Terms:
 
-Only a full voter of a live configuration campaigns (or a proposer that is no acceptor at all):
-never a learner, a witness, or a node that was removed. Nodes have priorities; a lower one defers
-and hands over to a higher one, within bounds.
+- A peer is *reached* if it responded to a heartbeat that this node sent within the last election
+  timeout.
+- A peer is *sound* if it can vote, which means that its disk is not full.
+- A peer is *connected* for a ballot if it is reached, sound, and has promised no higher ballot.
+- A heartbeat response that names no connected leader is a *pre-vote*.
 
-While nodes run different releases of Python, on which a command may end differently, only one of
-those that most run may lead: what a client is told is then what most replicas hold.
+Only a full voter of a live configuration, or a proposer that is not an acceptor, campaigns.
+Learners, witnesses and removed nodes never do. A node defers to one of higher priority for a
+limited time, and transfers leadership to it.
 
-After OmniPaxos (Ng et al., EuroSys 2023), section 5: elect a quorum-connected node, whatever the
-others see.
+A command's result can depend on the Python version. While versions are mixed, only a node with the
+most common version may lead, so that clients get the results that most replicas have.
+
+Based on OmniPaxos (Ng et al., EuroSys 2023), section 5: elect a quorum-connected node, regardless
+of the connectivity between the others.
 """
 
 from __future__ import annotations
@@ -48,14 +51,14 @@ if TYPE_CHECKING:
     from random import Random
 
 STUCK_TIMEOUTS = 3
-"""A leader with work that makes no progress for this many election timeouts gives way."""
+"""A leader steps down if its pending work makes no progress for this many election timeouts."""
 
 PREFERENCE_TIMEOUTS = 4
-"""A leader hands over to a voter of higher priority that was connected for so many timeouts."""
+"""A leader transfers to a higher-priority voter after it is connected for this many timeouts."""
 
 
 class Verdict(Enum):
-    """What the elector advises."""
+    """The action that the elector recommends."""
 
     WAIT = "wait"
     ONLY_READ = "only read"
@@ -65,13 +68,14 @@ class Verdict(Enum):
 
 @dataclass(slots=True)
 class Heard:
-    """The latest answer of one voter to this node's heartbeats.
+    """One voter's latest response to this node's heartbeats.
 
     Attributes:
-        sent_at: When the heartbeat left.
-        answer: The answer.
-        turn: Of the last heartbeat to everybody that the voter answered, over the connection it
-            has: its number, negative, and how many had answered it before. The less, the prompter.
+        sent_at: When the heartbeat was sent.
+        answer: The response.
+        turn: A sort key that puts responsive voters first. It holds the negated number of the last
+            broadcast heartbeat that the voter answered on its current connection, and the number of
+            earlier responses to that heartbeat.
     """
 
     sent_at: float
@@ -80,20 +84,20 @@ class Heard:
 
 
 _NO_TURN = (0, 0)
-"""Of a voter that has answered no heartbeat to everybody, or is cut off: after all others."""
+"""The ``turn`` of a voter that is disconnected or has answered no broadcast. It sorts last."""
 
 
 class Elector:
-    """One node's view of who could lead.
+    """One node's view of which nodes are reachable and which should lead.
 
     Args:
         me: This node.
-        configurations: Who the voters are.
-        timing: Durations.
-        rng: Spreads timeouts, so that nodes do not campaign in step.
-        may_campaign: Whether this node can lead at all.
-        accepts: Whether it is an acceptor; if so it leads only as a full voter.
+        configurations: The voters of each slot.
+        timing: Timeouts and intervals.
+        rng: Adds jitter to timeouts, so that nodes do not campaign simultaneously.
+        may_campaign: Whether this node has the proposer role.
         now: The node's clocks.
+        accepts: Whether this node is an acceptor. An acceptor may lead only as a full voter.
     """
 
     def __init__(
@@ -112,53 +116,56 @@ class Elector:
         self._rng = rng
         self._may_campaign = may_campaign
         self._accepts = accepts
-        # Of the last heartbeat sent. Begins at random: an answer to a heartbeat of this node's
-        # earlier life must not pass for one to a heartbeat of this life.
+        # The number of the last heartbeat. It starts at a random value, so that a response to a
+        # heartbeat from before a restart is not mistaken for a current one.
         self._number = self._number_before = rng.getrandbits(48)
-        self._sent: dict[int, Instant] = {}  # the clocks when each recent heartbeat left
+        self._sent: dict[int, Instant] = {}  # the send time of each recent heartbeat
         self._next_heartbeat_at = now.monotonic
         self._heard: dict[Voter, Heard] = {}
-        self._heard_at: dict[Voter, float] = {}  # when each answered last, however long ago
-        self._answers: dict[int, int] = {}  # how many, to each recent heartbeat to everybody
+        self._heard_at: dict[Voter, float] = {}  # each voter's last response time; never expires
+        self._answers: dict[int, int] = {}  # the response count of each recent broadcast
         self._highest_promised = BALLOT_ZERO
-        self._leader = BALLOT_ZERO  # of the connected leader heard last
+        self._leader = BALLOT_ZERO  # the ballot of the last connected leader heard
         self._leader_at = -math.inf
-        # When this node may campaign next; a leader pushes it ahead.
-        has_others = configurations.latest.voters != (me,)  # who could campaign at the same time
+        # The earliest time for the next campaign. A leader's heartbeats postpone it.
+        has_others = configurations.latest.voters != (me,)  # a sole voter needs no jitter
         self._election_at = now.monotonic + self._random_timeout(0.0) * has_others
-        self._waiting = False  # it was due, and something was missing: look again at each answer
-        self._preempted = BALLOT_ZERO  # the ballot this node led with when it was refused
-        self._named = BALLOT_ZERO  # the connected leader that refusal named
-        self._reclaimed_at = -math.inf  # when it last ran phase 1 without pre-votes because of that
-        self._decided_at = now.monotonic  # when a leader last decided, or had nothing to decide
+        self._waiting = False  # a campaign is due but blocked; recheck at each response
+        self._preempted = BALLOT_ZERO  # the ballot that this node led with when preempted
+        self._named = BALLOT_ZERO  # the connected leader named in that rejection
+        self._reclaimed_at = -math.inf  # when it last campaigned after being preempted
+        self._decided_at = now.monotonic  # when this leader last decided a slot or was idle
         self._confirmed_at = now.monotonic  # the same for read barriers
-        self._catching_up: tuple[Slot, float] | None = None  # last progress of it, and when
-        # What this node knew decided, once per heartbeat interval: how far others are behind.
+        self._catching_up: tuple[Slot, float] | None = None  # the last catch-up slot and its time
+        # Samples of decided_through, one per heartbeat interval, for measuring replication lag.
         self._decided: list[tuple[float, Slot]] = []
-        self._pythons: dict[Voter, str] = {}  # of connected peers: which, if not this node's
-        self._deferring_at = math.inf  # since when it defers to a higher priority
-        self._preferred: tuple[Voter, float] | None = None  # who should lead, connected since
+        self._pythons: dict[Voter, str] = {}  # peers' Python versions; empty if the same
+        self._deferring_at = math.inf  # when it began to defer to a higher priority
+        self._preferred: tuple[Voter, float] | None = None  # preferred leader, connected since
 
-    # --- what this node says of itself and others ---
+    # --- the current view ---
 
     def leader(self, now: Instant) -> Ballot:
-        """The ballot of the connected leader that this node hears, or BALLOT_ZERO."""
+        """Return the ballot of the connected leader that this node hears, or BALLOT_ZERO."""
         if now.monotonic - self._leader_at < self._timing.election_timeout_s:
             return self._leader
         return BALLOT_ZERO
 
     def reached(self, now: Instant) -> dict[Voter, HeartbeatAnswer]:
-        """The voters (never this node) that answered a heartbeat sent within a timeout."""
+        """Return the peers that responded to a heartbeat sent within the election timeout."""
         since = now.monotonic - self._timing.election_timeout_s
         return {v: heard.answer for v, heard in self._heard.items() if heard.sent_at > since}
 
     def silent_s(self, voter: Voter, now: Instant) -> float | None:
-        """For how long a voter has answered nothing; None if it never did."""
+        """Return the seconds since a voter's last response, or None if it never responded."""
         heard_at = self._heard_at.get(voter)
         return None if heard_at is None else now.monotonic - heard_at
 
     def connected(self, ballot: Ballot, promised: Ballot, now: Instant) -> set[Voter]:
-        """Who could accept at ``ballot``: reached, sound, and promised nothing above it."""
+        """Return the voters that could accept at ``ballot``.
+
+        ``promised`` is this node's promise.
+        """
         reached = self.reached(now).items()
         voters = {v for v, answer in reached if answer.sound and answer.promised <= ballot}
         if promised <= ballot:
@@ -167,16 +174,16 @@ class Elector:
 
     @property
     def highest_promised(self) -> Ballot:
-        """The highest promise this node has heard of: a campaign must go above it."""
+        """The highest promise that this node has seen. A new campaign must exceed it."""
         return self._highest_promised
 
     def saw_promise(self, ballot: Ballot) -> None:
-        """Note a promise, this node's own or another's."""
+        """Record a promise made by any node."""
         self._highest_promised = max(self._highest_promised, ballot)
 
     @property
     def waiting(self) -> bool:
-        """Whether a campaign is due and lacks something: judge again whenever anything is heard."""
+        """Whether a campaign is due but blocked. The caller rechecks after every message."""
         return self._waiting
 
     # --- heartbeats ---
@@ -196,14 +203,14 @@ class Elector:
         """Send the next numbered heartbeat to every other member of a live configuration.
 
         Args:
-            ballot: The one that this node leads with, or BALLOT_ZERO.
-            connected: Whether it can lead.
-            decided_through: This node's.
+            ballot: The ballot that this node leads with, or BALLOT_ZERO.
+            connected: Whether this node is able to lead.
+            decided_through: The end of this node's decided prefix.
             now: The node's clocks.
-            snapshot: This node's latest durable one.
-            results: What all of its results through some slot came to.
-            invited: Nodes that are to become members.
-            log_end: How far this node's log reaches, if that is to be said.
+            snapshot: The digest of this node's latest durable snapshot.
+            results: The digest of this node's results up to some slot.
+            invited: Prospective members, which also get the heartbeat.
+            log_end: This node's log position, if it is to be reported.
         """
         self._number += 1
         self._sent[self._number] = now
@@ -232,22 +239,21 @@ class Elector:
         snapshot: StateDigest,
         results: Callable[[Voter], StateDigest],
     ) -> list[Send] | None:
-        """Send a leader's next numbered heartbeat only to as many voters as can confirm a read.
+        """Send a leader's next heartbeat to just enough voters to confirm a read.
 
-        With this node they are a phase-2 quorum: those that answered a later heartbeat to all than
-        others, or the same one sooner. This is a question between two of those and puts none off:
-        should one of those asked be silent, the next heartbeat asks everybody, and others will be
-        first.
+        The recipients form a phase-2 quorum with this node. Voters that answered the latest
+        broadcast heartbeat fastest are preferred. The regular broadcast is not postponed, so if a
+        recipient is silent, the next broadcast completes the round and reorders the voters.
 
         Args:
-            ballot: The one that this node leads with.
-            decided_through: This node's.
+            ballot: The ballot that this node leads with.
+            decided_through: The end of this node's decided prefix.
             now: The node's clocks.
-            snapshot: This node's latest durable one.
-            results: What a voter is told all of this node's results through some slot came to.
+            snapshot: The digest of this node's latest durable snapshot.
+            results: Returns the results digest to send to a voter.
 
         Returns:
-            None, and nothing is sent, if too few voters are reached.
+            The messages, or None if too few voters are reached.
         """
         asked: list[Voter] = []
         live = self._configurations.live(decided_through)
@@ -277,7 +283,7 @@ class Elector:
         return self._number
 
     def has_sent(self, number: int) -> bool:
-        """Whether this node sent heartbeat ``number``, in this life."""
+        """Whether this node has sent heartbeat ``number`` since it started."""
         return self._number_before < number <= self._number
 
     def heartbeat_due(self, now: Instant) -> bool:
@@ -285,7 +291,7 @@ class Elector:
         return now.monotonic >= self._next_heartbeat_at
 
     def handle_heartbeat(self, sender: Voter, heartbeat: Heartbeat, now: Instant) -> None:
-        """Note what a node claims about itself."""
+        """Update the presumed leader from the sender's leadership claim."""
         if heartbeat.ballot == BALLOT_ZERO or heartbeat.ballot.node != sender.node:
             if self._leader.node == sender.node:
                 self._lose_leader(now)
@@ -296,11 +302,11 @@ class Elector:
             self._follow(heartbeat.ballot, now)
 
     def handle_answer(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> bool:
-        """Note an answer to one of this node's own recent heartbeats.
+        """Record a response to one of this node's recent heartbeats.
 
         Returns:
-            Whether it says what its sender's clock shows now: it is newer than all before, and did
-            not wait for long, as answers do while this process is paused or its machine sleeps.
+            Whether its clock reading is current: the response is the sender's newest, and was not
+                delayed for long, for example by a process pause or a suspend.
         """
         self.saw_promise(answer.promised)
         sent = self._sent.get(answer.number)
@@ -318,15 +324,15 @@ class Elector:
         return is_newer and now.elapsed - sent.elapsed <= self._timing.election_timeout_s * 1e6
 
     def handle_connected(self, now: Instant) -> None:
-        """A connection is new: hear at once how its peer is."""
+        """Schedule an immediate heartbeat, to learn the state of a newly connected peer."""
         self._next_heartbeat_at = now.monotonic
 
     def runs(self, peer: Voter, python: str) -> None:
-        """A connected peer runs another release of Python, or the same if ``python`` is empty."""
+        """Record a peer's Python version. An empty string means the same as this node's."""
         self._pythons[peer] = python
 
     def handle_disconnected(self, peer: Voter, now: Instant) -> None:
-        """A connection broke. If it was the leader's, ask the others whether they hear it."""
+        """Handle a closed connection. If it was the leader's, poll the other nodes at once."""
         self._pythons.pop(peer, None)
         known = self._heard.get(peer)
         if known is not None:
@@ -335,10 +341,10 @@ class Elector:
             self._lose_leader(now)
             self._next_heartbeat_at = now.monotonic
 
-    # --- turning points ---
+    # --- state transitions ---
 
     def led(self, now: Instant) -> None:
-        """This node now leads."""
+        """Record that this node has become the leader."""
         self._decided_at = self._confirmed_at = now.monotonic
         self._preempted = BALLOT_ZERO
         self._leader = BALLOT_ZERO
@@ -347,19 +353,19 @@ class Elector:
         self._preferred = None
 
     def progressed(self, now: Instant) -> None:
-        """This node, leading, decided a slot."""
+        """Record that this leader decided a slot."""
         self._decided_at = now.monotonic
 
     def confirmed(self, now: Instant) -> None:
-        """This node, leading, completed a read barrier."""
+        """Record that this leader completed a read barrier."""
         self._confirmed_at = now.monotonic
 
     def preempted(self, ballot: Ballot, leader: Ballot, now: Instant) -> None:
-        """This node led with ``ballot`` and was refused for a higher one.
+        """Record that this node, leading with ``ballot``, was preempted by a higher ballot.
 
-        ``leader`` is the connected leader that the refusal named, if any. This node waits
-        a random part of a timeout for a connected leader above it, and if it hears of none takes
-        the lead back: the higher ballot may belong to a node that can never lead.
+        ``leader`` is the connected leader named in the rejection, if any. This node waits a random
+        fraction of a timeout for a connected leader with a higher ballot. If none appears, it
+        campaigns again, because the higher ballot may belong to a node that can never lead.
         """
         self._preempted = ballot
         self._named = leader
@@ -367,12 +373,12 @@ class Elector:
         self._waiting = False
 
     def gave_way(self, now: Instant) -> None:
-        """This node stopped leading by itself, or handed over: let others try first."""
+        """Delay the next campaign after stepping down or transferring, so others go first."""
         self._election_at = now.monotonic + self._random_timeout(1.0 + 2.0 * self._rng.random())
         self._waiting = False
 
     def campaigned(self, now: Instant) -> None:
-        """This node issued a ballot; the next one comes after a random timeout."""
+        """Record a new campaign, and schedule the next one after a random timeout."""
         if self._preempted != BALLOT_ZERO:
             self._reclaimed_at = now.monotonic
             self._preempted = BALLOT_ZERO
@@ -381,10 +387,11 @@ class Elector:
         self._deferring_at = math.inf
 
     def fetched(self, winning: bool, now: Instant) -> None:
-        """A piece of what this node lacks has come: catching up makes progress.
+        """Record catch-up progress.
 
         Args:
-            winning: Whether this node has won a ballot that only waits for that. Then it is kept.
+            winning: Whether this node has won a ballot and waits only for catch-up. If so, the
+                campaign timeout is extended.
             now: The node's clocks.
         """
         if self._catching_up is not None:
@@ -393,7 +400,7 @@ class Elector:
             self._election_at = now.monotonic + self._random_timeout(1.0)
             self._waiting = False
 
-    # --- who else could lead ---
+    # --- eligibility and successors ---
 
     def is_eligible(self, decided_through: Slot) -> bool:
         """Whether this node may campaign at all."""
@@ -401,14 +408,14 @@ class Elector:
         return self._may_campaign and full
 
     def may_lead(self, voter: Voter, decided_through: Slot) -> bool:
-        """Whether a node is a full voter of a live configuration, and not the odd one out."""
+        """Whether a node is a live configuration's full voter and not on a minority Python."""
         if self._is_outnumbered(voter):
             return False
         live = self._configurations.live(decided_through)
         return any(voter in configuration.full_voters for configuration in live)
 
     def _is_outnumbered(self, voter: Voter) -> bool:
-        """Whether more of the full voters that are there run one other release of Python."""
+        """Whether another Python version is more common among the connected full voters."""
         if not any(self._pythons.values()):
             return False
         voters = self._configurations.latest.full_voters
@@ -417,15 +424,15 @@ class Elector:
         return counts[self._pythons.get(voter, "")] < max(counts.values(), default=0)
 
     def priority(self, voter: Voter) -> int:
-        """The priority of a node in the latest configuration."""
+        """Return a node's priority in the latest configuration."""
         member = self._configurations.latest.member(voter.node)
         return 0 if member is None else member.priority
 
     def behind(self, voter: Voter) -> Slot:
-        """How many slots a node lacked of what this one knew a moment before it asked.
+        """Return a peer's replication lag in slots.
 
-        The moment is one to three heartbeat intervals, and not now: a node that only follows hears
-        of a decision with the next heartbeat.
+        The reference is this node's decided prefix one to three heartbeat intervals before the
+        heartbeat was sent, because a follower may learn of a decision only with the next heartbeat.
         """
         heard = self._heard[voter]
         before = heard.sent_at - self._timing.heartbeat_interval_s
@@ -434,9 +441,9 @@ class Elector:
         return max(0, reference - heard.answer.decided_through)
 
     def successors(self, ballot: Ballot, decided_through: Slot, now: Instant) -> list[Voter]:
-        """Who could take over from this node, which leads with ``ballot``: the best one first.
+        """Return the nodes that could take over from this leader of ``ballot``, best first.
 
-        Those are the full voters of the latest configuration that are connected and not behind.
+        They are the full voters of the latest configuration that are connected and caught up.
         """
         alpha = self._configurations.alpha
         full = self._configurations.latest.full_voters
@@ -449,10 +456,11 @@ class Elector:
         return [voter for _, _, voter in sorted(able)]
 
     def preferred(self, ballot: Ballot, decided_through: Slot, now: Instant) -> Voter | None:
-        """Who should lead instead of this node, for its higher priority; asked when leading.
+        """Return the higher-priority voter to which this leader should transfer, if any.
 
-        It must have been able to for several timeouts, so that a node that comes and goes does not
-        move the lead with it; the same time passes before it is named again.
+        The voter must have been eligible for ``PREFERENCE_TIMEOUTS`` election timeouts, so that a
+        flapping node does not cause repeated transfers. The same delay applies before it is
+        returned again.
         """
         best = next(iter(self.successors(ballot, decided_through, now)), None)
         if best is None or self.priority(best) <= self.priority(self._me):
@@ -469,7 +477,7 @@ class Elector:
     # --- verdicts ---
 
     def next_deadline(self) -> float:
-        """When ``heartbeat_due`` or a verdict may change by itself, in monotonic seconds."""
+        """Return when the next heartbeat or election timer is due, in monotonic seconds."""
         if self._waiting or not self._may_campaign:
             return self._next_heartbeat_at
         return min(self._next_heartbeat_at, self._election_at)
@@ -485,11 +493,12 @@ class Elector:
         *,
         full: bool = False,
     ) -> Verdict:
-        """Whether a leader should go on. Asked with every heartbeat.
+        """Decide whether a leader should continue. This is called at every heartbeat.
 
-        Slots and reads are judged apart: barriers that complete say nothing of a disk that hangs.
-        Nor do they need room on one: where only full disks, ``full`` says whether this node's is,
-        keep it from deciding, it goes on for reads, until somebody else leads.
+        Progress is tracked separately for slots and reads, because read barriers complete even when
+        a disk hangs. Barriers also need no disk space. If only full disks prevent decisions, the
+        leader keeps confirming reads until another node leads. ``full`` is whether this node's disk
+        is full.
         """
         self._election_at = now.monotonic + self._random_timeout(1.0)
         if not has_work:
@@ -510,7 +519,7 @@ class Elector:
         return Verdict.WAIT if decides else Verdict.ONLY_READ
 
     def judge_following(self, decided_through: Slot, now: Instant) -> Verdict:
-        """Whether a node that does not lead should campaign. Asked when due and at each answer."""
+        """Decide whether a non-leader should campaign. Called at deadlines and on responses."""
         if not self._may_campaign or now.monotonic < self._election_at:
             return Verdict.WAIT
         if self.leader(now) != BALLOT_ZERO:
@@ -527,7 +536,7 @@ class Elector:
         return Verdict.WAIT if self._defers(decided_through, now) else Verdict.CAMPAIGN
 
     def _may_try(self, decided_through: Slot, now: Instant) -> bool:
-        """Whether quorums are reached and, unless this node takes back a lead, pre-vote for it."""
+        """Whether quorums have pre-voted or, when reclaiming leadership, are just reachable."""
         reached = {v: answer for v, answer in self.reached(now).items() if answer.sound}
         timeout = self._timing.election_timeout_s
         if self._preempted != BALLOT_ZERO and now.monotonic - self._reclaimed_at > timeout:
@@ -538,7 +547,7 @@ class Elector:
         return self._has_quorums(willing | {self._me}, decided_through)
 
     def _behind(self, decided_through: Slot, now: Instant) -> bool:
-        """Whether a reached voter knows more, and catching up still makes progress."""
+        """Whether a reached voter is ahead of this node, and catch-up is still progressing."""
         if all(a.decided_through <= decided_through for a in self.reached(now).values()):
             self._catching_up = None
             return False
@@ -548,9 +557,9 @@ class Elector:
         return now.monotonic - self._catching_up[1] < self._timing.election_timeout_s
 
     def _defers(self, decided_through: Slot, now: Instant) -> bool:
-        """Whether a voter of higher priority, reached and not behind, should try first.
+        """Whether to let a reached, caught-up voter of higher priority campaign first.
 
-        For one election timeout: then that one is not going to.
+        This node defers for at most one election timeout.
         """
         mine = self.priority(self._me)
         better = any(
@@ -579,7 +588,7 @@ class Elector:
         self._deferring_at = math.inf
 
     def _lose_leader(self, now: Instant) -> None:
-        """The leader is gone or says it cannot lead: no need to wait out a whole timeout."""
+        """Start failover early, because the leader disconnected or reported that it cannot lead."""
         self._leader = BALLOT_ZERO
         self._leader_at = -math.inf
         spread = self._rng.random() * 2 * self._timing.heartbeat_interval_s
@@ -587,5 +596,5 @@ class Elector:
         self._waiting = False
 
     def _random_timeout(self, least: float) -> float:
-        """``least`` election timeouts, and up to one more at random."""
+        """Return a random duration between ``least`` and ``least + 1`` election timeouts."""
         return self._timing.election_timeout_s * (least + self._rng.random())

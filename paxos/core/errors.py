@@ -1,12 +1,13 @@
-"""What the core raises: at a caller's nonsense and its own broken invariants, never at a peer's."""
+"""Exceptions for invalid arguments and violated invariants. Invalid peer input raises none."""
 
 from __future__ import annotations
 
 
 class CopyableError(Exception):
-    """An error that process pools and task queues can hand to another process.
+    """An exception that can be pickled, for example by a process pool or a task queue.
 
-    Python would call the class with the error's text, which is not what most of ours are made of.
+    Default unpickling calls the class with the message, which does not match the constructors of
+    most of this library's exceptions.
     """
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -18,19 +19,19 @@ def _copy_of(kind: type[Exception], args: tuple[object, ...]) -> Exception:
 
 
 class PaxosError(CopyableError):
-    """Base of every error this library raises on purpose."""
+    """The base class of all exceptions that this library raises deliberately."""
 
 
 class ConfigurationInvalid(PaxosError):
-    """A configuration that cannot be safe or cannot be understood; the text says why."""
+    """A configuration is unsafe or malformed. The message gives the reason."""
 
 
 class InvariantBroken(PaxosError):
-    """The node found that it broke its own rules. It must stop: nothing it says can be trusted."""
+    """An internal invariant is violated. The node can no longer be trusted and must stop."""
 
 
 class StatesDiffer(InvariantBroken):
-    """This node's state is not that of others. Either may be right, so its data must be kept."""
+    """This node's state has diverged from its peers'. Either may be correct, so keep its data."""
 
 
 def ensure(condition: object, text: str) -> None:

@@ -1,4 +1,4 @@
-"""What can happen to a replica. ``Replica.handle`` takes exactly these."""
+"""Events: the inputs of ``Replica.handle``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from paxos.core.snapshot import Snapshot
 
 @dataclass(slots=True)
 class Received:
-    """A message from a replica (itself included), on a channel that a handshake identified."""
+    """A message from a replica, possibly this one. The handshake identified the sender."""
 
     sender: Voter
     message: PeerMessage
@@ -31,10 +31,11 @@ class Received:
 
 @dataclass(slots=True)
 class Submission:
-    """One client frame that asks for something to be decided, as it arrived.
+    """One client frame to be appended to the log, exactly as received.
 
-    ``session`` and ``first`` were read from its fixed header, for routing; the rest is opaque.
-    For a request to open a session, ``session`` is the client's nonce and ``first`` is 0.
+    ``session`` and ``first`` come from the frame's fixed header and are used for routing. The rest
+    is opaque. For a request to open a session, ``session`` is the client's nonce and ``first`` is
+    0.
     """
 
     client: ClientId
@@ -42,12 +43,12 @@ class Submission:
     first: RequestNumber
     payload: bytes
     needs_name: bool = False
-    """Whether it means nothing without the name of who sent it: it is about rights."""
+    """Whether the submission changes the ACL, and so needs the sender's name in the log."""
 
 
 @dataclass(slots=True)
 class Submitted:
-    """All submissions that arrived in one pass of the shell, together: they become one batch."""
+    """All submissions received in one event loop iteration, so that they can share a batch."""
 
     submissions: list[Submission]
 
@@ -57,7 +58,7 @@ class Submitted:
 
 @dataclass(slots=True)
 class ReadsRequested:
-    """All reads that arrived in one pass of the shell, together: one barrier round serves them."""
+    """All reads received in one event loop iteration, so that they can share a barrier round."""
 
     reads: list[tuple[ClientId, Read]]
 
@@ -67,7 +68,7 @@ class ReadsRequested:
 
 @dataclass(slots=True)
 class WatchRequested:
-    """A client asks to be told."""
+    """A client started a watch."""
 
     client: ClientId
     watch: Watch
@@ -78,7 +79,7 @@ class WatchRequested:
 
 @dataclass(slots=True)
 class WatchCancelled:
-    """A client no longer waits."""
+    """A client canceled a watch."""
 
     client: ClientId
     number: int
@@ -89,9 +90,10 @@ class WatchCancelled:
 
 @dataclass(slots=True)
 class ClientProved:
-    """A client's connection proved who is at its end, before anything else came on it.
+    """A client was authenticated. This precedes all other events of its connection.
 
-    ``mark`` says so in a batch, in front of each submission.
+    ``mark`` is the encoded name, which is placed before each of the client's submissions in a
+    batch.
     """
 
     client: ClientId
@@ -104,7 +106,7 @@ class ClientProved:
 
 @dataclass(slots=True)
 class ClientGone:
-    """A client's connection is closed: forget its reads and watches and where its replies go."""
+    """A client disconnected. Its reads, watches and result routes are dropped."""
 
     client: ClientId
 
@@ -114,10 +116,10 @@ class ClientGone:
 
 @dataclass(slots=True)
 class PeerConnected:
-    """A new connection to a replica is up. What was sent before may be lost: send again.
+    """A connection to a peer was established. Earlier messages may be lost, and are resent.
 
-    ``feature`` is the highest feature version that the peer understands. ``python`` names the
-    release of Python that it runs, if that is another than this node's.
+    ``feature`` is the highest feature level that the peer supports. ``python`` is the peer's Python
+    version if it differs from this node's, and otherwise empty.
     """
 
     peer: Voter
@@ -130,7 +132,7 @@ class PeerConnected:
 
 @dataclass(slots=True)
 class PeerDisconnected:
-    """The connection to a replica broke. It may be dead; it may only be the link."""
+    """The connection to a peer closed. Either the peer or the network may have failed."""
 
     peer: Voter
 
@@ -140,7 +142,7 @@ class PeerDisconnected:
 
 @dataclass(slots=True)
 class PeerWentBack:
-    """A replica was told how far its log once reached, and answered that it lacks some of that."""
+    """A peer reported a rollback: its log no longer reaches a position that it once reached."""
 
     peer: Voter
 
@@ -150,7 +152,7 @@ class PeerWentBack:
 
 @dataclass(slots=True)
 class DeadlinePassed:
-    """``Replica.next_deadline()`` has come. ``log_end`` is how far this node's log reaches."""
+    """``Replica.next_deadline()`` has passed. ``log_end`` is this node's log position."""
 
     log_end: LogEnd = NO_LOG_END
 
@@ -160,7 +162,7 @@ class DeadlinePassed:
 
 @dataclass(slots=True)
 class DiskFull:
-    """The log has no reserved room (``full``), or has it again. Until then: no votes, no writes."""
+    """The log ran out of reserved space, or regained it. While ``full``, the node cannot vote."""
 
     full: bool
 
@@ -170,7 +172,7 @@ class DiskFull:
 
 @dataclass(slots=True)
 class AdminRequested:
-    """An administrator asks for something."""
+    """An administrative request arrived."""
 
     client: ClientId
     request: AdminMessage
@@ -191,7 +193,7 @@ class SnapshotSaved:
 
 @dataclass(slots=True)
 class SnapshotNotSaved:
-    """There was no room for the snapshot. Nothing is lost; the log just goes on growing."""
+    """The disk had no space for the snapshot. No data is lost, but the log keeps growing."""
 
     through: Slot
 
@@ -201,7 +203,7 @@ class SnapshotNotSaved:
 
 @dataclass(slots=True)
 class SnapshotFetched:
-    """A snapshot that was fetched is whole, checked and durable."""
+    """A fetched snapshot is complete, verified and durable."""
 
     name: SnapshotName
     snapshot: Snapshot
@@ -212,7 +214,7 @@ class SnapshotFetched:
 
 @dataclass(slots=True)
 class SnapshotSpoilt:
-    """What was fetched is not what was offered (or there is no room): fetch anew, elsewhere."""
+    """A snapshot is corrupt, or did not fit on disk. A download must restart from scratch."""
 
     name: SnapshotName
 

@@ -1,10 +1,14 @@
-"""The executor: runs decided values on the state machines, in slot order, each exactly once.
+"""The executor, which applies decided values to the state machines in slot order.
 
-It owns ``applied_through``, replicated time and the calendar, the session table and what is counted
-over all that was applied, and is the only place that decodes a command. It guards invariants 5 (no
-gap), 6 (equal state at equal slots) and 9 (exactly once). It never knows who leads, when a snapshot
-is due or where one goes, and it never lets a state machine's exception out: what fails, fails the
-same way on every replica.
+It maintains ``applied_through``, replicated time, the session table and the running digest of
+results. It is the only place in the core that decodes commands.
+
+Invariants:
+
+- Slots are applied without gaps (invariant 5).
+- Replicas have equal states at equal slots (invariant 6). An exception from a command becomes that
+  command's result, identically on every replica. Only ``MemoryError`` propagates.
+- Each request is applied at most once, however often it is retried (invariant 9).
 """
 
 from __future__ import annotations
@@ -42,28 +46,29 @@ from paxos.core.value import Value
 Submissions = Iterable[Submit | OpenSession | Malformed | Proved]
 
 Unpack = Callable[[bytes], Submissions]
-"""Decodes a batch into submissions. Injected, because the core knows no encoding."""
+"""Decodes a batch into submissions. It is injected because the core does not import the codec."""
 
 
 Note = Callable[[str, Slot, Exception], None]
-"""Is told what a state machine raised beside CommandFailed: its name, the slot, the exception."""
+"""A callback for unexpected exceptions and permission errors: (machine name, slot, exception)."""
 
 Apply = Callable[[bytes, Stamp], object]
-"""A state machine's ``apply``: it should return bytes, but is somebody else's code."""
+"""A state machine's ``apply``. It should return bytes, but user code may return anything."""
 
-# A tuple's own constructor: these two are made for every command.
+# These are built for every command, so bypass the slower NamedTuple constructors.
 _new_stamp: Callable[[tuple[int, int, int]], Stamp] = partial(tuple.__new__, Stamp)
 _new_result: Callable[[tuple[int, int, int, bytes]], Result] = partial(tuple.__new__, Result)
 
-# Looked up once: a member of an enumeration costs as much to find as a small call.
+# Cached, because enum member lookups are slow.
 _DONE, _FAILED = Status.DONE, Status.FAILED
 
 
 @dataclass(slots=True)
 class Applied:
-    """What executing one value gave, for the clients: results by session, and sessions by nonce.
+    """The output of applying one value: results by session, and opened sessions by nonce.
 
-    Where the log says who sent a submission, its results are in ``of_names``: for that name alone.
+    If the log names a submission's sender, its results are in ``of_names`` instead, so that only
+    that client receives them.
     """
 
     results: dict[SessionId, list[Result]] = field(default_factory=dict)
@@ -71,7 +76,7 @@ class Applied:
     of_names: dict[tuple[SessionId, str], list[Result]] | None = None
 
     def of(self, session: SessionId, name: str) -> list[Result]:
-        """Return where results go for a session that a name used, or nobody."""
+        """Return the result list for a session and sender. ``name`` is empty if anonymous."""
         if not name:
             return self.results.setdefault(session, [])
         if self.of_names is None:
@@ -82,44 +87,45 @@ class Applied:
 NOTHING_APPLIED = Applied()
 
 RECURSION_ROOM = 899
-"""Frames that may be on the stack from ``Executor.apply`` on: its own few, and a command's.
+"""The stack frames available from ``Executor.apply`` down, for the executor and the command.
 
-A command's result depends on how many are left for it, which no release may change: whoever puts
-a call more or less between the two must add or take one here.
+A command's result can depend on the recursion depth available to it, so that depth must be the same
+in every release. If you add or remove a call between ``Executor.apply`` and the state machine,
+adjust this constant to match.
 """
 
 SLOT_OVERHEAD_BYTES = 64
-"""What a slot counts for in ``log_bytes`` beside its value. Replicated: never change it."""
+"""The per-slot overhead counted in ``log_bytes``. It affects replicated state: never change it."""
 
 RESULTS_WINDOW_SLOTS = 65_536
-"""For so many slots back, at least, it is known which results had been given by then."""
+"""The minimum number of recent slots for which the results digest is kept."""
 
 ANY_SIZE = sys.maxsize
-"""A bound that no state reaches."""
+"""A size limit that no state reaches."""
 
 _FOUNDED_WITH = (
     "every node runs the state machines that the cluster was founded with; to add one, found a new"
     " cluster from a backup, with `paxos restore --like`"
 )
 
-_RESULTS_BYTES = 8  # of a results digest that the window keeps per slot
-_data_of = itemgetter(3)  # of a Result
+_RESULTS_BYTES = 8  # the length of the digest prefix kept for each slot
+_data_of = itemgetter(3)  # Result.data
 _BYTES_ONLY = {bytes}
 
 
 class Executor:
-    """The state machines of one node, and where in the log they are.
+    """One node's state machines and their position in the log.
 
     Args:
-        machines: State machines by the name that commands carry. Must be equal on every node.
+        machines: State machines by the name that commands use. They must be the same on every node.
         unpack: Decodes a batch.
         sessions_max: See ``Limits``.
         session_requests_max: See ``Limits``.
 
     Attributes:
-        note: Assign to it to hear of a state machine's mistakes, and of who was not allowed what.
-            It changes nothing.
-        rights: Who may do what.
+        note: A replaceable callback for unexpected state machine exceptions and permission errors.
+            It does not affect results.
+        rights: The ACL.
     """
 
     def __init__(
@@ -144,15 +150,15 @@ class Executor:
         self.rights = self._authorizer.rights
         self.rights.feature = FEATURE_FIRST
         self._applied_through: Slot = 0
-        self._moment = Moment(0, 0)  # replicated time, which never goes back, and the calendar
-        self._has_calendar = False  # a stamp of two parts was applied
-        self._log_bytes = 0  # of everything applied
-        self._results_digest = b""  # of every result given
+        self._moment = Moment(0, 0)  # replicated time, which never decreases, and the calendar
+        self._has_calendar = False  # whether a two-part timestamp was applied
+        self._log_bytes = 0  # the total size of all applied values
+        self._results_digest = b""  # covers all results so far
         self._recent = RecentResults()
-        # The beginning of that, as it was after each slot above ``_window_after``.
+        # The prefix of that digest after each slot above ``_window_after``.
         self._window_after: Slot = 0
         self._window = bytearray()
-        self._digest = (-1, b"")  # the last digest and the slot it was taken at
+        self._digest = (-1, b"")  # the cached state digest, as (slot, digest)
 
     @property
     def applied_through(self) -> Slot:
@@ -161,17 +167,17 @@ class Executor:
 
     @property
     def time(self) -> int:
-        """Replicated time in microseconds: the highest stamp applied so far."""
+        """Replicated time in microseconds: the highest timestamp applied so far."""
         return self._moment.time
 
     @property
     def moment(self) -> Moment:
-        """Replicated time, and what the calendar showed then."""
+        """Replicated time and the corresponding calendar time."""
         return self._moment
 
     @property
     def due(self) -> int | None:
-        """The replicated time at which something happens next without a command, if known."""
+        """The replicated time of the next state machine timer, or None."""
         first: int | None = None
         for machine in self._timed.values() if self._has_calendar else ():
             try:
@@ -180,17 +186,17 @@ class Executor:
                     first = due
             except MemoryError:
                 raise
-            except Exception:  # noqa: BLE001, S112 - told of with every batch
+            except Exception:  # noqa: BLE001, S112 - _pass_time reports it with every batch
                 continue
         return first
 
     @property
     def sessions(self) -> int:
-        """How many sessions the table holds."""
+        """The number of sessions in the table."""
         return len(self._sessions)
 
     def session(self, session_id: SessionId) -> tuple[Session | None, bool]:
-        """Return a session, to look at, and whether there ever was one of that id."""
+        """Return a session without marking it as used, and whether its ID was ever assigned."""
         return self._sessions.look(session_id)
 
     @property
@@ -200,13 +206,14 @@ class Executor:
 
     @property
     def results_digest(self) -> bytes:
-        """Digest of every result so far: each batch's chained to all before. Empty for none."""
+        """A hash chain over the results of all batches so far. Empty before the first batch."""
         return self._results_digest
 
     def results_digest_at(self, slot: Slot) -> bytes | None:
-        """Return the beginning of what ``results_digest`` was after ``slot``, if still known.
+        """Return the prefix of ``results_digest`` as of ``slot``, or None if it is not kept.
 
-        That is for the last ``RESULTS_WINDOW_SLOTS`` slots, unless a snapshot was restored since.
+        It is kept for the last ``RESULTS_WINDOW_SLOTS`` slots, but not from before a restored
+        snapshot.
         """
         at = (slot - self._window_after - 1) * _RESULTS_BYTES
         if not 0 <= at < len(self._window):
@@ -214,11 +221,11 @@ class Executor:
         return bytes(self._window[at : at + _RESULTS_BYTES])
 
     def submissions_in(self, value: Value) -> Submissions:
-        """Return what a value is made of."""
+        """Decode the submissions in a value."""
         return self._unpack(value.commands)
 
     def recent_results_at(self, slot: Slot) -> list[bytes]:
-        """Return what the commands of a slot gave, as ``chain_results`` puts it, if still known."""
+        """Return a slot's results in the format of ``chain_results``, if they are still kept."""
         return self._recent.beginning_with(b"%d [" % slot)
 
     def apply(self, slot: Slot, value: Value, feature: int = FEATURE_FIRST) -> Applied:
@@ -252,7 +259,7 @@ class Executor:
         return applied
 
     def _note_changer(self, slot: Slot, value: Value) -> None:
-        """Remember who asked for a change of the configuration: nothing else says it by name."""
+        """Add a membership change and its requester to the audit log."""
         assert value.change is not None
         by = value.commands.decode(errors="replace")
         what = f"change members to configuration {value.change.configuration.version}"
@@ -263,7 +270,7 @@ class Executor:
         if calendar is None:
             self._moment = Moment(time, time)
         else:
-            # The calendar's lead is what was stamped, also where time had got further already.
+            # Keep the timestamp's calendar offset, even if replicated time is already past it.
             self._moment = Moment(time, time + calendar - stamp)
             self._has_calendar = True
 
@@ -274,7 +281,7 @@ class Executor:
             del self._window[: RESULTS_WINDOW_SLOTS * _RESULTS_BYTES]
 
     def _pass_time(self, slot: Slot) -> None:
-        """Let happen what is due in the state machines, before the commands of ``slot``."""
+        """Fire the state machines' expired timers, before the commands of ``slot``."""
         time = self._moment.time
         for name, machine in self._timed.items():
             try:
@@ -283,7 +290,7 @@ class Executor:
                     machine.pass_time(self._stamp(0))
             except MemoryError:
                 raise
-            except Exception as error:  # noqa: BLE001 - its code is alike on every replica
+            except Exception as error:  # noqa: BLE001 - it fails identically on every replica
                 self.note(name, slot, error)
 
     def _stamp(self, position: int) -> Stamp:
@@ -314,7 +321,7 @@ class Executor:
         return applied
 
     def query(self, machine: str, query: bytes, name: str = "") -> tuple[Status, bytes]:
-        """Ask a state machine, for ``name``. An exception of its code is a FAILED answer."""
+        """Query a state machine on behalf of ``name``. An exception becomes a FAILED result."""
         if machine not in self._machines and not (machine == ACCESS and name):
             return Status.FAILED, self._unknown_machine(machine)
         try:
@@ -325,19 +332,20 @@ class Executor:
             return Status.DONE, only_bytes(self._machines[machine].query(query))
         except MemoryError:
             raise
-        except Exception as error:  # noqa: BLE001 - the result, alike on every replica
+        except Exception as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure(machine, error)
 
     def quiet(self) -> set[str]:
-        """Return the machines of which no watch has news since this was asked last."""
+        """Return the state machines that have had no watch events since the previous call."""
         return {name for name, machine in self._stirring.items() if not machine.stirs()}
 
     def watch(
         self, machine: str, query: bytes, name: str = "", *, is_new: bool = True
     ) -> tuple[Status, bytes] | None:
-        """Ask a state machine whether there is something to tell ``name``; None means not yet.
+        """Poll a watch on behalf of ``name``. Return None if there is no event yet.
 
-        Judged is every answer, and what ``is_new``: the watch, or the rights.
+        Permissions are checked for every result. They are also checked before polling if
+        ``is_new``, which means that the watch is new or the ACL has changed.
         """
         if machine not in self._machines:
             return Status.FAILED, self._unknown_machine(machine)
@@ -353,16 +361,17 @@ class Executor:
             return None if answer is None else (Status.DONE, only_bytes(answer))
         except MemoryError:
             raise
-        except Exception as error:  # noqa: BLE001 - the result, alike on every replica
+        except Exception as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure(machine, error)
 
     def snapshot(self, governing: tuple[Governing, ...]) -> Snapshot:
-        """Return a snapshot at ``applied_through``, whose parts are of this moment.
+        """Return a point-in-time snapshot at ``applied_through``.
 
-        They may be read later, a little at a time, and once; only those of the latest snapshot.
+        Its parts can be read later and incrementally, but only once, and only until the next
+        snapshot is taken.
 
         Args:
-            governing: What governs the slots above; see ``Configurations.governing``.
+            governing: The configurations of the following slots. See ``Configurations.governing``.
         """
         time, calendar = self._moment
         head = SnapshotHead(
@@ -386,19 +395,20 @@ class Executor:
         return Snapshot(head, parts)
 
     def release_snapshot(self) -> None:
-        """The latest snapshot will not be read to its end: keep nothing more for it."""
+        """Free the resources of the latest snapshot, which will not be read to the end."""
         self._sessions.release()
 
     def restore(self, snapshot: Snapshot) -> bool:
-        """Replace the whole state by what ``snapshot`` of an equal executor gave.
+        """Replace the whole state with a snapshot from an executor with the same state machines.
 
         Returns:
-            False, and nothing has changed, if it has a head and no state (a node that runs no state
-            machine made it).
+            False if the snapshot has only a head, because a node without state machines created it.
+                The state is then unchanged.
 
         Raises:
-            ConfigurationInvalid: It is of other state machines. The state is spoilt.
-            InvariantBroken: It is no snapshot of an executor. The state is spoilt.
+            ConfigurationInvalid: The snapshot has different state machines. The state is now
+                unusable.
+            InvariantBroken: The snapshot is malformed. The state is now unusable.
         """
         parts = iter(snapshot.parts())
         first = next(parts, None)
@@ -433,10 +443,11 @@ class Executor:
         return True
 
     def _restore_nothing(self, name: str, through: Slot) -> None:
-        """Restore a machine whose state was no chunks at all, or that was not there.
+        """Restore a state machine that has no chunks in the snapshot.
 
-        Where a machine tells the two apart the node stops here. It must not begin with an empty
-        machine by itself: commands that others refused would be applied, or the other way round.
+        Either its state was empty, or it did not exist. If the machine rejects empty input, the
+        node stops. Starting with a fresh machine instead could apply commands that other replicas
+        rejected, or the reverse.
         """
         try:
             self._restore_section(name, ())
@@ -458,11 +469,11 @@ class Executor:
     def digest(self, bytes_max: int = ANY_SIZE) -> bytes:
         """Return a digest of the whole replicated state at ``applied_through``.
 
-        Equal slots give equal digests on every replica. Reads the whole state: not for hot paths.
+        All replicas have equal digests at equal slots. This reads the whole state, so avoid it on
+        hot paths. The digest is empty if a state machine's ``snapshot`` raises.
 
         Args:
-            bytes_max: A larger state is not read much further than so, and has an empty digest. So
-                has one whose snapshot fails.
+            bytes_max: Stop reading after about this many bytes, and return an empty digest.
         """
         slot, digest = self._digest
         if slot != self._applied_through:
@@ -484,7 +495,7 @@ class Executor:
         if self.rights.grants:
             total.update(b"".join(self.rights.capture(self._sessions.owners())))
         for name, machine in self._machines.items():
-            # Not the chunks' borders: how a state is cut is not part of the state.
+            # Chunk boundaries are not part of the state, so they must not affect the digest.
             part = blake2b(digest_size=16)
             try:
                 for chunk in machine.snapshot():
@@ -494,7 +505,7 @@ class Executor:
                     part.update(chunk)
             except MemoryError:
                 raise
-            except Exception as error:  # noqa: BLE001 - a status must not end the node
+            except Exception as error:  # noqa: BLE001 - a status request must not stop the node
                 self.note(name, self._applied_through, error)
                 return b""
             total.update(name.encode() + b"\0" + part.digest())
@@ -503,7 +514,7 @@ class Executor:
     def _apply_submit(self, submit: Submit, position: int, applied: Applied, name: str) -> int:
         slot, session_id = self._applied_through, submit.session
         out = applied.of(session_id, name) if name else applied.results.setdefault(session_id, [])
-        # Without a grant everything is allowed, and nothing is asked.
+        # Without any grant, everything is allowed, so skip the permission checks.
         authorizer = self._authorizer if self.rights.grants else None
         if authorizer is None:
             session = self._sessions.use(session_id)
@@ -532,7 +543,7 @@ class Executor:
                 if request > highest:
                     out.append(Result(request, Status.REFUSED, slot, b"too many requests open"))
                     continue
-                # What goes wrong in a command is its result, alike on every replica.
+                # An exception becomes the command's result, identically on every replica.
                 try:
                     if authorizer is not None:
                         authorizer.check_command(name, submit.machine, command)
@@ -547,21 +558,21 @@ class Executor:
                     data = given if isinstance(given, bytes) else refuse_result(given)
                     status = _DONE
                 except MemoryError:
-                    # Not the command's doing and not alike everywhere: this node must stop.
+                    # This is not deterministic across replicas, so this node must stop.
                     raise
-                except Exception as error:  # noqa: BLE001 - the result, alike on every replica
+                except Exception as error:  # noqa: BLE001 - the exception becomes the result
                     status, data = _FAILED, self._failure(submit.machine, error)
                 result = results[request] = _new_result((request, status, slot, data))
                 position += 1
             out.append(result)
         if authorizer is None and self.rights.grants:
-            session.owner = name  # the first grant came in it, and may be asked for again
+            session.owner = name  # this session made the first grant and must be able to retry it
         return position
 
     def _apply_together(
         self, submit: Submit, session: Session, highest: int, position: int
     ) -> list[Result]:
-        """Apply all commands of a submission in one call, if the machine can, and all are new."""
+        """Apply a submission with one ``apply_all`` call, if supported and nothing is a retry."""
         machine, commands = self._batched.get(submit.machine), submit.commands
         requests = range(submit.first, submit.first + len(commands))
         if (
@@ -583,7 +594,7 @@ class Executor:
                     for request, each in zip(requests, given, strict=True)
                 ]
             session.results.update(zip(requests, made, strict=True))
-        except (TypeError, ValueError):  # not a sequence, or one of another length
+        except (TypeError, ValueError):  # not a sequence, or the wrong length
             why = b"apply_all did not return one result for each command"
             made = [Result(request, _FAILED, slot, why) for request in requests]
             session.results.update(zip(requests, made, strict=True))
@@ -597,10 +608,11 @@ class Executor:
         return Result(request, _FAILED, slot, self._failure(machine, error))
 
     def _no_session(self, session_id: SessionId, name: str) -> tuple[Status, bytes]:
-        """Say why a submission finds no session: none was opened for this name, or it is gone.
+        """Return the status and reason for a submission that has no usable session.
 
-        One from before the first right is expired for all. Who used it opens another, and only then
-        it shows whether he has a right: the leader may have named nobody yet when he asked.
+        A session opened before the first grant is expired for every client. The client opens a new
+        one, and only then are its permissions checked, because the leader may not have recorded the
+        sender's name with the earlier submission.
         """
         is_there = session_id in self._sessions
         if self.rights.grants and not is_there and not self.rights.is_known(name):
@@ -630,12 +642,12 @@ class Executor:
 
 
 def _chunks(machine: StateMachine) -> Iterator[bytes]:
-    """Return a machine's snapshot. What the call raises is raised to whoever reads it."""
+    """Return a state machine's snapshot. An exception is deferred until the chunks are read."""
     try:
         return iter(machine.snapshot())
     except MemoryError:
         raise
-    except Exception as error:  # noqa: BLE001 - the node serves on, and tells of it
+    except Exception as error:  # noqa: BLE001 - the node reports it and keeps serving
         return _failing(error)
 
 
@@ -649,10 +661,10 @@ def _note_nothing(_machine: str, _slot: Slot, _error: Exception) -> None:
 
 
 def chain_results(before: bytes, slot: Slot, applied: Applied, recent: RecentResults) -> bytes:
-    """Return the digest of all results before and those of one more batch, which are kept.
+    """Extend the results digest with one batch, and store the batch's results in ``recent``.
 
-    Per batch: what is done for each result is done by the interpreter's own loops, 0.05 us of it.
-    So the bytes of results are compared here, and their statuses only in snapshots.
+    This runs for every batch, so it avoids Python-level loops over results. It therefore covers
+    only their data. Their statuses are compared only through snapshots.
     """
     pieces = [b"%d %r" % (slot, applied.opened)]
     for session, results in applied.results.items():
@@ -668,28 +680,29 @@ def chain_results(before: bytes, slot: Slot, applied: Applied, recent: RecentRes
 
 
 def even_recursion_limit() -> int:
-    """Leave ``RECURSION_ROOM`` frames from here on, on every replica; return the old limit.
+    """Set the recursion limit to ``RECURSION_ROOM`` frames from here. Return the old limit.
 
-    The stack above differs between a leader, a follower and a start, so with one limit for it all
-    a command could recurse too deep on one replica only, and leave them different.
+    The current stack depth differs between a leader, a follower and a replay at startup. With a
+    fixed limit, a command could overflow the stack on only one replica, and the states would
+    diverge.
     """
     before = sys.getrecursionlimit()
     try:
         sys.setrecursionlimit(1)
     except RecursionError as error:
-        # The one exact and cheap way to learn the depth: the interpreter refuses, and names it.
+        # The error message is the only exact and cheap source of the current depth.
         depth = int(str(error).partition("recursion depth ")[2].partition(":")[0])
         sys.setrecursionlimit(depth + RECURSION_ROOM)
     return before
 
 
 def only_bytes(result: object) -> bytes:
-    """Return a state machine's answer, or raise if it is not what the port asks for."""
+    """Return a state machine's result, or raise CommandFailed if it is not bytes."""
     return result if isinstance(result, bytes) else refuse_result(result)
 
 
 def refuse_result(result: object) -> NoReturn:
-    """Say that a state machine gave something else than the port asks for."""
+    """Raise CommandFailed for a state machine result that is not bytes."""
     raise _wrong_type(result)
 
 
@@ -698,9 +711,10 @@ def _wrong_type(result: object) -> CommandFailed:
 
 
 def describe_failure(error: Exception) -> bytes:
-    """Return the text that every replica gives for an exception of a state machine.
+    """Return the deterministic result text for an exception from a state machine.
 
-    Only CommandFailed promises a deterministic text; of others only the class is told.
+    Only CommandFailed guarantees a deterministic message. Other exceptions are reduced to their
+    class name.
     """
     if isinstance(error, CommandFailed):
         return str(error).encode(errors="backslashreplace")

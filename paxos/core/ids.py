@@ -1,4 +1,4 @@
-"""The small names everything else is spelled in. Guards nothing; imports nothing of ours."""
+"""Identifier types and clock readings used throughout the core."""
 
 from __future__ import annotations
 
@@ -6,26 +6,26 @@ import re
 from typing import NamedTuple
 
 NodeId = int
-"""A node's stable identity, from 1. Never used again once a node has been replaced."""
+"""A node's permanent ID, starting at 1. The ID of a replaced node is never reused."""
 
 Slot = int
-"""A position in the log, from 1. Slot 0 is "before the log"."""
+"""A position in the log, starting at 1. Slot 0 is the position before the first entry."""
 
 ClientId = int
-"""A client connection as one node numbers it. Means nothing on another node or after a restart."""
+"""The ID of a client connection. It is valid only on one node, until that node restarts."""
 
 SessionId = int
-"""A client's session, as the replicated session table numbered it."""
+"""The ID of a client session, assigned by the replicated session table."""
 
 RequestNumber = int
-"""A request within its session, from 1."""
+"""The sequence number of a request within its session, starting at 1."""
 
 
 _NAME = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}")
 
 
 class RequestName(NamedTuple):
-    """What names one command of a client to people: its session, and its number there."""
+    """The user-visible ID of a command: its session and request number, such as ``17.42``."""
 
     session: SessionId
     number: RequestNumber
@@ -35,10 +35,10 @@ class RequestName(NamedTuple):
 
     @classmethod
     def read(cls, text: str) -> RequestName:
-        """Return the name that ``str`` gave as ``text``.
+        """Parse a request name in the format that ``str`` produces.
 
         Raises:
-            ValueError: It is none.
+            ValueError: ``text`` is not a valid request name.
         """
         if not _NAME.fullmatch(text) or max(name := cls(*map(int, text.split(".")))) >> 63:
             raise ValueError(f"{text!r} names no request: errors show names like 17.42")
@@ -46,10 +46,10 @@ class RequestName(NamedTuple):
 
 
 class Voter(NamedTuple):
-    """A node in one life of its data directory. Votes count only from exactly this pair.
+    """A node ID and the incarnation of its data directory. A vote counts only if both match.
 
-    The incarnation is drawn when the data directory is made, so a copied or re-made directory
-    is told apart from the one whose promises the cluster relies on.
+    The incarnation is a random number generated when the data directory is created. It
+    distinguishes a recreated directory from the one whose promises the cluster relies on.
     """
 
     node: NodeId
@@ -60,12 +60,12 @@ class Voter(NamedTuple):
 
 
 class Instant(NamedTuple):
-    """One reading of a node's clocks, taken together by the shell.
+    """One reading of a node's clocks, taken by the runtime. Consensus safety depends on none.
 
-    ``monotonic`` is in seconds and orders deadlines; it may stand still while the machine sleeps.
-    ``wall`` is in microseconds since the Unix epoch. ``slept`` says how long the machine has slept
-    so far, as ``monotonic`` did not count it, in microseconds. The last two feed only replicated
-    time stamps. Safety depends on none of them.
+    Attributes:
+        monotonic: Seconds, used for deadlines. This clock may stop while the machine is suspended.
+        wall: Microseconds since the Unix epoch, used for replicated timestamps.
+        slept: The total suspended time that ``monotonic`` did not count, in microseconds.
     """
 
     monotonic: float
@@ -74,5 +74,5 @@ class Instant(NamedTuple):
 
     @property
     def elapsed(self) -> int:
-        """Microseconds since some fixed moment, those that the machine slept included."""
+        """Microseconds since an arbitrary fixed point, including time spent suspended."""
         return int(self.monotonic * 1e6) + self.slept

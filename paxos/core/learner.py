@@ -1,11 +1,14 @@
-"""The learner: counts Accepted votes, and keeps what is decided in slot order.
+"""The Paxos learner, which counts Accepted votes and releases decided values in slot order.
 
-It owns phase-2 quorums (counted here and nowhere else, as sets of voters) and ``decided_through``.
-It guards invariant 8 for phase 2 and invariant 5's "no gap below". It never knows time or who is
-alive; it never trusts a vote for a slot it was not told is being proposed.
+See Paxos Made Simple, section 2.3: "to learn that a value has been chosen, a learner must find out
+that a proposal has been accepted by a majority of acceptors". The learner does not depend on time
+or on failure detection.
 
-Paxos Made Simple, section 2.3 ("to learn that a value has been chosen, a learner must find out that
-a proposal has been accepted by a majority of acceptors").
+Invariants:
+
+- A slot is decided by a phase-2 quorum of its own configuration (invariant 8). Accepted votes are
+  counted only here, as sets of voters, and only for slots registered with ``open``.
+- There is no gap at or below ``decided_through`` (invariant 5).
 """
 
 from __future__ import annotations
@@ -21,32 +24,32 @@ from paxos.core.value import Value
 
 
 class Learner:
-    """What one node knows to be decided.
+    """The decisions that one node knows.
 
     Args:
-        configurations: Says whose votes count for a slot.
+        configurations: Determines whose votes count for each slot.
 
     Attributes:
-        decided_through: Every slot up to and including this one is decided and known here. Only the
-            learner changes it; nothing else is asked for as often.
+        decided_through: Every slot up to and including this one is known decided. Treat it as
+            read-only. It is a plain attribute because it is read very often.
     """
 
     def __init__(self, configurations: Configurations) -> None:
         self._configurations = configurations
         self.decided_through: Slot = 0
-        self._ahead: dict[Slot, Value] = {}  # decided above a hole
+        self._ahead: dict[Slot, Value] = {}  # decided values above a gap
         self._counting = BALLOT_ZERO  # the ballot this node proposes at, if any
-        self._votes: dict[Slot, set[Voter]] = {}  # per slot in flight at that ballot
-        self._values: dict[Slot, Value] = {}  # what was proposed there
+        self._votes: dict[Slot, set[Voter]] = {}  # for each slot in flight at that ballot
+        self._values: dict[Slot, Value] = {}  # the value proposed for each of those slots
 
     @property
     def votes(self) -> Mapping[Slot, Set[Voter]]:
-        """Who accepted what this node has in flight, by slot."""
+        """The voters that have accepted each of this node's proposals in flight, by slot."""
         return self._votes
 
     @property
     def ahead(self) -> Mapping[Slot, Value]:
-        """What is known decided above a hole, by slot."""
+        """The values that are known decided above a gap, by slot."""
         return self._ahead
 
     def is_decided(self, slot: Slot) -> bool:
@@ -54,13 +57,13 @@ class Learner:
         return slot <= self.decided_through or slot in self._ahead
 
     def count_at(self, ballot: Ballot) -> None:
-        """Count from now on the votes of ``ballot``, and only those."""
+        """Discard all votes, and count only votes for ``ballot`` from now on."""
         self._counting = ballot
         self._votes.clear()
         self._values.clear()
 
     def open(self, slot: Slot, value: Value) -> None:
-        """Expect votes for ``value`` in ``slot`` at the counted ballot."""
+        """Start counting votes for ``value`` in ``slot`` at the current ballot."""
         self._votes[slot] = set()
         self._values[slot] = value
 
@@ -68,8 +71,8 @@ class Learner:
         """Count a vote.
 
         Returns:
-            The value if this vote completed a phase-2 quorum of the configuration that governs the
-            slot, else None.
+            The value if the votes now form a phase-2 quorum of the slot's configuration, otherwise
+                None.
         """
         votes = self._votes.get(accepted.slot)
         if votes is None or accepted.ballot != self._counting:
@@ -80,10 +83,11 @@ class Learner:
         return self._values[accepted.slot]
 
     def decide(self, slot: Slot, value: Value) -> list[tuple[Slot, Value]]:
-        """Note a decided value.
+        """Record a decided value.
 
         Returns:
-            The slots, in order, whose whole prefix is now decided: what may be executed next.
+            The slots and values that extend the gap-free decided prefix, in order. They can now be
+                applied.
         """
         self._votes.pop(slot, None)
         self._values.pop(slot, None)
@@ -91,10 +95,10 @@ class Learner:
         return self._run_on()
 
     def install(self, through: Slot) -> list[tuple[Slot, Value]]:
-        """Go on behind a snapshot: every slot at or below ``through`` is decided and reflected.
+        """Advance to an installed snapshot, which covers every slot up to ``through``.
 
         Returns:
-            What was known decided above it and now has its whole prefix, in order.
+            The known decisions that follow the snapshot without a gap, in order.
         """
         ensure(through >= self.decided_through, "a snapshot older than what is decided here")
         self.decided_through = through
@@ -104,7 +108,7 @@ class Learner:
         return self._run_on()
 
     def _run_on(self) -> list[tuple[Slot, Value]]:
-        """Take what is decided without a gap."""
+        """Advance ``decided_through`` to the next gap, and return the entries passed."""
         ready: list[tuple[Slot, Value]] = []
         following = self.decided_through + 1
         while following in self._ahead:

@@ -1,6 +1,6 @@
-"""Every bound and every duration of the core, with its default and its reason.
+"""The limits and timeouts of the core, with their defaults.
 
-Over a bound the caller gets a clear refusal, never a growing queue.
+A request that exceeds a limit is refused, so no queue grows without bound.
 """
 
 from __future__ import annotations
@@ -12,28 +12,30 @@ from paxos.core.errors import ConfigurationInvalid
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds. Sizes are in bytes.
+    """Size and count limits. Sizes are in bytes.
 
     Attributes:
-        command_bytes_max: One command. Larger ones are refused at the gate.
-        submission_bytes_max: One client frame of commands. Leaves room for what an Accept adds.
-        batch_bytes_max: One batch closes when the next submission would exceed it.
-        pending_bytes_max: Submissions a leader holds that are not yet in a slot; then Overloaded.
-        promise_bytes_max: Values in one part of a Promise, and in one Decided.
-        sessions_max: Sessions in the replicated table; the least recently used one goes first.
-            Replicated: equal on every node of a cluster.
-        session_requests_max: Requests of one session above what its client has acknowledged.
-            Replicated: equal on every node of a cluster.
-        reads_max: Reads that wait for a barrier or a slot, per client connection.
-        watches_max: Watches that wait, per client connection.
-        routes_max: Sessions whose results one client connection waits for.
-        snapshot_log_bytes: A snapshot is due whenever the log has grown by so many bytes.
-            Replicated, so that replicas have snapshots of the same slots.
-        snapshot_entries: The same in slots. Replicated.
-        kept_entries: Slots below the latest snapshot that stay in the log, for peers that are a
-            little behind; at most.
-        kept_bytes: The same in bytes.
-        snapshot_chunk_bytes: One piece of a snapshot on its way to a peer.
+        command_bytes_max: The maximum size of one command. Larger ones are refused on arrival.
+        submission_bytes_max: The maximum size of one client frame of commands. It leaves space for
+            the fields of an Accept.
+        batch_bytes_max: A batch is closed when the next submission would exceed this size.
+        pending_bytes_max: The maximum size of the leader's queue of submissions without a slot.
+            Beyond it, clients get Overloaded (backpressure).
+        promise_bytes_max: The maximum size of the values in one Promise part or Decided message.
+        sessions_max: The capacity of the replicated session table. The least recently used session
+            is evicted first. Must be the same on every node.
+        session_requests_max: The maximum number of unacknowledged requests per session. Must be the
+            same on every node.
+        reads_max: The maximum number of reads that wait for a barrier or a slot, per connection.
+        watches_max: The maximum number of pending watches per connection.
+        routes_max: The maximum number of sessions whose results are routed to one connection.
+        snapshot_log_bytes: A snapshot is due each time the log grows by this size. Must be the same
+            on every node, so that replicas take snapshots at the same slots.
+        snapshot_entries: Like ``snapshot_log_bytes``, in slots. Must be the same on every node.
+        kept_entries: The maximum number of slots kept in the log below the latest snapshot, for
+            slightly lagging peers.
+        kept_bytes: Like ``kept_entries``, in bytes.
+        snapshot_chunk_bytes: The size of the chunks in which a snapshot is sent to a peer.
     """
 
     command_bytes_max: int = 2 * 1024 * 1024
@@ -61,14 +63,15 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Durations in seconds.
+    """Timeouts and intervals, in seconds.
 
     Attributes:
-        heartbeat_interval_s: Between two heartbeats of a node.
-        election_timeout_s: Without a connected leader for this long (and up to as long again, at
-            random) a node may campaign. Well above the slowest sync and round trip.
-        resend_interval_s: An unanswered Prepare or Accept is sent again after this long.
-        notice_interval_s: A decided slot is told to followers this late when nothing else leaves.
+        heartbeat_interval_s: The time between a node's heartbeats.
+        election_timeout_s: A node may campaign after a random one to two times this duration
+            without a connected leader. Set it well above the slowest fsync and round trip.
+        resend_interval_s: An unanswered Prepare or Accept is resent after this long.
+        notice_interval_s: How long the leader waits for an Accept to carry a decision to the
+            followers, before it sends a heartbeat instead.
     """
 
     heartbeat_interval_s: float = 0.1

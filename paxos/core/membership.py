@@ -1,13 +1,14 @@
-"""A leader's part in a change of membership: what it refuses, what it waits for, whom it answers.
+"""The leader's side of a membership change: validation, readiness checks and responses.
 
-It owns the change that this leader was asked for until that is decided, and the settling of the
-latest one: a change is done, and whom it removed may be wiped, once a phase-2 quorum of full voters
-of the new configuration has everything below it durable *as decided*. All of it is this leader's
-alone: losing it costs an administrator a question asked again, which does no harm. It never decides
-which configuration governs (``Configurations`` does, from the log) and never sends.
+``Membership`` tracks a requested change until it is decided, and then until it is *settled*. A
+change is settled once a phase-2 quorum of the new configuration's full voters has durably stored
+every earlier slot *as decided*. Only then may the removed nodes be wiped.
 
-After Lamport, Malkhi, Zhou, "Reconfiguring a State Machine" (2010), and etcd's learners: nobody
-becomes a voter before it is known to be there and to have caught up.
+This state is local to the leader. If it is lost, the administrator retries, which is safe.
+``Configurations`` determines which configuration is in effect, from the log alone.
+
+Based on Lamport, Malkhi and Zhou, "Reconfiguring a State Machine" (2010), and on etcd's learners: a
+node becomes a voter only after it is known to be reachable and caught up.
 """
 
 from __future__ import annotations
@@ -20,28 +21,28 @@ from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
 from paxos.core.messages import AdminAnswer, Status
 
 ASKERS_MAX = 64
-"""Requests that wait for one configuration, or for one hand-over; more are refused."""
+"""The maximum number of requests that wait for one change or one leadership transfer."""
 
 Asker = tuple[ClientId, int]
-"""A client that waits, and the number of its request."""
+"""A waiting client and its request number."""
 
 Answer = tuple[ClientId, AdminAnswer]
 
 
 class Standing(NamedTuple):
-    """What a leader knows about one node, from its promise and its recent answers."""
+    """The leader's view of one node, based on its promise and recent heartbeat responses."""
 
     reached: bool = False
     sound: bool = False
     outbid: bool = False
-    """It has promised a ballot above the leader's."""
+    """Whether the node has promised a ballot above the leader's."""
     behind: Slot = 0
-    """How many slots it lacked of what the leader knew a moment before."""
+    """The node's replication lag in slots. See ``Elector.behind``."""
     promised: bool = False
-    """It has promised the leader's ballot."""
+    """Whether the node has promised the leader's ballot."""
 
     def complaint(self, alpha: int) -> str:
-        """Say what is wrong with the node; empty if it could carry its part at once."""
+        """Return why the node is not ready to vote, or an empty string if it is ready."""
         if not self.reached:
             return "does not answer"
         if not self.sound:
@@ -60,10 +61,10 @@ def obstacles(
     standings: Mapping[Voter, Standing],
     alpha: int,
 ) -> list[str]:
-    """Say what keeps ``wanted`` from being proposed by this leader now.
+    """Return the reasons why this leader cannot propose ``wanted`` yet.
 
-    Every voter that is new must be there and caught up, and with the others form a phase-2 quorum;
-    and a phase-1 quorum must have promised the leader's ballot. Learners are not waited for.
+    Every new voter must be reachable and caught up, the ready voters must form a phase-2 quorum,
+    and a phase-1 quorum must have promised the leader's ballot. Learners are not checked.
     """
     complaints = {
         voter: text
@@ -82,12 +83,12 @@ def obstacles(
 
 
 def refusal(wanted: Configuration, latest: Configuration, features: Mapping[Voter, int]) -> str:
-    """Say why ``wanted`` can never follow ``latest``, and what to do; empty if it can.
+    """Return why ``wanted`` cannot follow ``latest`` and how to fix it, or an empty string.
 
     Args:
-        wanted: What an administrator asks for.
-        latest: The latest decided one.
-        features: The highest feature that each node that ever connected understands.
+        wanted: The requested configuration.
+        latest: The latest decided configuration.
+        features: The highest feature level of each node that has connected.
     """
     if wanted.version != latest.version + 1:
         return (
@@ -166,24 +167,24 @@ def _names(voters: list[Voter]) -> str:
 
 
 class Membership:
-    """What one node, while it leads, does about changes of its cluster's configuration.
+    """The membership change that a leader is working on, and the clients that wait for it.
 
     Args:
-        patience_s: How long a change waits for its voters before it is refused, in seconds.
+        timeout_s: How long a change waits for its voters before it is refused, in seconds.
     """
 
     def __init__(self, patience_s: float) -> None:
         self._patience_s = patience_s
-        self._wanted: Configuration | None = None  # asked for and not yet decided
-        self._until = 0.0  # refused then, unless it is proposed
-        self._askers: dict[int, list[Asker]] = {}  # who waits for a configuration, by its version
-        self._settled_version = 1  # up to here configurations are settled; founding is
-        self._settled: set[Voter] = set()  # who has the log below the latest one durable
-        self._asked_version = 1  # the configuration for which that was last asked
+        self._wanted: Configuration | None = None  # requested and not yet decided
+        self._until = 0.0  # the deadline for proposing it
+        self._askers: dict[int, list[Asker]] = {}  # waiting clients, by configuration version
+        self._settled_version = 1  # the latest settled version; 1 is settled at bootstrap
+        self._settled: set[Voter] = set()  # nodes that have confirmed the latest configuration
+        self._asked_version = 1  # the version for which Settle was last sent
 
     @property
     def wanted(self) -> Configuration | None:
-        """The configuration that was asked for and is not decided yet."""
+        """The configuration that was requested and is not decided yet."""
         return self._wanted
 
     def is_settled(self, version: int) -> bool:
@@ -191,7 +192,7 @@ class Membership:
         return version <= self._settled_version
 
     def is_idle(self, version: int) -> bool:
-        """Whether no change was asked for, and the configuration of that version is settled."""
+        """Whether no change is requested and the configuration of that version is settled."""
         return self._wanted is None and version <= self._settled_version
 
     def ask(
@@ -202,10 +203,11 @@ class Membership:
         features: Mapping[Voter, int],
         now: Instant,
     ) -> AdminAnswer | None:
-        """Take a request for a change.
+        """Handle a request for a change.
 
         Returns:
-            The answer if it can be given at once: it is done already, or it is refused.
+            The response if the change is already done or is refused, or None if the client must
+                wait.
         """
         number = asker[1]
         if wanted == latest and self.is_settled(latest.version):
@@ -230,7 +232,7 @@ class Membership:
         return None
 
     def give_up(self, reasons: list[str], slot: Slot, now: Instant) -> list[Answer]:
-        """Refuse the wanted change, if it could not be proposed for too long, for ``reasons``."""
+        """Refuse the requested change if ``reasons`` still block it at its deadline."""
         if self._wanted is None or not reasons or now.monotonic < self._until:
             return []
         text = (
@@ -240,15 +242,15 @@ class Membership:
         return self.refuse(text, slot)
 
     def refuse(self, text: str, slot: Slot) -> list[Answer]:
-        """Refuse the wanted change, if there is one."""
+        """Refuse the requested change, if there is one."""
         wanted, self._wanted = self._wanted, None
         return [] if wanted is None else self._answer(wanted.version, Status.REFUSED, slot, text)
 
     def decided(self, latest: Configuration, slot: Slot) -> list[Answer]:
-        """Note that ``latest`` was decided, in ``slot``; refuse who asked for another one.
+        """Record that ``latest`` was decided in ``slot``, and refuse a competing request.
 
-        Told of every change in turn. Only a snapshot may hide some; then whoever waits for one of
-        those is refused too, and finds in the members what became of it.
+        This is called for every change in order, unless a snapshot skips some. A client that waits
+        for a skipped change is also refused, and must read the members to learn the outcome.
         """
         self._settled = set()
         wanted, self._wanted = self._wanted, None
@@ -261,21 +263,22 @@ class Membership:
         return self._answer(wanted.version, Status.REFUSED, slot, text)
 
     def unsettled(self, latest: Configuration) -> list[Voter]:
-        """Return who has yet to say that the log below ``latest`` is durable there."""
+        """Return the full voters that have not confirmed the log below ``latest`` as durable."""
         return sorted(latest.full_voters - self._settled)
 
     def asked_settling(self, latest: Configuration) -> None:
-        """Note that all of those were asked, for the first time or again."""
+        """Record that Settle was sent for ``latest``."""
         self._asked_version = latest.version
 
     def is_asking(self, latest: Configuration) -> bool:
-        """Whether they were asked already."""
+        """Whether Settle was already sent for ``latest``."""
         return self._asked_version == latest.version
 
     def handle_settled(self, voter: Voter, latest: Configuration, slot: Slot) -> list[Answer]:
-        """Note that a node has everything below ``latest`` durable as decided.
+        """Record that a node has durably stored every slot below ``latest`` as decided.
 
-        Once enough have, so are all configurations before it, whether or not they were confirmed.
+        A quorum of confirmations settles ``latest`` and all earlier configurations, even
+        unconfirmed ones.
         """
         self._settled.add(voter)
         if not latest.quorums.is_phase2(self._settled & latest.full_voters):
@@ -286,12 +289,12 @@ class Membership:
         return [each for v in done for each in self._answer(v, Status.DONE, slot, text)]
 
     def forget(self, client: ClientId) -> None:
-        """A client is gone; what it asked for goes on."""
+        """Forget a disconnected client. Its requested change continues."""
         for version, askers in self._askers.items():
             self._askers[version] = [asker for asker in askers if asker[0] != client]
 
     def stop(self) -> list[ClientId]:
-        """This node leads no more: return who waits, to be sent elsewhere."""
+        """Reset after losing leadership, and return the waiting clients to redirect."""
         clients = [client for askers in self._askers.values() for client, _ in askers]
         self._askers, self._wanted, self._settled = {}, None, set()
         self._asked_version = 1
@@ -303,6 +306,6 @@ class Membership:
 
 
 def done_text(latest: Configuration) -> str:
-    """Say that a configuration is settled."""
+    """Return the message that reports a configuration as settled."""
     members = ", ".join(f"n{m.node} {m.part.name.lower()}" for m in latest.members)
     return f"configuration {latest.version} is settled: {members}"

@@ -1,14 +1,28 @@
-"""Everything that travels. Read this file as the protocol's table of contents.
+"""All protocol messages, as requests and their responses.
 
-Between replicas: Prepare -> Promise, Accept -> Accepted, Nack, Compacted, Heartbeat ->
-HeartbeatAnswer, CatchUp -> Decided or SnapshotOffer, SnapshotRequest -> SnapshotChunk, Settle ->
-Settled, TakeOver, BarrierRequest -> BarrierAnswer, GaveResults. Between a client and a replica:
-OpenSession -> SessionOpened, Submit -> Results, Read/Watch -> ReadAnswer, FreshRead -> FreshAnswer,
-StatusRequest/FindRequest -> StatusAnswer, Reconfigure/TransferLeader/TakeSnapshot -> AdminAnswer,
-and what sends a client elsewhere (Redirect, Overloaded).
+Between replicas:
 
-The sender of a message is not in it: the channel it came on was identified by a handshake, and an
-event carries that (node, incarnation). Messages are immutable by convention: never assign a field.
+- Prepare -> Promise or Nack
+- Accept -> Accepted, Nack or Compacted
+- Heartbeat -> HeartbeatAnswer
+- CatchUp -> Decided or SnapshotOffer
+- SnapshotRequest -> SnapshotChunk
+- Settle -> Settled
+- BarrierRequest -> BarrierAnswer
+- TakeOver and GaveResults, which have no response
+
+Between a client and a replica:
+
+- OpenSession -> SessionOpened
+- Submit -> Results
+- Read or Watch -> ReadAnswer
+- FreshRead -> FreshAnswer
+- StatusRequest or FindRequest -> StatusAnswer
+- Reconfigure, TransferLeader or TakeSnapshot -> AdminAnswer
+- Redirect and Overloaded, which tell the client to retry elsewhere or later
+
+A message does not contain its sender. The handshake identifies the peer, and the ``Received`` event
+carries its node ID and incarnation. Treat messages as immutable.
 """
 
 from __future__ import annotations
@@ -26,7 +40,7 @@ from paxos.core.value import Value
 
 
 class Report(NamedTuple):
-    """What an acceptor holds in one slot. ``ballot`` is None for a value it knows *decided*."""
+    """An acceptor's entry for one slot. ``ballot`` is None if the value is known *decided*."""
 
     slot: Slot
     ballot: Ballot | None
@@ -49,14 +63,18 @@ class Prepare:
 
 @dataclass(slots=True)
 class Promise:
-    """Phase 1b, or one part of it: what the acceptor holds in the slots (``above``, ``through``].
+    """Phase 1b, or one part of it: the acceptor's entries in the slots (``above``, ``through``].
 
-    ``through`` is None for the last part, which covers everything above. An answer counts only when
-    its parts cover all that was asked. Parts of two answers may be mixed: what was accepted below
-    the promised ballot no longer changes, so each part is true by itself. ``clock`` is the
-    acceptor's wall clock in microseconds. Of the slots at or below ``compacted_through`` it says
-    nothing: they are decided, and must be caught up. Of those in ``unknown`` (inclusive ranges, in
-    order) it cannot say what was accepted, because of damage: it does not count for them.
+    A promise counts only when its parts cover every requested slot. Parts of two responses may be
+    combined: nothing more is accepted below the promised ballot, so each part is valid on its own.
+
+    Attributes:
+        through: None in the last part, which covers all higher slots.
+        compacted_through: Slots up to this one are decided and not reported. The proposer must
+            learn them by catch-up.
+        clock: The acceptor's wall clock in microseconds.
+        unknown: Sorted, inclusive ranges of slots whose accepted value is unknown due to
+            corruption. The promise does not count toward a quorum for those slots.
     """
 
     ballot: Ballot
@@ -94,7 +112,7 @@ class Accept:
 
 @dataclass(slots=True)
 class Accepted:
-    """Phase 2b. Goes only to the ballot's proposer."""
+    """Phase 2b. It is sent only to the ballot's proposer."""
 
     ballot: Ballot
     slot: Slot
@@ -106,9 +124,9 @@ class Accepted:
 
 @dataclass(slots=True)
 class Nack:
-    """Refuses a Prepare or Accept at ``ballot`` because of the higher ``promised``.
+    """Rejects a Prepare or Accept at ``ballot``, because the sender has ``promised`` a higher one.
 
-    ``leader`` is the ballot of the connected leader that the sender hears, BALLOT_ZERO for none.
+    ``leader`` is the ballot of the connected leader that the sender hears, or BALLOT_ZERO.
     """
 
     ballot: Ballot
@@ -122,9 +140,9 @@ class Nack:
 
 @dataclass(slots=True)
 class Compacted:
-    """Refuses an Accept at ``ballot``: slots at or below ``through`` are decided and forgotten.
+    """Rejects an Accept at ``ballot``: the slots up to ``through`` are decided and compacted.
 
-    The proposer must catch up; it never takes this for an empty slot.
+    The proposer must catch up, and must never treat those slots as empty.
     """
 
     ballot: Ballot
@@ -137,7 +155,10 @@ class Compacted:
 
 
 class StateDigest(NamedTuple):
-    """What a replica's state was at ``slot``. Equal slots must give equal digests."""
+    """A digest of a replica's state at ``slot``.
+
+    Replicas must have equal digests at equal slots.
+    """
 
     slot: Slot
     digest: bytes
@@ -147,19 +168,19 @@ NO_DIGEST = StateDigest(0, b"")
 
 
 class LogEnd(NamedTuple):
-    """The last batch that a node's log held durably, as the node said.
+    """A node's log position: the last durable batch, as reported by that node.
 
     Attributes:
-        batch: Its number: each batch has one more than the one before.
-        place: The random id of what the log was writing to when it wrote the batch. A copy of the
-            log goes on with the same numbers, but in another place.
+        batch: The batch's sequence number.
+        place: The random ID of the location that the batch was written to. A restored copy of the
+            log reuses sequence numbers, but under a different ID.
     """
 
     batch: int
     place: bytes
 
     def __str__(self) -> str:
-        # Without the place: it is random, and a trace of the same run must be the same text.
+        # Omit the random place, so that traces of the same run are identical.
         return f"batch {self.batch}"
 
 
@@ -168,12 +189,15 @@ NO_LOG_END = LogEnd(0, b"")
 
 @dataclass(slots=True)
 class Heartbeat:
-    """Sent by every node to every member, numbered by its sender.
+    """A numbered heartbeat, which every node sends to every member.
 
-    A leader names its ``ballot`` and whether it is ``connected`` (reaches a phase-2 quorum that has
-    promised nothing higher); a node that does not lead sends BALLOT_ZERO and False. ``snapshot`` is
-    that of the sender's latest durable snapshot; ``results`` of all results through some slot. One
-    that is sent because it was time names how far the sender's log reaches, ``log_end``.
+    Attributes:
+        ballot: The ballot that the sender leads with, or BALLOT_ZERO if it does not lead.
+        connected: Whether the sender leads and reaches a phase-2 quorum that has promised no higher
+            ballot.
+        snapshot: The digest of the sender's latest durable snapshot.
+        results: The digest of the sender's results up to some slot.
+        log_end: The sender's log position. Only timer-driven heartbeats include it.
     """
 
     number: int
@@ -192,10 +216,13 @@ class Heartbeat:
 
 @dataclass(slots=True)
 class HeartbeatAnswer:
-    """Answers heartbeat ``number``, and is a pre-vote unless it names a connected ``leader``.
+    """The response to heartbeat ``number``. It is a pre-vote unless it names a ``leader``.
 
-    ``sound`` says that the sender votes at present (its disk is not full). ``snapshot`` is that of
-    its latest durable snapshot; ``results`` of all results through some slot.
+    Attributes:
+        leader: The ballot of the connected leader that the sender hears, or BALLOT_ZERO.
+        sound: Whether the sender can vote, which means that its disk is not full.
+        snapshot: The digest of the sender's latest durable snapshot.
+        results: The digest of the sender's results up to some slot.
     """
 
     number: int
@@ -217,7 +244,7 @@ class HeartbeatAnswer:
 
 @dataclass(slots=True)
 class CatchUp:
-    """Asks for the decided values above ``after``."""
+    """Requests the decided values above ``after``."""
 
     after: Slot
 
@@ -227,7 +254,7 @@ class CatchUp:
 
 @dataclass(slots=True)
 class Decided:
-    """Decided values of consecutive slots from ``first`` on; sent only by a node that knows so."""
+    """The values of consecutive slots starting at ``first``, which the sender knows are decided."""
 
     first: Slot
     values: tuple[Value, ...]
@@ -239,12 +266,12 @@ class Decided:
 
 
 class SnapshotName(NamedTuple):
-    """Which snapshot: equal names are equal bytes, whoever serves them.
+    """The identity of a snapshot. Equal names mean identical bytes on every node.
 
     Attributes:
-        through: The last slot that it reflects.
-        size: Its bytes.
-        digest: BLAKE2b of all of them, 16 bytes.
+        through: The last slot that the snapshot reflects.
+        size: The size in bytes.
+        digest: The 16-byte BLAKE2b hash of the contents.
     """
 
     through: Slot
@@ -257,7 +284,7 @@ class SnapshotName(NamedTuple):
 
 @dataclass(slots=True)
 class SnapshotOffer:
-    """Answers a CatchUp below what the sender has compacted: fetch this snapshot instead."""
+    """Offers a snapshot in response to a CatchUp for slots that the sender has compacted."""
 
     name: SnapshotName
     decided_through: Slot
@@ -268,11 +295,11 @@ class SnapshotOffer:
 
 @dataclass(slots=True)
 class SnapshotRequest:
-    """Asks for the bytes of a snapshot from ``offset`` on: for one chunk.
+    """Requests the chunk of a snapshot that starts at ``offset``.
 
-    Pulled one or a few at a time, so the one who fetches sets the pace, and goes on where it was
-    after a broken connection or with another helper that has the same snapshot. An ``offset`` at
-    its end says that the sender has it all and needs nothing more.
+    The receiver of the snapshot pulls one or a few chunks at a time. It thus controls the rate, and
+    can resume after a disconnect or from another peer that has the same snapshot. An ``offset``
+    equal to the size signals that the download is complete.
     """
 
     name: SnapshotName
@@ -284,7 +311,7 @@ class SnapshotRequest:
 
 @dataclass(slots=True)
 class SnapshotChunk:
-    """A piece of a snapshot. Empty: the sender does not have that snapshot (any more)."""
+    """A chunk of a snapshot. Empty ``data`` means that the sender does not have the snapshot."""
 
     name: SnapshotName
     offset: int
@@ -296,7 +323,7 @@ class SnapshotChunk:
 
 @dataclass(slots=True)
 class Settle:
-    """Asks a node to make durable, as decided, all it knows through ``through``, and to say so."""
+    """Asks a node to durably store the slots up to ``through`` as decided, and to confirm it."""
 
     through: Slot
 
@@ -306,7 +333,7 @@ class Settle:
 
 @dataclass(slots=True)
 class Settled:
-    """All slots through ``through`` are durable here as decided: recovery would believe them."""
+    """Confirms that recovery on the sender would find every slot up to ``through`` decided."""
 
     through: Slot
 
@@ -316,7 +343,7 @@ class Settled:
 
 @dataclass(slots=True)
 class TakeOver:
-    """The leader of ``ballot`` hands over: campaign now, at a higher one."""
+    """Leadership transfer: the leader of ``ballot`` asks the recipient to campaign immediately."""
 
     ballot: Ballot
 
@@ -326,10 +353,10 @@ class TakeOver:
 
 @dataclass(slots=True)
 class BarrierRequest:
-    """Asks the leader which slot holds all that was acknowledged before this question left.
+    """Asks the leader for a slot that covers every write acknowledged before this request.
 
-    ``promised`` is the highest ballot that the sender has promised: for this question it counts as
-    the sender's own confirmation of the leader.
+    This is a ReadIndex request in Raft terms. ``promised`` is the sender's promised ballot. For
+    this request only, it counts as the sender's confirmation of the leader.
     """
 
     number: int
@@ -341,9 +368,9 @@ class BarrierRequest:
 
 @dataclass(slots=True)
 class BarrierAnswer:
-    """Answers BarrierRequest ``number``: everything is in the slots through ``decided_through``.
+    """The response to BarrierRequest ``number``. Reads must reflect ``decided_through``.
 
-    It is the watermark of the leader of ``ballot`` too, as in Accept.
+    As in Accept, ``decided_through`` is also the watermark of the leader of ``ballot``.
     """
 
     number: int
@@ -356,10 +383,11 @@ class BarrierAnswer:
 
 @dataclass(slots=True)
 class GaveResults:
-    """Tells a node whose results first differ in ``slot`` what the sender's commands gave there.
+    """The sender's results in ``slot``, the first slot in which the two nodes diverge.
 
-    ``digests`` has 8 bytes for each result, none if they are forgotten. Once it is known which is
-    the first to differ, that is number ``position``, and ``result`` has its beginning instead.
+    ``digests`` has 8 bytes per result, and is empty if the results are no longer kept. Once the
+    first differing result is known, the message has its ``position`` and its truncated ``result``
+    instead.
     """
 
     slot: Slot
@@ -397,32 +425,35 @@ PeerMessage = (
 
 
 class Level(IntEnum):
-    """How fresh a read must be. Every answer says which slot it reflects."""
+    """The consistency level of a read. Every response includes the slot that it reflects."""
 
     LOCAL = 0
-    """What is here now, however old."""
+    """The replica's current state, however stale."""
     SESSION = 1
-    """At least what this client has seen: waits for ``at_least``."""
+    """At least as recent as anything that this client has seen. Waits for slot ``at_least``."""
     LINEARIZABLE = 2
-    """Everything that was done before the read began: confirmed by a quorum."""
+    """Reflects every write that completed before the read began. Confirmed by a quorum."""
 
 
 class Status(IntEnum):
-    """How one request or read ended, as the replica saw it."""
+    """The outcome of a command or read, as reported by the replica."""
 
     DONE = 0
-    """Applied; the bytes are the state machine's result."""
+    """Applied. The data is the state machine's result."""
     FAILED = 1
-    """Applied, and the state machine refused or raised, on every replica; the bytes say why."""
+    """Applied, but the state machine raised an exception on every replica.
+
+    The data is the reason.
+    """
     EXPIRED = 2
-    """Not applied *by this attempt*: the session is not (any more) in the table."""
+    """Not applied *by this attempt*: the session is not in the session table."""
     REFUSED = 3
-    """Not applied *by this attempt*: over a limit, or not served here; the bytes say why."""
+    """Not applied *by this attempt*: over a limit, or not served here. The data is the reason."""
 
 
 @dataclass(slots=True)
 class OpenSession:
-    """Asks for a session. ``nonce`` is the client's random number, repeated in SessionOpened."""
+    """Requests a session. ``nonce`` is a random number that SessionOpened echoes."""
 
     nonce: int
 
@@ -432,10 +463,10 @@ class OpenSession:
 
 @dataclass(slots=True)
 class Submit:
-    """Commands for one state machine, with consecutive request numbers from ``first`` on.
+    """Commands for one state machine, with consecutive request numbers starting at ``first``.
 
-    ``acked_through`` is the highest request number at or below which the client has ended all.
-    Only a client and the executor ever see it in this form; in between it is bytes.
+    The client has finished every request up to ``acked_through``. Only the client and the executor
+    use this decoded form. The layers in between handle it as bytes.
     """
 
     session: SessionId
@@ -450,7 +481,7 @@ class Submit:
 
 @dataclass(slots=True)
 class Proved:
-    """In a decided batch: whom the next submission is from, as its leader knew. Never travels."""
+    """The authenticated sender of the next submission in a batch. It is never sent by itself."""
 
     name: str
 
@@ -460,7 +491,7 @@ class Proved:
 
 @dataclass(slots=True)
 class Malformed:
-    """A submission in a decided batch whose body makes no sense. Applied as nothing, everywhere."""
+    """A submission in a decided batch that cannot be decoded. No replica applies it."""
 
     session: SessionId
     first: RequestNumber
@@ -471,7 +502,7 @@ class Malformed:
 
 @dataclass(slots=True)
 class Read:
-    """Asks a state machine a question. ``number`` is the client's, repeated in the answer."""
+    """Queries a state machine. The client chooses ``number``, and the response echoes it."""
 
     number: int
     level: Level
@@ -485,11 +516,12 @@ class Read:
 
 @dataclass(slots=True)
 class FreshRead(Read):
-    """A read that any replica answers from its own state, if that is fresh enough.
+    """A bounded-staleness read, which any replica can serve from its own state.
 
-    The answer reflects all that was acknowledged ``max_age`` microseconds before the read was
-    asked, and the slots through ``at_least``. With 0 it is linearizable, by no clock. ``level`` is
-    always LINEARIZABLE: what a leader would do for those that do not know this message.
+    The result reflects the slots up to ``at_least``, and every write acknowledged at least
+    ``max_age`` microseconds before the read. With a ``max_age`` of 0, the read is linearizable and
+    depends on no clock. ``level`` is always LINEARIZABLE, which is the fallback for replicas that
+    do not support this message.
     """
 
     max_age: int
@@ -500,10 +532,11 @@ class FreshRead(Read):
 
 @dataclass(slots=True)
 class Watch:
-    """A read that is answered once there is something to tell (a long poll).
+    """A long poll: a read that completes when the state machine has an event to report.
 
-    The state machine's ``watch`` is asked after every change until it answers. One Watch, one
-    answer: the client asks again from where the answer ended, so nothing is buffered for it.
+    The replica calls the state machine's ``watch`` after every change until it returns a result.
+    Each Watch gets one response. The client then sends a new one from where that response ended, so
+    the replica buffers no events for it.
     """
 
     number: int
@@ -517,7 +550,7 @@ class Watch:
 
 @dataclass(slots=True)
 class CancelWatch:
-    """The client no longer waits for Watch ``number``."""
+    """Cancels Watch ``number``."""
 
     number: int
 
@@ -527,7 +560,7 @@ class CancelWatch:
 
 @dataclass(slots=True)
 class StatusRequest:
-    """Asks a node about itself. Answered by the shell, not by the core."""
+    """Requests a node's status. The runtime handles it, not the core."""
 
     number: int
 
@@ -537,7 +570,7 @@ class StatusRequest:
 
 @dataclass(slots=True)
 class FindRequest:
-    """Asks a node what it holds of one request: number ``request`` of ``session``."""
+    """Asks a node what it knows about request number ``request`` of ``session``."""
 
     number: int
     session: SessionId
@@ -549,10 +582,10 @@ class FindRequest:
 
 @dataclass(slots=True)
 class Reconfigure:
-    """Asks the leader to make ``configuration`` the next one.
+    """Asks the leader to make ``configuration`` the next membership configuration.
 
-    It bears the version it would get, so asking twice, or at the next leader, does no harm: if it
-    is the latest decided one already, the answer only waits until it is settled.
+    The configuration includes its version, so the request is idempotent, even across a leader
+    change. If it is already the latest decided one, the response just waits until it is settled.
     """
 
     number: int
@@ -564,7 +597,7 @@ class Reconfigure:
 
 @dataclass(slots=True)
 class TransferLeader:
-    """Asks the leader to hand over to ``to``, or to whom it finds best if that is 0."""
+    """Asks the leader to transfer leadership to node ``to``, or to the best candidate if 0."""
 
     number: int
     to: int
@@ -575,9 +608,9 @@ class TransferLeader:
 
 @dataclass(slots=True)
 class TakeSnapshot:
-    """Asks this very node for a snapshot now, and for compaction by it.
+    """Asks the receiving node to take a snapshot now and to compact its log.
 
-    Answered by SnapshotOffer once it is durable; its bytes are then had by SnapshotRequest.
+    The response is a SnapshotOffer once the snapshot is durable. SnapshotRequest then downloads it.
     """
 
     number: int
@@ -604,7 +637,7 @@ ClientMessage = (
 
 @dataclass(slots=True)
 class SessionOpened:
-    """The session that OpenSession ``nonce`` made."""
+    """The response to OpenSession ``nonce``, with the new session's ID."""
 
     nonce: int
     session: SessionId
@@ -614,7 +647,7 @@ class SessionOpened:
 
 
 class Result(NamedTuple):
-    """How one request ended: its number, status, the slot it stands in, and the bytes."""
+    """The result of one request: its number, status, slot and data."""
 
     request: RequestNumber
     status: int
@@ -636,10 +669,10 @@ class Results:
 
 @dataclass(slots=True)
 class Redirect:
-    """This node does not lead (any more); ``leader`` is a hint, 0 for none.
+    """This node is not the leader. ``leader`` is the presumed leader, or 0 if none is known.
 
-    Whatever the client sent here and has no result for may or may not be applied; asking again
-    under the same session and number is safe.
+    The client's unanswered commands may or may not be applied. Retrying them with the same session
+    and request numbers is safe.
     """
 
     leader: int
@@ -650,9 +683,10 @@ class Redirect:
 
 @dataclass(slots=True)
 class Overloaded:
-    """The submission that began at request ``first`` was not taken, by this attempt. Ask later.
+    """Backpressure: this attempt at the submission that starts at ``first`` was rejected.
 
-    ``retry_after_ms`` is a hint in milliseconds; ``reason`` is for a person.
+    The client should retry after about ``retry_after_ms`` milliseconds. ``reason`` is
+    human-readable.
     """
 
     session: SessionId
@@ -666,9 +700,9 @@ class Overloaded:
 
 @dataclass(slots=True)
 class ReadAnswer:
-    """Answers Read or Watch ``number``: the result and the slot it reflects.
+    """The response to Read or Watch ``number``: the result and the slot that it reflects.
 
-    ``status`` is DONE, FAILED (the state machine raised) or REFUSED (limit, lost leadership).
+    ``status`` is DONE, FAILED (the state machine raised) or REFUSED (a limit, or lost leadership).
     """
 
     number: int
@@ -682,9 +716,9 @@ class ReadAnswer:
 
 @dataclass(slots=True)
 class FreshAnswer(ReadAnswer):
-    """Answers FreshRead ``number``, unless it was refused: that is a ReadAnswer.
+    """The response to FreshRead ``number``. A refusal is a plain ReadAnswer instead.
 
-    ``age`` says how old the state was when the read arrived, in microseconds and at most.
+    ``age`` is an upper bound on the state's staleness when the read arrived, in microseconds.
     """
 
     age: int
@@ -696,7 +730,7 @@ class FreshAnswer(ReadAnswer):
 
 @dataclass(slots=True)
 class StatusAnswer:
-    """Answers StatusRequest or FindRequest ``number`` with a JSON object in UTF-8."""
+    """The response to StatusRequest or FindRequest ``number``: a JSON object in UTF-8."""
 
     number: int
     document: bytes
@@ -707,11 +741,13 @@ class StatusAnswer:
 
 @dataclass(slots=True)
 class AdminAnswer:
-    """Answers an administrator's request ``number``.
+    """The response to administrative request ``number``.
 
-    ``status`` is DONE (a change: it is settled, and whom it removes may be wiped) or REFUSED;
-    ``slot`` is the one that it is about; ``text`` is for a person: what came of it, or why not
-    and what to do.
+    Attributes:
+        status: DONE or REFUSED. For a membership change, DONE means that it is settled and that the
+            removed nodes may be wiped.
+        slot: The slot that the response refers to.
+        text: The human-readable outcome, or the reason for the refusal and how to fix it.
     """
 
     number: int

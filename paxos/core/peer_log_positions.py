@@ -1,16 +1,17 @@
-"""How far the log of each other member was known to reach, so that an older copy is found out.
+"""The last known log position of each peer, used to detect a rolled-back data directory.
 
-A data directory that is put back from a copy, or on a disk that lost what it had synced, has
-forgotten votes. It cannot tell; its peers can, because heartbeats name how far their sender's log
-reaches. What is kept here is told to each peer by the handshake, before anything else, and the peer
-judges itself. It guards invariant 2 (a promise is never forgotten) beyond what one disk can.
+A node loses votes if its data directory is restored from a copy, or if its disk loses fsynced
+writes. The node cannot detect this, but its peers can, because heartbeats carry the sender's log
+position. The handshake sends each peer its recorded position before anything else, and the peer
+checks its own log against it. This protects promises beyond what one disk can guarantee.
 
-Every start of a node adds a batch to its log. A peer records the first position that it hears on a
-new connection with a write of its own, so even an idle peer detects any copy taken before that
-start. Later positions are only added to other writes, because each write moves this node's own
-position: idle nodes would otherwise record each other's writes for ever. All positions are written
-again after the log is compacted. This is about other nodes' disks, not about the replicated state:
-no snapshot has it.
+Every start of a node adds a batch to its log. A peer records the first position that it receives on
+a new connection with a dedicated write, so even an idle peer detects any copy taken before that
+start. Later positions only piggyback on other writes. Each write advances the writer's own
+position, so idle nodes would otherwise record each other's writes forever.
+
+The positions are not replicated state and are not in snapshots, so they are all rewritten after log
+compaction.
 """
 
 from __future__ import annotations
@@ -23,33 +24,33 @@ from paxos.core.records import PeerLogRecord
 
 
 class PeerLogs:
-    """The furthest end that each peer's log was known to have.
+    """The highest log position that each peer has reported.
 
     Args:
-        known: What this node's own log says of them.
+        known: The positions recovered from this node's log.
 
     Attributes:
-        unwritten: Whether something is to be written with the next records.
-        urgent: Whether it needs a write of its own: a peer may have restarted.
+        unwritten: Whether some positions should be added to the next write.
+        urgent: Whether they need a dedicated write, because a peer may have restarted.
     """
 
     def __init__(self, known: Mapping[Voter, LogEnd]) -> None:
         self._known = dict(known)
         self._due: dict[Voter, None] = {}
-        self._connected: set[Voter] = set()  # peers not heard to advance since they connected
+        self._connected: set[Voter] = set()  # peers that have not advanced since they connected
         self.unwritten = False
         self.urgent = False
 
     def connected(self, peer: Voter) -> None:
-        """Note a new connection, which may come from a new start of the peer."""
+        """Record a new connection, which may mean that the peer has restarted."""
         self._connected.add(peer)
 
     def of(self, peer: Voter) -> LogEnd:
-        """Return how far a peer's log reached, or NO_LOG_END if nobody said."""
+        """Return a peer's last known log position, or NO_LOG_END."""
         return self._known.get(peer, NO_LOG_END)
 
     def heard(self, peer: Voter, end: LogEnd) -> None:
-        """A peer's log reaches ``end``. What came late, and says less, changes nothing."""
+        """Record a peer's log position, unless a later one is already known."""
         if end.batch > self.of(peer).batch:
             self._known[peer] = end
             self._due[peer] = None
@@ -59,14 +60,14 @@ class PeerLogs:
                 self.urgent = True
 
     def repeat(self, members: Iterable[Voter]) -> None:
-        """What was written may leave the log: write it again, of whoever is a member still."""
+        """Schedule a rewrite of the current members' positions, and drop all others."""
         still = set(members)
         self._known = {peer: end for peer, end in self._known.items() if peer in still}
         self._due = dict.fromkeys(self._known)
         self.unwritten = bool(self._due)
 
     def take(self) -> tuple[PeerLogRecord, ...]:
-        """Return the records that are due: they are being written now."""
+        """Return the pending records, which the caller must write."""
         records = tuple(PeerLogRecord(peer, self._known[peer]) for peer in self._due)
         self._due.clear()
         self.unwritten = self.urgent = False

@@ -1,12 +1,11 @@
-"""What clients have submitted and has no slot yet: whose turn it is, and how much each may have.
+"""Fair queuing and batching of the submissions that wait for a slot.
 
-Owns the order in which submissions go into slots. Those of one connection keep theirs; between
-connections it is turn and turn about. Never knows what a submission says, nor slots and votes.
+Submissions of one connection stay in order. Connections are served round-robin.
 
-A slot is applied as a whole and after those before it, so whoever writes a little waits for all
-that others have under way. While somebody does, the connections that have much under way share one
-slot in flight, as large as can be without being decided much later than a small one. While nobody
-does, they fill slots as fast as those can be written, which costs least.
+Slots are applied whole and in order, so a light writer waits for all the data that heavy writers
+have in flight. While a light writer is active, the heavy writers therefore share one slot in
+flight. Its size adapts so that it is not decided much more slowly than a small slot. Without light
+writers, heavy writers fill slots as fast as those can be written, which is most efficient.
 """
 
 from __future__ import annotations
@@ -20,25 +19,27 @@ from itertools import chain
 from paxos.core.ids import ClientId
 
 SHARE_BYTES = 8 * 1024
-"""A connection with more than this under way has much: some 80 small commands. Also what all of
-those have together, at the least, while others write a little."""
+"""A connection with more bytes than this outstanding (about 80 small commands) is a heavy writer.
+
+This is also the minimum size of the heavy writers' shared slot.
+"""
 
 MEMORY_S = 1.0
-"""How long it is remembered that a connection had much, or a little, under way."""
+"""How long a heavy or light writer is remembered as such, in seconds."""
 
 SLOWER = 2.0
-"""A slot that took so many times as long as a small one was too large."""
+"""The shared slot is too large if it takes more than this many times as long as a small one."""
 
 
 @dataclass(slots=True, eq=False)
 class Batch:
-    """Submissions that go into one slot.
+    """The submissions for one slot.
 
     Attributes:
-        submissions: In order.
-        sizes: Their bytes by connection.
-        at: When it was made, in monotonic seconds.
-        is_shared: Whether its size was chosen so that others need not wait long.
+        submissions: The submissions, in order.
+        sizes: Their total bytes, by connection.
+        at: When the batch was built, in monotonic seconds.
+        is_shared: Whether its size was limited for the benefit of light writers.
     """
 
     submissions: list[bytes]
@@ -48,10 +49,10 @@ class Batch:
 
 
 class ProposalQueue:
-    """Submissions that wait for a slot.
+    """The submissions that wait for a slot.
 
     Args:
-        batch_bytes_max: What goes into one slot, unless a submission is longer by itself.
+        batch_bytes_max: The maximum size of a batch. A single submission may exceed it.
     """
 
     def __init__(self, batch_bytes_max: int) -> None:
@@ -59,23 +60,23 @@ class ProposalQueue:
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything: this node leads no more."""
+        """Reset the queue, for example after losing leadership."""
         self.waiting_bytes = 0
-        self._waiting: dict[ClientId, deque[bytes]] = {}  # whose turn it is comes first
-        self._under_way: dict[ClientId, int] = {}  # bytes, waiting or in slots not decided
-        self._much: dict[ClientId, float] = {}  # who had much under way, and until when that counts
-        self._little_until = -math.inf  # until when it counts that somebody had a little
-        self._little: ClientId = 0  # who had it last
-        self._large: Batch | None = None  # the last with much of one connection, until decided
-        self._ended: Batch | None = None  # it was decided just now
-        self._share = SHARE_BYTES  # of those that have much, while others have a little
-        self._quick_s = math.inf  # how long a small slot takes
+        self._waiting: dict[ClientId, deque[bytes]] = {}  # in round-robin order
+        self._under_way: dict[ClientId, int] = {}  # bytes queued or in undecided slots
+        self._much: dict[ClientId, float] = {}  # heavy writers, and when that status expires
+        self._little_until = -math.inf  # a light writer counts as active until this time
+        self._little: ClientId = 0  # the most recent light writer
+        self._large: Batch | None = None  # the last heavy batch, until it is decided
+        self._ended: Batch | None = None  # a decided shared batch that is not yet measured
+        self._share = SHARE_BYTES  # the current size limit of the shared slot
+        self._quick_s = math.inf  # the latency of a small slot
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
     def add(self, client: ClientId, submission: bytes) -> None:
-        """Let a submission wait for its connection's turn."""
+        """Queue a submission behind the others of its connection."""
         waiting = self._waiting.get(client)
         if waiting is None:
             waiting = self._waiting[client] = deque()
@@ -85,18 +86,18 @@ class ProposalQueue:
         self._under_way[client] = self._under_way.get(client, 0) + size
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yield all that waits."""
+        """Iterate over all queued submissions."""
         return chain.from_iterable(self._waiting.values())
 
     def forget(self, client: ClientId) -> None:
-        """Drop what waits of a connection that is gone."""
+        """Drop the queued submissions of a closed connection."""
         size = sum(map(len, self._waiting.pop(client, ())))
         self.waiting_bytes -= size
         self._leave(client, size)
         self._much.pop(client, None)
 
     def is_due(self, now: float) -> bool:
-        """Whether another batch may be made of what waits."""
+        """Whether the next batch may be built now."""
         if self._ended is not None:
             self._judge(self._ended, now)
             self._ended = None
@@ -105,7 +106,7 @@ class ProposalQueue:
         return any(not self._has_much(client, now) for client in self._waiting)
 
     def take(self, now: float) -> Batch:
-        """Make a batch of what waits; something does."""
+        """Build the next batch. The queue must not be empty."""
         much: list[ClientId] = []
         little: list[ClientId] = []
         for client in self._waiting:
@@ -114,7 +115,7 @@ class ProposalQueue:
             self._little_until, self._little = now + MEMORY_S, little[-1]
         batch = Batch([], {}, now, is_shared=now < self._little_until)
         if much and (self._large is None or not batch.is_shared or not little):
-            # Before the others: one that fills a slot by itself must have its turn as well.
+            # Heavy writers go first, or a submission that fills a slot alone would starve.
             self._large = batch
             most = self._share if batch.is_shared else self._batch_bytes_max
             self._fill(batch, much, min(most, self._batch_bytes_max))
@@ -123,7 +124,7 @@ class ProposalQueue:
         return batch
 
     def decided(self, batch: Batch) -> None:
-        """Note that the slot with a batch was decided."""
+        """Record that a batch's slot was decided."""
         for client, size in batch.sizes.items():
             self._leave(client, size)
         if batch is self._large:
@@ -134,7 +135,7 @@ class ProposalQueue:
         if self._under_way.get(client, 0) > SHARE_BYTES:
             self._much[client] = now + MEMORY_S
             if client == self._little:
-                self._little_until = -math.inf  # it had only begun: nobody waits for it but itself
+                self._little_until = -math.inf  # the light writer was a heavy one starting up
             return True
         until = self._much.get(client)
         if until is None:
@@ -145,7 +146,7 @@ class ProposalQueue:
         return False
 
     def _fill(self, batch: Batch, clients: Collection[ClientId], bytes_max: int) -> None:
-        """Fill a batch up to a size with submissions of these, one of each in turn."""
+        """Fill a batch up to ``bytes_max``, taking one submission from each client in turn."""
         all_waiting, taken, sizes, turns = (
             self._waiting,
             batch.submissions,
@@ -170,7 +171,7 @@ class ProposalQueue:
                 del all_waiting[client]
         self.waiting_bytes -= sum(sizes.values()) - filled
         for client in turns:
-            if client in sizes:  # it had a turn: behind all others
+            if client in sizes:  # it was served, so move it to the back
                 all_waiting[client] = all_waiting.pop(client)
 
     def _leave(self, client: ClientId, size: int) -> None:
@@ -181,10 +182,11 @@ class ProposalQueue:
             self._under_way.pop(client, None)
 
     def _judge(self, batch: Batch, now: float) -> None:
-        """Learn from how long a slot took how much may go into the next."""
+        """Adapt the size of the shared slot to the latency of the last one."""
         took_s = now - batch.at
         if self._share == SHARE_BYTES:
-            # One that was held up by chance must not count for long, nor a slow network for quick.
+            # At most double the baseline: an outlier has little effect, but a slower network is
+            # followed.
             self._quick_s = min(took_s, 2 * self._quick_s) if self._quick_s else took_s
         if took_s > SLOWER * self._quick_s:
             self._share = max(self._share // 2, SHARE_BYTES)

@@ -1,14 +1,17 @@
-"""The proposer: wins ballots with phase 1, and gives values to slots with phase 2.
+"""The Paxos proposer, which wins a ballot in phase 1 and assigns values to slots in phase 2.
 
-It owns the ballots this node issues, the reports of phase 1, the submissions that wait for a slot
-and what is in flight. It counts phase-1 quorums (here and nowhere else, as sets of voters). It
-guards invariants 3 (a ballot is issued once; one value per ballot and slot), 4 (a value that may
-be chosen is proposed again) and 8 for phase 1. It never counts Accepted votes and never knows what
-a submission says. A slot is proposed only with promises from a phase-1 quorum of the configuration
-that governs it, counted at that moment: a change of membership, and damage at a voter, make that a
-question of the slot.
+It tracks issued ballots, phase-1 reports, queued submissions and proposals in flight. Promises are
+counted only here, as sets of voters. Accepted votes are counted by the learner.
 
-Paxos Made Simple, sections 2.2 and 3; docs/protocol.md.
+Invariants:
+
+- A ballot is issued only once, and proposes at most one value per slot (invariant 3).
+- A value that may already be chosen is proposed again (invariant 4).
+- A slot is proposed only with promises from a phase-1 quorum of that slot's configuration
+  (invariant 8). This is checked for each slot when it is proposed, because membership changes and
+  log corruption at a voter make the quorum depend on the slot.
+
+See Paxos Made Simple, sections 2.2 and 3, and docs/protocol.md.
 """
 
 from __future__ import annotations
@@ -32,23 +35,23 @@ from paxos.core.value import NOOP, Value
 
 
 class Phase(Enum):
-    """What a proposer is doing with its ballot."""
+    """The state of a proposer's current ballot."""
 
     IDLE = "idle"
     PREPARING = "preparing"
     LEADING = "leading"
     READING = "reading"
-    """Its ballot is won and it gives no values to slots: it only confirms reads."""
+    """The ballot is won, but the proposer only confirms reads and proposes nothing new."""
 
 
 @dataclass(slots=True)
 class InFlight:
-    """A value proposed and not yet known decided; ``sent_at`` is when it last left."""
+    """A proposed value that is not yet known decided. ``sent_at`` is when it was last sent."""
 
     value: Value
     sent_at: float
     batch: Batch | None = None
-    """What it was made of, if that was submitted here."""
+    """The batch that the value was built from, if it was submitted to this node."""
 
 
 _NEVER = Instant(0.0, 0)
@@ -57,32 +60,35 @@ _sent_at = attrgetter("sent_at")
 
 @dataclass(slots=True)
 class Attempt:
-    """What a proposer knows and does at one ballot. It is dropped whole when the ballot ends.
+    """A proposer's state for one ballot. All of it is discarded when the ballot ends.
 
-    Nothing of it may count for another ballot: a promise least of all.
+    None of this state, and in particular no promise, may count for another ballot.
 
     Attributes:
-        pending: Submissions that wait for a slot.
-        began: The clocks when the Prepare was first made.
-        prepared: Those when it last left.
-        parts: Incomplete answers to it, by ``above``.
-        promised: Who has completely answered it.
-        unknown: Slots of which a promise says nothing, as damage hides what was accepted there:
-            inclusive ranges.
-        compacted_through: The highest slot that a voter has forgotten: to be caught up, never
-            proposed.
-        lacking: Whether promises are missing for what is live, sought, or next to propose.
-        sought: A configuration to be proposed once its voters have promised.
-        reports: The strongest one for each slot not yet proposed.
-        highest_reported: The highest slot of which there was a report.
-        next_slot: The next one to propose.
-        in_flight: What is proposed and undecided, in slot order.
-        unwritten: This node's last new proposal, until its own acceptor has it durable.
-        told_through: The watermark that last left.
-        notice_at: When a watermark must leave by itself.
-        change: What takes the next free slot, before all that is pending.
-        changer: Who asked for it, by name. If anybody did, it waits until all before is decided.
-        is_due: Whether a state machine waits for time to pass, if need be by an empty batch.
+        pending: Submissions that are waiting for a slot.
+        began: When the Prepare was first created.
+        prepared: When the Prepare was last sent.
+        parts: The parts of incomplete promises, by voter and ``Promise.above``.
+        promised: The voters whose promise is complete.
+        unknown: For each voter, the inclusive ranges of slots that its promise does not cover
+            because of corruption.
+        compacted_through: The highest slot that any voter has compacted. Slots up to it must be
+            learned by catch-up, and are never proposed.
+        missing_promises: Whether promises are missing for a live configuration, the pending
+            configuration, or the next slot.
+        pending_configuration: A configuration to propose once its voters have promised.
+        reports: The winning report for each slot that is not yet proposed. See ``outweighs``.
+        highest_reported: The highest slot in any report.
+        next_slot: The next slot to propose.
+        in_flight: The undecided proposals, in slot order.
+        unwritten: The slot of the last new batch until it is durable in the local acceptor, then 0.
+        told_through: The last watermark sent.
+        notice_at: When to send the watermark in a heartbeat, unless an Accept carries it first.
+        change: A membership change that takes the next free slot, ahead of ``pending``.
+        changer: The name of the change's requester. If set, the change waits until all earlier
+            slots are decided.
+        is_due: Whether a state machine timer has expired, which requires a batch, even an empty
+            one.
     """
 
     pending: ProposalQueue
@@ -107,18 +113,18 @@ class Attempt:
 
 
 class Proposer:
-    """One node's attempts to lead.
+    """The proposer role of one node.
 
     Args:
-        me: This node, as a voter (or not: a proposer need not be an acceptor).
-        configurations: Who votes on which slot, and alpha.
-        issued: The highest ballot this node ever issued, from its records.
-        limits: Bounds.
-        timing: Durations.
+        me: This node. A proposer does not have to be a voter.
+        configurations: The voters of each slot, and alpha.
+        issued: The highest ballot that this node has ever issued, from its records.
+        limits: Size and count limits.
+        timing: Timeouts and intervals.
 
     Attributes:
-        phase: What it is doing with its ballot. Only the proposer changes it.
-        ballot: The one it campaigns or leads with; while idle, the last one.
+        phase: The state of the current ballot. Treat it as read-only.
+        ballot: The current ballot, or the previous one while idle.
     """
 
     def __init__(
@@ -137,7 +143,7 @@ class Proposer:
         self.phase = Phase.IDLE
         self.ballot = BALLOT_ZERO
         self._attempt = self._new_attempt()
-        self._issuing = False  # whether the last ballot issued is still on its way to disk
+        self._issuing = False  # whether the last issued ballot is not yet durable
         self._clock = ReplicatedClock()
 
     def _new_attempt(self) -> Attempt:
@@ -150,22 +156,22 @@ class Proposer:
 
     @property
     def leading(self) -> bool:
-        """Whether phase 1 is complete and nothing higher was seen."""
+        """Whether phase 1 is complete, no higher ballot was seen, and this node proposes."""
         return self.phase is Phase.LEADING
 
     @property
     def confirms(self) -> bool:
-        """Whether reads can be confirmed: phase 1 is complete, and nothing higher was seen."""
+        """Whether this node can confirm reads: it won phase 1 and has seen no higher ballot."""
         return self.phase in (Phase.LEADING, Phase.READING)
 
     @property
     def issuing(self) -> bool:
-        """Whether the last ballot's record is not durable yet: a slow disk, so no further one."""
+        """Whether the last issued ballot is not yet durable. If so, no new one is issued."""
         return self._issuing
 
     @property
     def promised(self) -> Set[Voter]:
-        """Who has completely promised the present ballot."""
+        """The voters whose promise for the current ballot is complete."""
         return self._attempt.promised
 
     @property
@@ -180,12 +186,12 @@ class Proposer:
 
     @property
     def in_flight(self) -> Mapping[Slot, InFlight]:
-        """What is proposed and undecided, by slot."""
+        """The undecided proposals, by slot."""
         return self._attempt.in_flight
 
     @property
     def has_work(self) -> bool:
-        """Whether a command or a slot waits to be decided."""
+        """Whether this node leads and has commands or slots that are not yet decided."""
         attempt = self._attempt
         return self.leading and bool(
             attempt.in_flight
@@ -195,7 +201,7 @@ class Proposer:
 
     @property
     def is_changing(self) -> bool:
-        """Whether a change of the configuration is in flight, or reported and to be proposed."""
+        """Whether a membership change is in flight, or was reported and must be proposed again."""
         values = (
             *(flight.value for flight in self._attempt.in_flight.values()),
             *(report.value for report in self._attempt.reports.values()),
@@ -203,11 +209,15 @@ class Proposer:
         return any(value.change is not None for value in values)
 
     def may_read(self, decided_through: Slot) -> bool:
-        """Whether nothing that an earlier ballot chose can be missing here.
+        """Whether this node is certain to know every value that an earlier ballot chose.
 
-        That takes promises from a phase-1 quorum of *every* live configuration, one that became
-        live only after leading began too; that those can tell what they accepted; and that all they
-        reported, or have forgotten since it was decided, is decided here.
+        Three conditions must hold:
+
+        - A phase-1 quorum of *every* live configuration has promised, including configurations that
+          became live after this node began to lead.
+        - Each slot in the window has such a quorum without the voters whose entry for it is
+          corrupt.
+        - Every slot that those voters reported or compacted is known decided here.
         """
         reported = decided_through >= max(
             self._attempt.highest_reported, self._attempt.compacted_through
@@ -215,7 +225,7 @@ class Proposer:
         return reported and self._has_promises(decided_through) and self._can_tell(decided_through)
 
     def is_outbid_by(self, ballot: Ballot) -> bool:
-        """Whether ``ballot`` is above the one this node campaigns or leads with."""
+        """Whether this node has an active ballot and ``ballot`` is higher."""
         return self.phase is not Phase.IDLE and ballot > self.ballot
 
     # --- phase 1 ---
@@ -223,11 +233,12 @@ class Proposer:
     def campaign(
         self, above: Ballot, decided_through: Slot, ahead: Mapping[Slot, Value], now: Instant
     ) -> list[Effect]:
-        """Issue a ballot above ``above`` and everything issued before, and prepare it.
+        """Start phase 1 with a ballot higher than ``above`` and than any issued before.
 
-        ``ahead`` is what this node knows decided above a hole: never to be proposed again. The
-        Prepare leaves only once the ballot is durably recorded as issued: a ballot that is
-        used again after a crash would gather promises for two different proposals.
+        ``ahead`` holds the values known decided above a gap. Their slots are never proposed again.
+
+        The Prepare is sent only after the ballot is durably recorded as issued. Otherwise the
+        ballot could be reused after a crash, and collect promises for two different proposals.
         """
         self.stop()
         self._issued = max(self._issued, above).next_for(self._me.node)
@@ -239,22 +250,23 @@ class Proposer:
             self._merge(Report(slot, None, value))
         sends = self._prepares(decided_through, now)
         if self._me not in self._voters(decided_through):
-            # This node has no vote, but must hear that its ballot is durable.
+            # A non-voter still needs its own Prepare, to learn that the ballot is durable.
             sends = (*sends, Send(self._me.node, Prepare(self.ballot, decided_through)))
         return [Persist((IssuedRecord(self.ballot),), sends)]
 
     def handle_own_prepare(self, prepare: Prepare) -> None:
-        """Note that a ballot is durable as issued: its Prepares have left."""
+        """Handle this node's own Prepare, which shows that the issued ballot is durable."""
         if prepare.ballot == self._issued:
             self._issuing = False
 
     def handle_promise(
         self, sender: Voter, promise: Promise, decided_through: Slot, now: Instant
     ) -> list[Report]:
-        """Take one part of an acceptor's answer.
+        """Handle one part of an acceptor's promise.
 
         Returns:
-            What the now complete answer marks decided; empty while it is not complete.
+            The reports of decided values if this part completes the promise, otherwise an empty
+                list.
         """
         attempt = self._attempt
         if self.phase is Phase.IDLE or promise.ballot != self.ballot:
@@ -265,9 +277,9 @@ class Proposer:
         if parts is None:
             return []
         attempt.promised.add(sender)
-        waited_us = now.elapsed - attempt.began.elapsed  # it may answer any copy of the Prepare
+        waited_us = now.elapsed - attempt.began.elapsed  # the promise may be for any resent Prepare
         if waited_us <= self._timing.election_timeout_s * 1e6:
-            # Else it may have lain here while this process was paused, or its machine slept.
+            # An older clock reading may have been queued during a process pause or a suspend.
             self._clock.read(sender, promise.clock, now)
         self.note_compacted(max(part.compacted_through for part in parts))
         unknown = tuple(dict.fromkeys(each for part in parts for each in part.unknown))
@@ -280,11 +292,11 @@ class Proposer:
         return [report for report in reports if report.ballot is None]
 
     def note_compacted(self, through: Slot) -> None:
-        """An acceptor has forgotten slots through ``through``: they are decided, never empty."""
+        """Record that an acceptor compacted slots up to ``through``: decided, not empty."""
         self._attempt.compacted_through = max(self._attempt.compacted_through, through)
 
     def is_catching_up(self, decided_through: Slot) -> bool:
-        """Whether the ballot is won, and leading waits for slots that acceptors have forgotten."""
+        """Whether the ballot is won, but this node must learn compacted slots before it leads."""
         return (
             self.phase is Phase.PREPARING
             and decided_through < self._attempt.compacted_through
@@ -292,10 +304,10 @@ class Proposer:
         )
 
     def seek(self, configuration: Configuration | None, decided_through: Slot) -> bool:
-        """Gather promises of the voters of ``configuration`` too, which is to be proposed.
+        """Set or clear the pending configuration, whose voters' promises are also collected.
 
         Returns:
-            Whether they form a phase-1 quorum of it.
+            Whether a phase-1 quorum of ``configuration`` has already promised.
         """
         attempt = self._attempt
         attempt.sought = configuration
@@ -305,17 +317,17 @@ class Proposer:
         return configuration.quorums.is_phase1(attempt.promised)
 
     def reach_out(self, decided_through: Slot, now: Instant) -> list[Effect]:
-        """Send Prepare to who has not promised: a configuration is new, live or sought."""
+        """Send Prepare to the live and pending configurations' voters that have not promised."""
         if self.phase is Phase.IDLE or self._issuing:
             return []
         self._attempt.lacking = self._lacks(decided_through)
         return self._repeat_prepare(decided_through, now)
 
     def start_leading(self, decided_through: Slot) -> bool:
-        """Lead if phase 1 is complete for every live configuration.
+        """Start leading if phase 1 is complete for every live configuration.
 
         Returns:
-            Whether leading began now.
+            Whether this call made the node the leader.
         """
         attempt = self._attempt
         if self.phase is not Phase.PREPARING:
@@ -330,67 +342,70 @@ class Proposer:
         return True
 
     def only_read(self) -> None:
-        """Begin nothing new at the present ballot, but go on confirming reads."""
+        """Stop making new proposals at the current ballot, but continue to confirm reads."""
         self.phase = Phase.READING
         self._attempt.change = None
         self._attempt.pending.clear()
 
     def stop(self) -> None:
-        """Send nothing more at the present ballot, ever."""
+        """Abandon the current ballot. Nothing is ever sent at that ballot again."""
         self.phase = Phase.IDLE
         self._attempt = self._new_attempt()
 
     # --- phase 2 ---
 
     def submit(self, client: ClientId, submission: bytes) -> bool:
-        """Let a client's submission wait for the next batch.
+        """Queue a client's submission for the next batch.
 
         Returns:
-            False if too much waits already: the client must ask later.
+            False if the queue is full. The client must retry later.
         """
         attempt = self._attempt
         total = attempt.pending.waiting_bytes + len(submission)
         if attempt.pending.waiting_bytes and total > self._limits.pending_bytes_max:
-            return False  # one that is larger than the bound by itself would never be taken
+            return False  # an empty queue admits any size, or an oversized one would starve
         attempt.pending.add(client, submission)
         return True
 
     def forget(self, client: ClientId) -> None:
-        """A client is gone: what of it has no slot yet gets none.
+        """Drop the queued submissions of a disconnected client.
 
-        It asks again at the node it turns to, and for both attempts to take up slots would make a
-        cluster slower that is too slow for its clients already.
+        The client retries at another node. Proposing both attempts would add load to a cluster that
+        may already be too slow for its clients.
         """
         self._attempt.pending.forget(client)
 
     def submit_change(self, change: Change | None, changer: str = "") -> None:
-        """Let a change take the next free slot, by itself; None takes it back.
+        """Reserve the next free slot for a membership change.
 
         Args:
-            change: See above.
-            changer: Who asked for it, by name. Then it must be proposed only for a slot below which
-                all is decided, for its right is judged by that: nothing new is until then.
+            change: The change, or None to withdraw it.
+            changer: The requester's name. If set, the change is proposed only when all earlier
+                slots are decided, because the requester's permission is checked against that state.
+                Nothing new is proposed until then.
         """
         self._attempt.change = change
         self._attempt.changer = "" if change is None else changer
 
     def pass_time(self, due: int, latest_stamp: int, now: Instant) -> None:
-        """Let the log reach the replicated time ``due``, once it has come.
+        """Request a batch if replicated time has reached ``due`` and nothing is in flight.
 
-        Any batch does that. Where none is under way the next value is one, if need be without
-        commands.
+        Any batch advances the time in the log, so the batch is empty if no commands are queued.
         """
         attempt = self._attempt
         attempt.is_due = not attempt.in_flight and self._clock.time(latest_stamp, now) >= due
 
     def propose(self, decided_through: Slot, latest_stamp: int, now: Instant) -> list[Accept]:
-        """Give values to slots, as far as the window and the promises allow.
+        """Assign values to slots, as far as the alpha window and the promises allow.
 
-        Reported slots come first, with the value that may be chosen there; holes below a reported
-        slot become no-ops; then a waiting change; then waiting submissions, in batches that form by
-        themselves: a new one is made only when this node's own write of the one before is durable,
-        from all that arrived meanwhile. While the latest configuration does not govern yet, and
-        nothing waits, no-ops bring the log to where it does.
+        The order of precedence is:
+
+        1. A reported slot gets the value that may already be chosen there.
+        2. A gap below a reported slot gets a no-op.
+        3. A waiting membership change.
+        4. A batch of queued submissions. A new batch forms only when this node's write of the
+           previous one is durable, from the submissions that arrived in the meantime.
+        5. No-ops, until the log reaches the first slot of the latest configuration.
         """
         attempt = self._attempt
         accepts: list[Accept] = []
@@ -405,7 +420,7 @@ class Proposer:
             report = attempt.reports.get(slot)
             if report is not None and report.ballot is None:
                 del attempt.reports[slot]
-                attempt.next_slot += 1  # decided already: nothing to propose
+                attempt.next_slot += 1  # already decided
                 continue
             reported = report is not None or slot < attempt.highest_reported
             if not reported and not self._has_new(slot, now):
@@ -432,16 +447,16 @@ class Proposer:
         return accepts
 
     def written(self, ballot: Ballot, slot: Slot) -> None:
-        """Note that this node's own acceptor has ``slot`` durable: the next batch may form."""
+        """Record that ``slot`` is durable in the local acceptor, so the next batch can form."""
         if ballot == self.ballot and slot >= self._attempt.unwritten:
             self._attempt.unwritten = 0
 
     def handle_decided(self, slot: Slot, value: Value) -> bool:
-        """Note a decision, wherever it came from.
+        """Record a decision from any source.
 
         Returns:
-            False if it differs from what was proposed here at the present ballot. Then some higher
-            ballot decided it, and this one must stop.
+            False if the value differs from this ballot's proposal for the slot. A higher ballot
+                then decided it, and the caller must stop this ballot.
         """
         if self.phase is Phase.IDLE:
             return True
@@ -454,11 +469,12 @@ class Proposer:
         return True
 
     def handle_installed(self, through: Slot) -> bool:
-        """Note that a snapshot was installed: everything at or below ``through`` is decided.
+        """Record that an installed snapshot covers every slot up to ``through``.
 
         Returns:
-            False if something proposed there at the present ballot was not known decided. What it
-            came to is not told, so this ballot must stop, as if it differed.
+            False if one of those slots was still in flight. The snapshot does not reveal which
+                value was decided there, so the caller must stop this ballot as if it were a
+                different one.
         """
         lost = [slot for slot in self._attempt.in_flight if slot <= through]
         for slot in lost:
@@ -466,33 +482,33 @@ class Proposer:
         return not lost
 
     def owe_notice(self, decided_through: Slot, now: Instant) -> None:
-        """Followers must hear of ``decided_through`` soon, if nothing that carries it leaves."""
+        """Schedule a heartbeat with the new watermark, in case no Accept carries it first."""
         attempt = self._attempt
         if attempt.told_through < decided_through and attempt.notice_at == math.inf:
             attempt.notice_at = now.monotonic + self._timing.notice_interval_s
 
     def told(self, decided_through: Slot) -> None:
-        """Heartbeats with this watermark have left."""
+        """Record that heartbeats with this watermark were sent."""
         self._attempt.told_through = decided_through
         self._attempt.notice_at = math.inf
 
     def read_clock(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> None:
-        """Take the time of day of a node that has just answered a heartbeat, whoever leads."""
+        """Record the wall clock from a heartbeat response, whether or not this node leads."""
         self._clock.read(sender, answer.clock, now)
 
     def note_time(self, moment: Moment, now: Instant) -> None:
-        """Note the latest stamp that this node has applied."""
+        """Record the latest timestamp that this node has applied."""
         self._clock.applied(moment, now)
 
     def start_clock(self, decided_through: Slot, now: Instant) -> None:
-        """Leading begins: fix from where replicated time goes on."""
+        """Initialize the replicated clock when this node starts leading."""
         self._clock.read(self._me, now.wall, now)
         self._clock.lead(frozenset(self._voters(decided_through)), now)
 
-    # --- repair and time ---
+    # --- retransmission and timers ---
 
     def next_deadline(self) -> float:
-        """When ``resend`` or a notice is due, in monotonic seconds."""
+        """Return when ``resend`` or a watermark heartbeat is due, in monotonic seconds."""
         attempt = self._attempt
         interval = self._timing.resend_interval_s
         due = attempt.notice_at
@@ -504,21 +520,24 @@ class Proposer:
         return due
 
     def notice_due(self, now: Instant) -> bool:
-        """Whether followers wait too long for the watermark."""
+        """Whether a heartbeat with the latest watermark is due."""
         return now.monotonic >= self._attempt.notice_at
 
     def resend(
         self, votes: Mapping[Slot, Set[Voter]], decided_through: Slot, now: Instant
     ) -> list[Effect]:
-        """Send again what has had no answer for an interval: outboxes and links may drop.
+        """Retransmit the requests that have had no response for ``resend_interval_s``.
+
+        Send queues and connections may drop messages.
 
         Args:
-            votes: Who has accepted what is in flight.
-            decided_through: The watermark to send along.
+            votes: The voters that have accepted each slot in flight.
+            decided_through: The watermark to include.
             now: The node's clocks.
         """
         attempt = self._attempt
-        # Computed as in ``next_deadline``, so that rounding cannot make the two disagree for ever.
+        # Use the same arithmetic as ``next_deadline``. With different rounding, a deadline could
+        # fire forever without anything being due.
         interval = self._timing.resend_interval_s
         sends: list[Effect] = []
         due = now.monotonic >= attempt.prepared.monotonic + interval
@@ -535,7 +554,7 @@ class Proposer:
     def resend_to(
         self, peer: Voter, votes: Mapping[Slot, Set[Voter]], decided_through: Slot
     ) -> list[Effect]:
-        """Send again to one voter, on a new connection, whatever it has not answered."""
+        """Retransmit all unanswered requests to a voter that has reconnected."""
         attempt = self._attempt
         sends: list[Effect] = []
         missing = peer in self._voters(decided_through) and peer not in attempt.promised
@@ -550,11 +569,11 @@ class Proposer:
 
     @property
     def _push_through(self) -> Slot:
-        """The last slot before the latest configuration governs."""
+        """The last slot before the latest configuration takes effect."""
         return self._configurations.latest_first - 1
 
     def _voters(self, decided_through: Slot) -> list[Voter]:
-        """Whose promises matter: the voters of what is live, and of what is sought."""
+        """Return the voters of the live configurations and of the pending configuration."""
         wanted = self._configurations.live(decided_through)
         if self._attempt.sought is not None:
             wanted = (*wanted, self._attempt.sought)
@@ -568,14 +587,17 @@ class Proposer:
         )
 
     def _lacks(self, decided_through: Slot) -> bool:
-        """Whether promises are missing for what is live or sought."""
+        """Whether promises are missing for a live configuration or the pending one."""
         sought = self._attempt.sought
         lacks = sought is not None and not sought.quorums.is_phase1(self._attempt.promised)
         has = self._has_promises(decided_through) and self._can_tell(decided_through)
         return lacks or not has
 
     def _can_tell(self, decided_through: Slot) -> bool:
-        """Whether, damage aside, no slot of the window lacks a quorum that knows what it holds."""
+        """Whether corruption leaves every slot in the window with a phase-1 quorum.
+
+        This is trivially true if no voter has reported corruption.
+        """
         if not self._attempt.unknown:
             return True
         end = decided_through + self._configurations.alpha
@@ -585,7 +607,7 @@ class Proposer:
         )
 
     def _counting(self, slot: Slot) -> Set[Voter]:
-        """Return who has promised and can tell what it accepted in ``slot``."""
+        """Return the voters that have promised and whose entry for ``slot`` is not corrupt."""
         attempt = self._attempt
         if not attempt.unknown:
             return attempt.promised
@@ -612,7 +634,10 @@ class Proposer:
     def _complete(
         self, sender: Voter, promise: Promise, decided_through: Slot
     ) -> list[Promise] | None:
-        """Collect parts of an answer; return them once they cover all above ``decided_through``."""
+        """Store a promise part. Return the parts once they cover all slots above the prefix.
+
+        The prefix is the slots up to ``decided_through``.
+        """
         parts = self._attempt.parts.setdefault(sender, {})
         parts[promise.above] = promise
         used: list[Promise] = []
@@ -627,18 +652,18 @@ class Proposer:
         return used
 
     def _merge(self, report: Report) -> None:
-        """Keep the strongest report per slot: decided before all, then the highest ballot."""
+        """Keep the winning report for a slot: a decided value, else the highest ballot."""
         attempt = self._attempt
         slot = report.slot
         attempt.highest_reported = max(attempt.highest_reported, slot)
         if slot < attempt.next_slot:
-            return  # already proposed at this ballot: one value per (ballot, slot), ever
+            return  # already proposed, and a ballot must never propose two values for a slot
         known = attempt.reports.get(slot)
         if known is None or outweighs(report.ballot, known.ballot):
             attempt.reports[slot] = report
 
     def _has_new(self, slot: Slot, now: Instant) -> bool:
-        """Whether something new is to stand in ``slot``."""
+        """Whether there is a new value to propose for ``slot``."""
         attempt = self._attempt
         if attempt.change is not None:
             return True
@@ -649,7 +674,7 @@ class Proposer:
     def _new_value(
         self, slot: Slot, configuration: Configuration, latest_stamp: int, now: Instant
     ) -> tuple[Value, Batch | None]:
-        """Make the value of a slot for which nothing was reported."""
+        """Build the value for a slot for which phase 1 reported nothing."""
         attempt = self._attempt
         if attempt.change is not None:
             change, attempt.change = attempt.change, None
@@ -673,10 +698,10 @@ class Proposer:
 
 
 def goes_on(part: Promise, covered: Slot) -> bool:
-    """Whether a part of an answer covers the slots right above ``covered``."""
+    """Whether a promise part covers the slot immediately above ``covered``."""
     return part.above <= covered and (part.through is None or part.through > covered)
 
 
 def outweighs(ballot: Ballot | None, known: Ballot | None) -> bool:
-    """Whether a report at ``ballot`` beats one at ``known``; None marks a decided value."""
+    """Whether a report at ``ballot`` overrides one at ``known``. None marks a decided value."""
     return known is not None and (ballot is None or ballot > known)

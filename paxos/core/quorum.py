@@ -1,8 +1,7 @@
-"""Quorum systems: which sets of voters decide. Pure arithmetic over sets.
+"""Quorum systems, defined by size (``Quorums``) or by listing minimal quorums (``QuorumSets``).
 
-The one law: every phase-1 quorum meets every phase-2 quorum (Flexible Paxos, Howard et al. 2016,
-section 3). It is checked when a system is made, so that no caller can hold one that breaks it.
-A system is given by sizes (``Quorums``) or by naming its smallest quorums (``QuorumSets``).
+Invariant: every phase-1 quorum intersects every phase-2 quorum (Flexible Paxos, Howard et al. 2016,
+section 3). The constructors validate this, so an unsafe quorum system cannot be created.
 """
 
 from __future__ import annotations
@@ -16,15 +15,16 @@ from paxos.core.ids import Voter
 
 @dataclass(frozen=True, slots=True)
 class Quorums:
-    """Quorums by size over a fixed set of voters.
+    """Size-based quorums over a fixed set of voters.
 
     Args:
-        voters: The distinct voters that count.
-        phase1: How many of them form a phase-1 quorum.
-        phase2: How many of them form a phase-2 quorum.
+        voters: The voters whose votes count.
+        phase1: The number of voters in a phase-1 quorum.
+        phase2: The number of voters in a phase-2 quorum.
 
     Raises:
-        ConfigurationInvalid: No voters, a size out of range, or two quorums that need not meet.
+        ConfigurationInvalid: There are no voters, a size is out of range, or a phase-1 quorum and a
+            phase-2 quorum could be disjoint.
     """
 
     voters: frozenset[Voter]
@@ -62,16 +62,16 @@ class Quorums:
 
 @dataclass(frozen=True, slots=True)
 class QuorumSets:
-    """Quorums by naming them: a set of voters is a quorum if it holds one of the named ones.
+    """Explicit quorums: a set of voters is a quorum if it contains one of the listed sets.
 
     Args:
-        voters: The distinct voters that count.
-        phase1_sets: The smallest phase-1 quorums.
-        phase2_sets: The smallest phase-2 quorums.
+        voters: The voters whose votes count.
+        phase1_sets: The minimal phase-1 quorums.
+        phase2_sets: The minimal phase-2 quorums.
 
     Raises:
-        ConfigurationInvalid: No voters, no quorums, an empty quorum, a stranger in one, or two
-            quorums that need not meet.
+        ConfigurationInvalid: There are no voters, a phase has no quorum, a quorum is empty or
+            contains a non-voter, or a phase-1 quorum and a phase-2 quorum are disjoint.
     """
 
     voters: frozenset[Voter]
@@ -92,7 +92,7 @@ class QuorumSets:
                     f"the quorum {_names(quorum)} holds {_names(sorted(strangers))},"
                     " which does not vote"
                 )
-        # As bits, since there may be many pairs, and whoever may ask for a change sends them.
+        # Bit masks keep this fast: a reconfiguration request can contain very many pairs.
         bits = {voter: 1 << place for place, voter in enumerate(sorted(self.voters))}
         seconds = [(sum(map(bits.__getitem__, q)), q) for q in _in_order(self.phase2_sets)]
         for first in _in_order(self.phase1_sets):

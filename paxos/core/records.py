@@ -1,9 +1,14 @@
-"""What a node makes durable, and how its memory is rebuilt from it.
+"""Write-ahead log (WAL) records, and crash recovery from them.
 
-``replay`` is the only reader of records: a fold, in log order, that any storage back end and the
-simulator share. It guards invariant 2 (promise and issued round never decrease over a restart) and
-the rule for watermarks: one is believed for a slot only if the record there is a DecidedRecord or
-was accepted at the watermark's ballot, and a slot once believed stays believed.
+``replay`` is the only function that interprets records. All storage back ends and the simulator use
+it. It maintains two rules:
+
+- The promised ballot and the issued ballot never decrease across a restart (invariant 2).
+- A slot is recovered as decided only if it has a ``DecidedRecord``, or if a watermark covers it and
+  its value was accepted at the watermark's ballot. Later records never make it undecided.
+
+A *watermark* is a leader's statement that everything it proposed up to some slot is decided. It
+corresponds to the commit index in Raft.
 """
 
 from __future__ import annotations
@@ -31,7 +36,7 @@ class PromisedRecord:
 
 @dataclass(slots=True)
 class IssuedRecord:
-    """This proposer issued ``ballot`` and never will again."""
+    """This proposer issued ``ballot`` and must never issue it again."""
 
     ballot: Ballot
 
@@ -41,7 +46,7 @@ class IssuedRecord:
 
 @dataclass(slots=True)
 class AcceptedRecord:
-    """This acceptor accepted ``value`` for ``slot`` at ``ballot`` (and so promised it)."""
+    """This acceptor accepted ``value`` for ``slot`` at ``ballot``, which implies a promise."""
 
     ballot: Ballot
     slot: Slot
@@ -64,7 +69,7 @@ class DecidedRecord:
 
 @dataclass(slots=True)
 class WatermarkRecord:
-    """The leader of ``ballot`` said that what it proposed through ``through`` is decided."""
+    """Everything that the leader of ``ballot`` proposed up to ``through`` is decided."""
 
     ballot: Ballot
     through: Slot
@@ -75,7 +80,7 @@ class WatermarkRecord:
 
 @dataclass(slots=True)
 class PeerLogRecord:
-    """The log of ``peer`` reached ``end``: should it ever hold less, it is an older copy."""
+    """The log of ``peer`` reached ``end``. If it is ever shorter, it was rolled back."""
 
     peer: Voter
     end: LogEnd
@@ -91,10 +96,10 @@ Record = (
 
 @dataclass(slots=True)
 class Held:
-    """What a node holds in one slot: a value accepted at a ballot, or known decided.
+    """A node's log entry for one slot: a value that is accepted at a ballot, or known decided.
 
-    For a decided slot ``ballot`` is that of the last acceptance here, which may have been of
-    another value; nothing is concluded from it any more but that it was promised.
+    In a decided entry, ``ballot`` is the ballot of the last local acceptance, which may have been
+    for a different value. It then shows only that this ballot was promised.
     """
 
     ballot: Ballot
@@ -104,16 +109,18 @@ class Held:
 
 @dataclass(slots=True)
 class Recovered:
-    """A node's memory at start.
+    """A node's state after recovery from storage.
 
-    ``promised`` is at or above every accepted ballot; ``issued`` is the highest ballot this node
-    ever sent a Prepare at; ``held`` has one entry per slot that was accepted or decided and is
-    still in the log. ``snapshot`` is the latest durable one, with its name, if there is one: every
-    slot at or below it is decided. Nothing is held at or below ``compacted_through``: that is
-    decided, and may have left the log; without a snapshot that reaches so far, the state is lost
-    and must be had from a peer, the votes are not. ``unknown`` are the slots, in inclusive ranges
-    in order, of which damage hides what was accepted. ``peer_logs`` says how far the log of each
-    other member was known to reach.
+    Attributes:
+        promised: The highest promised ballot. No accepted ballot is higher.
+        issued: The highest ballot that this node has issued for a Prepare.
+        held: One entry for each accepted or decided slot that is still in the log.
+        snapshot: The latest durable snapshot and its name, if any. Every slot it covers is decided.
+        compacted_through: Slots up to this one are decided and have no entry in ``held``. If no
+            snapshot covers them, the node must fetch the state from a peer. Its votes remain valid.
+        unknown: Sorted, inclusive ranges of slots whose accepted value is unknown due to
+            corruption.
+        peer_logs: The last known log position of each other member.
     """
 
     promised: Ballot = BALLOT_ZERO
@@ -131,16 +138,17 @@ def replay(
     compacted_through: Slot = 0,
     unknown: tuple[tuple[Slot, Slot], ...] = (),
 ) -> Recovered:
-    """Rebuild a node's memory from its records, in the order they were made durable.
+    """Rebuild a node's state from its records, in the order in which they became durable.
 
     Args:
-        records: All that the log still holds.
-        snapshot: The latest durable one.
-        compacted_through: Up to here records may be gone.
-        unknown: Slots of which damage hides what was accepted: unless what is held there was
-            written after the damage, which only the reader of the log can tell. What is known
-            decided is taken out here. What it hides below the snapshot is decided, but cannot be
-            told any more: it counts as compacted, with all that the snapshot covers.
+        records: All records that remain in the log.
+        snapshot: The latest durable snapshot.
+        compacted_through: Records for slots up to this one may have been deleted.
+        unknown: Ranges of slots whose accepted value is unknown due to corruption. The caller must
+            exclude slots that were rewritten after the corruption, because only the log reader can
+            identify them. This function excludes slots that are known decided. If the snapshot
+            covers an unknown slot, that slot is decided but its value cannot be reported, so
+            everything that the snapshot covers is treated as compacted.
     """
     doubted = without(unknown, 0, compacted_through)
     if snapshot is not None and doubted and doubted[0][0] <= snapshot[0].through:
@@ -183,7 +191,7 @@ def replay(
 def _believed(
     held: dict[Slot, Held], undecided: set[Slot], ballot: Ballot, through: Slot
 ) -> set[Slot]:
-    """Mark decided what a watermark covers; return which slots that are."""
+    """Mark the slots that a watermark covers as decided, and return them."""
     believed = {slot for slot in undecided if slot <= through and held[slot].ballot == ballot}
     for slot in sorted(believed):
         held[slot].decided = True
@@ -193,7 +201,7 @@ def _believed(
 def without(
     ranges: tuple[tuple[Slot, Slot], ...], first: Slot, last: Slot
 ) -> tuple[tuple[Slot, Slot], ...]:
-    """Return inclusive ranges, in order, less the slots from ``first`` to ``last``."""
+    """Remove the slots ``first`` to ``last`` from sorted, inclusive ranges."""
     left: list[tuple[Slot, Slot]] = []
     for start, end in ranges:
         if end < first or last < start:
@@ -207,7 +215,7 @@ def without(
 
 
 def _still_unknown(state: Recovered) -> tuple[tuple[Slot, Slot], ...]:
-    """Return what is in doubt of a recovered memory: neither decided nor compacted."""
+    """Return the unknown ranges, excluding slots that are decided or compacted."""
     unknown = without(state.unknown, 0, state.compacted_through)
     if unknown:
         first, last = unknown[0][0], unknown[-1][1]

@@ -1,9 +1,9 @@
-"""The replica: one node's part in everything. ``handle(event, now)`` in, effects out.
+"""The replica, which turns one node's events into effects: ``handle(event, now)``.
 
-What is decided is the business of ``agreement``; why no write is lost can be read there, without
-this file. Here stands what is built around it: who leads, applying what is decided, clients and
-their reads, snapshots, and the order of the steps. It never raises on anything a peer or client can
-send: nonsense is dropped and counted.
+The consensus rules and the safety argument are in ``agreement``, and can be read without this file.
+This module connects them to leader election and failover, command execution, clients, reads and
+snapshots, and orders those steps. Invalid input from a peer or client never raises an exception. It
+is dropped and counted.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ if TYPE_CHECKING:
 
 
 class Role(Enum):
-    """What a node takes part in. Every node learns."""
+    """The optional roles of a node. Every node is a learner."""
 
     PROPOSER = "proposer"
     ACCEPTOR = "acceptor"
@@ -119,16 +119,22 @@ ALL_ROLES = frozenset(Role)
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """What a replica says about itself: a value, never a live object.
+    """An immutable copy of a replica's status.
 
-    ``role`` is "leader", "campaigner" or "follower". ``leader`` is a hint, 0 for none. ``dropped``
-    counts by reason what was ignored. ``configuration`` is the latest decided one and ``governing``
-    holds every live one; ``change`` says what a leader waits for before it proposes the next, and
-    ``settled`` whether nothing of a change is left to do (only a leader knows that it is).
-    ``removed`` is a node that no slot concerns any more. ``lags`` has, of each member reached, how
-    many slots it lacks. ``differs`` has the nodes whose results are not this node's, each with the
-    first slot known to differ, and ``differences`` the first command that gave other results, where
-    that is known and everybody may read all.
+    Attributes:
+        role: "leader", "campaigner" or "follower".
+        leader: The presumed leader, or 0 if none is known.
+        dropped: The number of ignored messages, by reason.
+        configuration: The latest decided configuration.
+        governing: All live configurations.
+        change: What the leader is waiting for before it proposes the requested change.
+        settled: Whether the latest change is complete. Only a leader can know that it is.
+        removed: Whether this node was removed and is in no live configuration.
+        lags: The replication lag of each reachable member, in slots.
+        differs: The nodes whose results diverge from this node's, each with the first slot known to
+            differ.
+        differences: The first command with a different result on each such node, if known. Empty in
+            a cluster with ACLs.
     """
 
     node: NodeId
@@ -157,10 +163,14 @@ class ReplicaStatus:
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """What a leader waits for: the votes on its lowest slot that is not decided.
+    """The votes that a leader is waiting for in an undecided slot.
 
-    ``for_s`` says since when, ``voted`` who has voted, and ``silent`` for how long each other voter
-    has answered nothing at all (None: never).
+    Attributes:
+        slot: The slot; by default the lowest undecided one.
+        for_s: How long the leader has waited, in seconds.
+        voted: The nodes that have voted.
+        silent: For each other voter, the seconds since its last response, or None if it never
+            responded.
     """
 
     slot: Slot
@@ -170,20 +180,20 @@ class Waiting:
 
 
 class Replica:
-    """One node: its roles, and what passes between them.
+    """The protocol logic of one node, without I/O.
 
     Args:
         me: This node and its incarnation.
-        configurations: Who votes, and alpha.
-        recovered: What replaying this node's records gave; taken over.
-        machines: State machines by name; must be equal on every node. Empty for a node that does
-            not execute.
-        rng: Spreads election timeouts. The only source of chance.
+        configurations: The voters of each slot, and alpha.
+        recovered: The state replayed from this node's records. The replica takes ownership of it.
+        machines: State machines by name. They must be the same on every node that executes
+            commands, and empty on other nodes.
+        rng: The only source of randomness, used for election timeout jitter.
         unpack: Decodes a batch into submissions.
-        now: The node's clocks at start.
-        limits: Bounds.
-        timing: Durations.
-        roles: What this node takes part in.
+        now: The node's clocks at startup.
+        limits: Size and count limits.
+        timing: Timeouts and intervals.
+        roles: The roles of this node.
     """
 
     def __init__(
@@ -209,7 +219,7 @@ class Replica:
         self.agreement = Agreement(
             me, accepts, configurations, recovered, limits, timing, self._dropped
         )
-        # To look at: what they decide together goes through ``agreement``.
+        # Shortcuts. Any operation that involves more than one of them goes through ``agreement``.
         self.acceptor = self.agreement.acceptor
         self.learner = self.agreement.learner
         self.proposer = self.agreement.proposer
@@ -229,14 +239,14 @@ class Replica:
         timeout_s = timing.election_timeout_s
         self.administration = Administration(me, accepts, self.agreement, self.elector, timeout_s)
         self.peer_logs = PeerLogs(recovered.peer_logs)
-        self._repeated_at: Slot = recovered.compacted_through  # when those were last all written
+        self._repeated_at: Slot = recovered.compacted_through  # when peer_logs was last rewritten
         self._catching_up = CatchingUp(me, self.agreement, self.elector)
         self._clients = ClientRouting(limits)
         self.backpressure = Backpressure()
-        self._unapplied: list[tuple[Slot, Value]] = []  # decided without a gap, for ``execute``
-        self._results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # of this event
+        self._unapplied: list[tuple[Slot, Value]] = []  # ready slots, left for ``execute``
+        self._results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
         self._opened: list[tuple[ClientId, SessionOpened]] = []
-        self._judged = (self.executor.rights.grants, 0)  # by what and when watches last were
+        self._judged = (self.executor.rights.grants, 0)  # ACL and slot of the last watch poll
         self._on_event = self._event_handlers()
         self._on_message = self._message_handlers()
         self._take(self.agreement.recall(recovered.held), now, [])
@@ -284,27 +294,27 @@ class Replica:
             GaveResults: self.snapshots.on_results,
         }
 
-    # --- the verbs ---
+    # --- public interface ---
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        """Take one event and apply what it has decided; return what is to be done, in order.
+        """Handle one event, apply the slots that it decides, and return the effects in order.
 
         Args:
-            event: What happened.
-            now: The node's clocks, read after the event's frames were.
+            event: The event.
+            now: The node's clocks, read after the event's frames were received.
 
         Raises:
-            InvariantBroken: This node broke its own rules and must stop.
+            InvariantBroken: An internal invariant is violated, and the node must stop.
         """
         effects = self.take(event, now)
         effects.extend(self.execute(now))
         return effects
 
     def take(self, event: Event, now: Instant) -> list[Effect]:
-        """The same, but what votes and proposals have decided is left to ``execute``.
+        """Like ``handle``, but leave slots decided by Accept or Accepted to ``execute``.
 
-        That must follow in the same pass. So a follower's vote, and the next proposal of a leader,
-        need not wait until the slots before them are applied.
+        The caller must call ``execute`` in the same event loop iteration. The split lets a follower
+        vote, and a leader propose, before the earlier slots are applied.
         """
         out: list[Effect] = []
         before = self.learner.decided_through
@@ -315,7 +325,7 @@ class Replica:
                 if learned is not None:
                     self._take_later(learned, now, out)
                 elif sender != self._me or not self.proposer.pending_bytes:
-                    return out  # one vote more: nothing has come of it, and nothing waited for it
+                    return out  # no quorum yet, and no batch was waiting for this vote
             elif type(message) is Accept:
                 self._on_accept(sender, message, now, out)
             else:
@@ -326,21 +336,21 @@ class Replica:
         else:
             self._apply_all(now, out)
             self._on_event[type(event)](event, now, out)
-        # What was heard may have brought what something waits for. The order matters:
-        # New members are asked for their promises first, as nothing is proposed to them without.
+        # The event may have unblocked other work. The order of these steps matters. Request
+        # promises from new members first, because proposals for their slots need them.
         if self._configurations.latest is not self.administration.known:
             out.extend(self.administration.reconfigured(now))
-        # Leading comes before proposing, so that it begins with what phase 1 has found.
+        # Start leading before proposing, so that the values from phase 1 are proposed at once.
         phase = self.proposer.phase
         if phase is Phase.PREPARING:
-            self._apply_all(now, out)  # replicated time goes on from the latest stamp
+            self._apply_all(now, out)  # replicated time continues from the latest timestamp
             self._try_to_lead(now, out)
             phase = self.proposer.phase
         if phase is Phase.LEADING:
             if self.administration.is_idle:
                 self.agreement.propose(self.executor.time, now, out)
             else:
-                self._apply_all(now, out)  # whoever asks for a change needs a right
+                self._apply_all(now, out)  # the permission check needs the current ACL
                 self._propose_changing(now, out)
             if self.barrier.wants_round:
                 self._begin_round(now, out)
@@ -349,23 +359,24 @@ class Replica:
                 self._begin_round(now, out)
         elif self.elector.waiting:
             self._consider_campaign(now, out)
-        # After proposing: only if no Accept has told followers of the decision is a notice owed.
+        # This follows proposing, because an Accept makes a separate watermark heartbeat
+        # unnecessary.
         if self.learner.decided_through > before and not self._unapplied:
             self._after_deciding(now, out)
         if self.ages.wants_barrier:
             self._ask_for_barrier(now, out)
-        # Last what is only gathered on the way: a snapshot, and records that ride on other writes.
+        # Finally, emit any captured snapshot, and the records that piggyback on other writes.
         self.snapshots.flush(out)
         if self.peer_logs.unwritten:
             self._write_peer_logs(out)
         return _without_replies(out) if self.snapshots.must_stop else out
 
     def execute(self, now: Instant, early: bool = False) -> list[Effect]:
-        """Apply what ``take`` has left, and answer whoever waits for it.
+        """Apply the slots that ``take`` left, and respond to the clients that wait for them.
 
         Args:
             now: As for ``handle``.
-            early: Only if this node leads, so that clients wait for the results.
+            early: Apply them only if this node leads, since clients then wait for the results.
         """
         out: list[Effect] = []
         if self._unapplied and (not early or self.proposer.phase is Phase.LEADING):
@@ -391,22 +402,22 @@ class Replica:
         out.append(Persist(self.peer_logs.take(), ()))
 
     def next_deadline(self) -> float:
-        """When to send DeadlinePassed, in monotonic seconds, if nothing else happens before."""
-        # A fetch that stands still is seen with the next heartbeat: it is patient for longer.
+        """Return when the next ``DeadlinePassed`` event is due, in monotonic seconds."""
+        # A snapshot fetch needs no deadline: its long timeout is checked at each heartbeat.
         return min(self.elector.next_deadline(), self.proposer.next_deadline())
 
     def leader(self, now: Instant) -> NodeId:
-        """Return whom this replica would name as the leader: a hint, 0 for none."""
+        """Return the presumed leader, or 0 if none is known."""
         return self._leader(now).node
 
     def is_waiting(self, client: ClientId) -> bool:
-        """Whether a client waits for an answer."""
+        """Whether the client has a pending read or watch."""
         return self._clients.is_waiting(client)
 
     def status(self, now: Instant) -> ReplicaStatus:
-        """Return what this replica says about itself."""
+        """Return this replica's current status."""
         roles = {Phase.LEADING: "leader", Phase.PREPARING: "campaigner", Phase.IDLE: "follower"}
-        roles[Phase.READING] = "follower"  # of whoever can lead
+        roles[Phase.READING] = "follower"  # another node is expected to take over
         leading = self.proposer.leading
         return ReplicaStatus(
             node=self._me.node,
@@ -425,7 +436,7 @@ class Replica:
         )
 
     def waiting(self, now: Instant, slot: Slot | None = None) -> Waiting | None:
-        """Return what a leader waits for: in ``slot``, or the lowest that is not decided."""
+        """Return a leader's missing votes for ``slot``, by default the lowest undecided slot."""
         if slot is None:
             slot = next(iter(self.proposer.in_flight), 0)
         if slot not in self.proposer.in_flight or not self.proposer.leading:
@@ -440,7 +451,7 @@ class Replica:
         )
 
     def _membership_status(self, now: Instant) -> dict[str, Any]:
-        """Return the fields of the status that are about members."""
+        """Return the status fields that concern membership."""
         through = self.learner.decided_through
         reached = self.elector.reached(now).items()
         return {
@@ -461,10 +472,10 @@ class Replica:
         }
 
     def digest(self, bytes_max: int = ANY_SIZE) -> bytes:
-        """Return a digest of the replicated state at ``applied_through``. Reads all of it.
+        """Return a digest of the replicated state at ``applied_through``. Reads the whole state.
 
         Args:
-            bytes_max: Of a larger state the digest is empty.
+            bytes_max: If the state is larger than this, the digest is empty.
         """
         return self.executor.digest(bytes_max)
 
@@ -540,7 +551,7 @@ class Replica:
         if self.elector.handle_answer(sender, m, now):
             self.proposer.read_clock(sender, m, now)
         self._check_preempted(m.promised, m.leader, now, out)
-        # A node that was restarted may be handed answers to its earlier life, of any number.
+        # A restarted node may receive responses to heartbeats from before the restart.
         if self.proposer.confirms and self.elector.has_sent(m.number):
             self._confirm(sender, m.number, now, out)
         self._compare(sender, m, now, out)
@@ -562,7 +573,7 @@ class Replica:
     def _on_decided(self, sender: Voter, m: Decided, now: Instant, out: list[Effect]) -> None:
         learned = self.agreement.on_decided(m)
         if learned is None:
-            return  # there is no room for it: it will be asked for again
+            return  # the disk is full; the values will be requested again
         self._take(learned, now, out)
         self._catching_up.answered()
         self._catching_up.heard(sender, m.decided_through, now, out)
@@ -577,20 +588,20 @@ class Replica:
             self.elector.fetched(winning, now)
 
     def _on_snapshot_fetched(self, event: SnapshotFetched, now: Instant, out: list[Effect]) -> None:
-        """A snapshot is here whole: go on behind it, unless this node knows as much by itself."""
+        """Install a fetched snapshot, unless this node has already caught up with it."""
         self._take(self.snapshots.on_fetched(event, now, out), now, out)
 
     # --- deciding ---
 
     def _take(self, learned: Learned | None, now: Instant, out: list[Effect]) -> None:
-        """Take what agreement has learned, if anything: apply what is decided without a gap."""
+        """Handle newly learned decisions, if any, and apply the ready slots."""
         if learned is not None:
             self._take_later(learned, now, out)
             ready, self._unapplied = self._unapplied, []
             self._apply(ready)
 
     def _take_later(self, learned: Learned, now: Instant, out: list[Effect]) -> None:
-        """The same, but leave what is decided to ``execute``."""
+        """Handle newly learned decisions, but leave the ready slots to ``execute``."""
         if learned.was_preempted:
             self._stop_proposing(now, out)
             self.elector.preempted(self.proposer.ballot, BALLOT_ZERO, now)
@@ -618,7 +629,7 @@ class Replica:
                     self._opened.append((client, SessionOpened(nonce, session)))
 
     def _after_deciding(self, now: Instant, out: list[Effect]) -> None:
-        """The log grew: answer whoever waited for that."""
+        """Update timers and respond to waiting clients after the decided prefix has grown."""
         self.proposer.note_time(self.executor.moment, now)
         phase, through = self.proposer.phase, self.learner.decided_through
         if phase is Phase.PREPARING and self.proposer.is_catching_up(through):
@@ -642,7 +653,7 @@ class Replica:
     # --- proposing and leading ---
 
     def _propose_changing(self, now: Instant, out: list[Effect]) -> None:
-        """Propose while a change of membership is asked for, or is not settled yet."""
+        """Propose while a membership change is requested or not yet settled."""
         if self.executor.rights.grants:
             out.extend(self.administration.judge(self.executor.rights))
         out.extend(self.administration.advance(now))
@@ -652,7 +663,7 @@ class Replica:
     def _check_preempted(
         self, ballot: Ballot, leader: Ballot, now: Instant, out: list[Effect]
     ) -> None:
-        """Stop sending at the present ballot if ``ballot`` is above it."""
+        """Abandon the current ballot if ``ballot`` is higher."""
         if not self.proposer.is_outbid_by(ballot):
             return
         led, lost = self.proposer.leading, self.proposer.ballot
@@ -665,7 +676,7 @@ class Replica:
             self.elector.preempted(lost, leader, now)
 
     def _stop_proposing(self, now: Instant, out: list[Effect]) -> None:
-        """Send nothing more at the present ballot, and send the clients elsewhere."""
+        """Abandon the current ballot, and redirect the waiting clients."""
         self.agreement.stop()
         waiting = [*self._clients.routed(), *self.administration.stop()]
         for client, _ in self.barrier.abandon():
@@ -681,7 +692,8 @@ class Replica:
         if verdict is not Verdict.CAMPAIGN or not self.agreement.may_campaign:
             over = self.elector.waiting or not self.elector.is_eligible(through)
             if over and self.proposer.phase is Phase.PREPARING:
-                # Its time is up. Kept, it could depose a leader elected meanwhile, once links heal.
+                # The campaign timed out. If it continued, it could depose a newly elected leader
+                # when a partition heals.
                 self._stop_proposing(now, out)
             return
         self._campaign(now, out)
@@ -716,7 +728,7 @@ class Replica:
 
     def _begin_round(self, now: Instant, out: list[Effect]) -> None:
         if not self.proposer.may_read(self.learner.decided_through):
-            return  # an earlier ballot may have chosen what is not decided here yet
+            return  # an earlier ballot may have chosen values that are not yet known here
         through = self.learner.decided_through
         asked = None
         if self.proposer.leading:
@@ -750,7 +762,7 @@ class Replica:
         if self.barrier.wants_round:
             self._begin_round(now, out)
 
-    # --- reads that any replica answers ---
+    # --- follower reads ---
 
     def _on_barrier_request(
         self, sender: Voter, m: BarrierRequest, now: Instant, out: list[Effect]
@@ -761,8 +773,8 @@ class Replica:
         if not self.proposer.confirms:
             self._drop("asked for a barrier, and does not lead")
         elif self.proposer.may_read(through) and all(
-            # What it has promised, it said after it took its note. For others' reads, which may
-            # have come since, that says nothing.
+            # The sender read its promise after it recorded the request time, so the promise
+            # confirms this request. It does not confirm other reads, which may have arrived later.
             configuration.quorums.is_phase2({self._me, sender})
             for configuration in self._configurations.live(through)
         ):
@@ -780,7 +792,7 @@ class Replica:
         self._answer_ready(out)
 
     def _ask_for_barrier(self, now: Instant, out: list[Effect]) -> None:
-        """Ask whoever leads, perhaps this very node; refuse the reads that wait if that is vain."""
+        """Request a barrier from the leader, which may be this node, or fail the waiting reads."""
         leader = self._me.node if self.proposer.confirms else self.elector.leader(now).node
         may_ask = leader == self._me.node or self._tells_ages
         if leader and may_ask and not self.ages.is_overdue(now):
@@ -802,7 +814,7 @@ class Replica:
     def _on_fresh_read(
         self, client: ClientId, read: FreshRead, now: Instant, out: list[Effect]
     ) -> None:
-        """Answer from the state here, once it is known to be as fresh as was asked for."""
+        """Serve a read from the local state once that state is known to be fresh enough."""
         applied = self.executor.applied_through
         taken = arrived(read, now)
         if self.ages.suffices(taken, applied) and read.at_least <= applied:
@@ -815,10 +827,10 @@ class Replica:
     # --- membership ---
 
     def _ask_settling(self, again: bool, now: Instant, out: list[Effect]) -> None:
-        """Ask for the log below the latest configuration to be made durable, once it is decided."""
+        """Send Settle once every slot below the latest configuration is decided."""
         if self.administration.must_settle(again):
             if not again:
-                self._send_heartbeats(now, out)  # so that they know it decided
+                self._send_heartbeats(now, out)  # tell the voters the watermark first
             settle, voters = self.administration.ask_settling()
             for voter in voters:
                 if voter == self._me:
@@ -827,7 +839,7 @@ class Replica:
                     out.append(Send(voter.node, settle))
 
     def _on_settle(self, sender: Voter, m: Settle, now: Instant, out: list[Effect]) -> None:
-        if self.snapshots.keeps_what_left_the_log:  # else it will be asked again
+        if self.snapshots.keeps_what_left_the_log:  # otherwise the leader retries
             self.agreement.settle(sender, m, out)
 
     def _on_settled(self, sender: Voter, m: Settled, now: Instant, out: list[Effect]) -> None:
@@ -862,7 +874,7 @@ class Replica:
             out.extend(self.administration.on_transfer(client, request, now))
 
     def may_administer(self, client: ClientId) -> bool:
-        """Whether a client may do what only administrators may."""
+        """Whether a client may perform administrative operations."""
         rights = self.executor.rights
         return not rights.grants or rights.administers(self._clients.name(client))
 
@@ -904,7 +916,7 @@ class Replica:
 
     @property
     def _knows_rights(self) -> bool:
-        """Whether all that take part in the next slot read names in the log."""
+        """Whether the next slot's feature level supports sender names in the log."""
         governing = self._configurations.at(self.learner.decided_through + 1)
         return governing.feature >= FEATURE_RIGHTS
 
@@ -955,12 +967,12 @@ class Replica:
         self.snapshots.client_gone(event.client)
 
     def _redirect(self, clients: list[ClientId], now: Instant, out: list[Effect]) -> None:
-        """Send clients, each once, to the leader that this node would name."""
+        """Redirect each client once to the presumed leader."""
         hint = Redirect(self._leader(now).node)
         out.extend(Reply(client, hint) for client in dict.fromkeys(clients))
 
     def _answer_ready(self, out: list[Effect]) -> None:
-        """Answer the reads whose slot is applied."""
+        """Serve the waiting reads whose required slot is applied."""
         for client, read in self._clients.reads_at(self.executor.applied_through):
             self._answer(client, read, out)
 
@@ -981,7 +993,7 @@ class Replica:
         out.append(Reply(client, answer))
 
     def _try_watches(self, out: list[Effect]) -> None:
-        """Answer the watches that there is something to tell."""
+        """Poll the watches that may have new events."""
         (grants, through), present = self._judged, self.executor.rights.grants
         self._judged = (present, self.executor.applied_through)
         quiet, clients = self.executor.quiet(), self._clients
@@ -990,7 +1002,7 @@ class Replica:
             and clients.watched_from <= through
             and clients.watched.keys() <= quiet
         ):
-            return  # a thousand may wait here, and this is asked with every slot
+            return  # fast path: this runs for every slot, and there may be many watches
         for client, watch in clients.watches():
             is_new = present is not grants or watch.at_least > through
             if is_new or watch.machine not in quiet:
@@ -1015,7 +1027,7 @@ class Replica:
     def _send_elsewhere(
         self, client: ClientId, number: int, now: Instant, out: list[Effect]
     ) -> None:
-        """This node has no state to show. The leader has, unless it is this very node."""
+        """Redirect a read or watch on a node without state, or refuse it if this node leads."""
         if self.proposer.leading:
             self._refuse(client, number, b"this node runs no state machine", out)
         else:
@@ -1040,7 +1052,7 @@ class Replica:
         self.elector.handle_disconnected(event.peer, now)
         self.administration.disconnected(event.peer)
         if self.barrier.in_round:
-            self._send_heartbeats(now, out)  # it may have been asked: anybody's answer will do
+            self._send_heartbeats(now, out)  # the barrier may be waiting for this peer, so ask all
         reached = sorted(voter for voter in self.elector.reached(now) if voter != event.peer)
         self.snapshots.on_disconnected(event.peer, reached, now, out)
         self._catching_up.disconnected(event.peer)
@@ -1078,7 +1090,7 @@ class Replica:
         elif verdict is Verdict.ONLY_READ and self.proposer.leading:
             self.proposer.only_read()
             self._redirect([*self._clients.routed(), *self.administration.stop()], now, out)
-            self._send_heartbeats(now, out)  # whoever can lead is to campaign
+            self._send_heartbeats(now, out)  # prompt a node that can lead to campaign
 
     def _on_disk_full(self, event: DiskFull, now: Instant, out: list[Effect]) -> None:
         self.agreement.disk_full = event.full
@@ -1088,10 +1100,10 @@ class Replica:
             self._stop_proposing(now, out)
             self.elector.gave_way(now)
 
-    # --- what several of them need ---
+    # --- helpers ---
 
     def _leader(self, now: Instant) -> Ballot:
-        """The ballot of the leader this node would name: itself, or one it hears."""
+        """Return the ballot of the presumed leader, which may be this node."""
         return (
             self.proposer.ballot
             if self.proposer.phase is Phase.LEADING

@@ -1,13 +1,13 @@
-"""Replicated time: what a leader stamps its batches with.
+"""The replicated clock, with which a leader timestamps its batches.
 
-A stamp has two parts. *Elapsed time* is for durations: while one node leads it rises by that node's
-own clock, and whatever is done to anybody's time of day, it neither jumps nor goes back. The
-*calendar* is the lower median of the voters' times of day, so that one wrong clock among three
-moves it by nothing; it jumps when they are put right.
+A timestamp has two parts. *Elapsed time* measures durations. It follows the current leader's
+elapsed-time clock, and while that node leads, no wall-clock adjustment makes it jump or go back.
+The *calendar* is the lower median of the voters' wall clocks, so one wrong clock out of three
+cannot skew it. It jumps when those clocks are corrected.
 
-The calendar is kept as its lead over elapsed time, which changes only when it is wrong by more than
-``CORRECTION_MIN``: so it does not flicker with every reading, and a state machine can remember the
-few moments at which it jumped. Agreement depends on none of this.
+The calendar is stored as an offset from elapsed time, which changes only when it is off by more
+than ``CORRECTION_MIN``. It therefore does not jitter, and a state machine can record the few times
+at which it jumped. Consensus does not depend on this clock.
 """
 
 from __future__ import annotations
@@ -18,43 +18,44 @@ from typing import NamedTuple
 from paxos.core.ids import Instant, Voter
 
 CORRECTION_MIN = 100_000
-"""The calendar is put right when it is wrong by more than this, in microseconds."""
+"""The calendar is corrected when it is off by more than this many microseconds."""
 
 WALL_MAX = 2**62
-"""No later time of day is believed: stamps must stay within what a message can hold."""
+"""Wall-clock readings are capped at this value, so that timestamps always fit in a message."""
 
 
 class Moment(NamedTuple):
-    """Both parts of a stamp, in microseconds."""
+    """The two parts of a timestamp, in microseconds."""
 
     time: int
     calendar: int
 
 
 class ReplicatedClock:
-    """What one node knows of time: as it follows, and as it leads."""
+    """One node's replicated clock state, as a follower and as the leader."""
 
     def __init__(self) -> None:
-        self._offsets: dict[Voter, int] = {}  # time of day minus my elapsed time, microseconds
-        self._applied = Moment(0, 0)  # the latest stamp that this node has applied
-        self._applied_at = 0  # when it had, by its own elapsed time
-        self._began = 0  # replicated time minus my elapsed time, while I lead
-        self._lead = 0  # calendar minus replicated time, likewise
+        self._offsets: dict[Voter, int] = {}  # wall clock minus local elapsed time, in microseconds
+        self._applied = Moment(0, 0)  # the latest timestamp that this node has applied
+        self._applied_at = 0  # the local elapsed time when it was applied
+        self._began = 0  # replicated time minus local elapsed time, while leading
+        self._lead = 0  # calendar minus replicated time, while leading
 
     def read(self, voter: Voter, wall: int, now: Instant) -> None:
-        """Note that the voter's time of day was ``wall`` (microseconds) just now."""
+        """Record a current reading of a voter's wall clock, in microseconds."""
         self._offsets[voter] = min(wall, WALL_MAX) - now.elapsed
 
     def applied(self, moment: Moment, now: Instant) -> None:
-        """Note the latest stamp that this node has applied."""
+        """Record the latest timestamp that this node has applied."""
         if moment != self._applied:
             self._applied, self._applied_at = moment, now.elapsed
 
     def lead(self, voters: Set[Voter], now: Instant) -> None:
-        """Go on from the latest stamp applied: fixed here, for as long as this node leads.
+        """Start leading: continue replicated time from the latest applied timestamp.
 
-        What has passed since then is what this node's own clock has measured, or what the calendar
-        says if that is more: this node may have applied the stamp late, or all may have been down.
+        The time since that timestamp is the larger of the local measurement and the calendar
+        difference, because this node may have applied it late, or the whole cluster may have been
+        down.
         """
         self._offsets = {v: offset for v, offset in self._offsets.items() if v in voters}
         time, calendar = self._applied
@@ -65,12 +66,12 @@ class ReplicatedClock:
             self._began = max(self._began, wall - self._lead)
 
     def moment(self, voters: Set[Voter], latest: int, now: Instant) -> Moment:
-        """Return the stamp of a batch that this node, leading, proposes now.
+        """Return the timestamp for a batch that this leader proposes now.
 
         Args:
-            voters: Whose times of day count; without those of a majority the calendar runs on as it
-                is. Learners answer too, and who voted once and was removed has answered.
-            latest: Replicated time as this node has applied it.
+            voters: The nodes whose wall clocks count, which excludes readings from learners and
+                removed voters. The calendar is corrected only with readings from a majority.
+            latest: The latest replicated time that this node has applied.
             now: This node's clocks.
         """
         time = self.time(latest, now)
@@ -80,21 +81,21 @@ class ReplicatedClock:
         return Moment(time, max(0, time + self._lead))
 
     def time(self, latest: int, now: Instant) -> int:
-        """Return the first part of ``moment`` alone."""
-        # What an earlier leader proposed may be ahead: by a little, but by any amount if its stamp
-        # had one part. Time goes on from there.
+        """Return only the elapsed-time part of ``moment``."""
+        # An earlier leader's timestamp may be slightly ahead, or far ahead if it had only one part.
+        # Continue from there.
         self._began = max(self._began, latest - now.elapsed)
         return self._began + now.elapsed
 
     def stamp(self, voters: Set[Voter], latest: int, now: Instant) -> int:
-        """Return the stamp in one part, for a log without a calendar: the time of day.
+        """Return a one-part, wall-clock timestamp, for a log below ``FEATURE_CALENDAR``.
 
         Args:
-            voters: See ``moment``; without a majority's times of day the stamp is ``latest``.
+            voters: See ``moment``. Without readings from a majority, the result is ``latest``.
             latest: See ``moment``.
             now: This node's clocks.
         """
-        # Should the log get a calendar while this node leads, time goes on from here.
+        # If the calendar is enabled while this node leads, time continues from here.
         self._began = latest - now.elapsed
         wall = self._wall(voters, len(voters) // 2 + 1)
         return latest if wall is None else max(0, wall + now.elapsed)

@@ -1,11 +1,11 @@
-"""The session table: what makes a retry harmless. Replicated: equal on every node at equal slots.
+"""The replicated session table, which deduplicates retried commands.
 
-It guards invariant 9 (each (session, request number) is applied at most once). Ids come from a
-replicated counter, so an id that is not in the table was evicted (or never existed), and its
-requests are never applied. It never knows time: least recently used means in log order.
+A (session, request number) pair is an idempotency key: it is applied at most once (invariant 9).
+Session IDs come from a replicated counter, so an ID that is not in the table was evicted or never
+existed, and its requests are never applied. Eviction uses log order, not a clock.
 
-After Ongaro, "Consensus: Bridging Theory and Practice", section 6.3, with a window of results per
-session instead of the last one.
+Based on Ongaro, "Consensus: Bridging Theory and Practice", section 6.3, but with a window of
+results per session instead of only the last one.
 """
 
 from __future__ import annotations
@@ -20,19 +20,20 @@ from paxos.core.errors import ensure
 from paxos.core.ids import RequestNumber, SessionId
 from paxos.core.messages import Result
 
-_TABLE = struct.Struct(">QQ")  # the last id, how many sessions
-_SESSION = struct.Struct(">QQQ")  # id, acked_through, how many results
-_RESULT = struct.Struct(">QBQQ")  # request, status, slot, length of the data behind it
+_TABLE = struct.Struct(">QQ")  # last ID, session count
+_SESSION = struct.Struct(">QQQ")  # ID, acked_through, result count
+_RESULT = struct.Struct(">QBQQ")  # request, status, slot, length of the data that follows
 _owner_of = attrgetter("owner")
 
 CHUNK_BYTES = 64 * 1024
-"""A chunk of the table is given away once it has so many bytes. Part of the snapshots' bytes."""
+"""A chunk is emitted when it reaches this size. The value is part of the snapshot format."""
 
 
 class Session:
-    """One client's requests above what it has acknowledged.
+    """The cached results of one client's unacknowledged requests.
 
-    ``owner`` is the name that opened it, once the cluster has rights; no part of the table's bytes.
+    In a cluster with ACLs, ``owner`` is the name that opened the session. It is encoded with the
+    ACL, not with the session table.
     """
 
     __slots__ = ("acked_through", "owner", "results")
@@ -43,7 +44,7 @@ class Session:
         self.results: dict[RequestNumber, Result] = {}
 
     def acknowledge(self, through: RequestNumber) -> None:
-        """Forget the results at or below ``through``: the client will not ask for them again."""
+        """Discard the results up to ``through``, which the client will not request again."""
         before = self.acked_through
         if through <= before:
             return
@@ -54,24 +55,24 @@ class Session:
             self.results = {r: v for r, v in self.results.items() if r > through}
 
     def copy(self) -> Session:
-        """Return a session that no longer changes with this one."""
+        """Return an independent copy, without the owner."""
         made = Session(self.acked_through)
         made.results = dict(self.results)
         return made
 
 
 class SessionTable:
-    """All sessions, the least recently used first.
+    """All sessions, ordered from least to most recently used.
 
     Args:
-        sessions_max: How many are kept. Must be equal on every node.
+        sessions_max: The capacity. It must be the same on every node.
     """
 
     def __init__(self, sessions_max: int) -> None:
         self._sessions_max = sessions_max
         self._sessions: dict[SessionId, Session] = {}
         self._last_id: SessionId = 0
-        self._capture: Capture | None = None  # the one that is still being read
+        self._capture: Capture | None = None  # the capture that is still being read
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -80,10 +81,10 @@ class SessionTable:
         return session_id in self._sessions
 
     def open(self, owner: str = "") -> SessionId:
-        """Make a session, and evict the least recently used one if the table is full.
+        """Create a session, and evict the least recently used one if the table is full.
 
-        Where sessions have owners that is one of the owner who has most, so that nobody can take
-        the place of others. Those that nobody can use any more go first.
+        With ACLs, ownerless sessions are evicted first, because they are unusable. After that, the
+        owner with the most sessions loses one, so that one client cannot displace the others.
         """
         if len(self._sessions) >= self._sessions_max:
             of = self._greediest() if owner else None
@@ -98,30 +99,30 @@ class SessionTable:
         return "" if "" in counts else max(counts, key=lambda owner: (counts[owner], owner))
 
     def skip_id(self) -> SessionId:
-        """Return an id that no session has, or will have."""
+        """Consume and return an ID without creating a session."""
         self._last_id += 1
         return self._last_id
 
     def owner(self, session_id: SessionId) -> str:
-        """Return whose a session is; empty if it is nobody's, or not there."""
+        """Return a session's owner, or an empty string if it has none or does not exist."""
         session = self._sessions.get(session_id)
         return "" if session is None else session.owner
 
     def owners(self) -> list[tuple[SessionId, str]]:
-        """Return whose each session is, of those that have an owner."""
+        """Return the ID and owner of every session that has an owner."""
         return [(i, session.owner) for i, session in self._sessions.items() if session.owner]
 
     def give(self, owners: Mapping[SessionId, str]) -> None:
-        """Let sessions belong to their owners again, after ``restore``."""
+        """Reassign the session owners after ``restore``."""
         for session_id, owner in owners.items():
             self._sessions[session_id].owner = owner
 
     def look(self, session_id: SessionId) -> tuple[Session | None, bool]:
-        """Return a session without using it, and whether there ever was one of that id."""
+        """Return a session without marking it as used, and whether its ID was ever assigned."""
         return self._sessions.get(session_id), 0 < session_id <= self._last_id
 
     def use(self, session_id: SessionId) -> Session | None:
-        """Return the session and make it the most recently used; None if it is not there."""
+        """Return the session and mark it as most recently used, or return None if it is missing."""
         session = self._sessions.pop(session_id, None)
         if session is not None:
             self._sessions[session_id] = session
@@ -130,17 +131,17 @@ class SessionTable:
         return session
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the whole table as it is now; equal tables yield equal bytes.
+        """Yield the encoded table. Equal tables yield equal bytes.
 
-        To be read before the table changes; ``capture`` has no such haste.
+        The table must not change during the iteration. Use ``capture`` if it might.
         """
         return encode_table(self._last_id, self._sessions, {})
 
     def capture(self) -> Iterable[bytes]:
-        """Return the chunks of the table as of this moment, however late they are read, once.
+        """Return a copy-on-write snapshot of the table, as chunks that can be read once.
 
-        Costs a reference per session now, and a copy of each session that is used before its turn
-        has come. Only the latest capture may be read.
+        It costs one reference per session, plus a copy of each session that is used before the
+        capture has been read. Only the latest capture may be read.
         """
         if self._capture is not None:
             self._capture.is_latest = False
@@ -148,15 +149,15 @@ class SessionTable:
         return self._capture
 
     def release(self, capture: Capture | None = None) -> None:
-        """Keep nothing more for ``capture``, or for any: it is read, or never will be."""
+        """Stop copying sessions for ``capture``, or for any capture if it is None."""
         if capture is None or self._capture is capture:
             self._capture = None
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the whole table by what ``chunks`` or ``capture`` of an equal one yielded.
+        """Replace the whole table with the output of ``chunks`` or ``capture``.
 
         Raises:
-            InvariantBroken: They are not what a table yields.
+            InvariantBroken: The chunks are not a valid session table.
         """
         reader = _Reader(chunks)
         self._last_id, count = _TABLE.unpack(reader.take(_TABLE.size))
@@ -172,20 +173,17 @@ class SessionTable:
         ensure(len(self._sessions) == count, "the session table in the snapshot repeats a session")
 
     def forget_all(self, skip: int) -> None:
-        """Drop every session, and give none of the next ``skip`` ids to anybody.
+        """Drop every session, and skip the next ``skip`` IDs.
 
-        For a cluster that is founded from this table's snapshot: a client of the old one must find
-        its session expired there, and never somebody else's.
+        Used when a new cluster is bootstrapped from a snapshot. A client of the old cluster must
+        find its session expired, and must never reach another client's session under the same ID.
         """
         self._sessions = {}
         self._last_id += skip
 
 
 class Capture:
-    """A session table as of one moment, while the table goes on.
-
-    Iterate it once. What was used before its turn has come is kept as it was.
-    """
+    """A copy-on-write snapshot of a session table. Iterate over it only once."""
 
     def __init__(
         self, table: SessionTable, last_id: SessionId, sessions: dict[SessionId, Session]
@@ -197,7 +195,7 @@ class Capture:
         self.is_latest = True
 
     def keep(self, session_id: SessionId, session: Session) -> None:
-        """Keep a session as it is now, before it changes: unless it is a newer or a kept one."""
+        """Copy a session before it changes, unless it is already copied or not in the capture."""
         if self._sessions.get(session_id) is session and session_id not in self._kept:
             self._kept[session_id] = session.copy()
 
@@ -211,11 +209,11 @@ class Capture:
 def encode_table(
     last_id: SessionId, sessions: Mapping[SessionId, Session], kept: Mapping[SessionId, Session]
 ) -> Iterator[bytes]:
-    """Yield a table's chunks. Where there is a ``kept`` session it stands for the present one."""
+    """Yield a table's chunks. A session in ``kept`` overrides the one in ``sessions``."""
     chunk = bytearray(_TABLE.pack(last_id, len(sessions)))
     for session_id, present in sessions.items():
         session = kept.get(session_id, present)
-        # In order of the request: a restored session must give the bytes of the one that was kept.
+        # Sort by request number, so that a restored session encodes to the same bytes.
         results = sorted(session.results.values())
         chunk += _SESSION.pack(session_id, session.acked_through, len(results))
         for request, status, slot, data in results:
@@ -229,7 +227,7 @@ def encode_table(
 
 
 class _Reader:
-    """Takes bytes off chunks, wherever those were cut."""
+    """Reads bytes from a sequence of chunks, across chunk boundaries."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)

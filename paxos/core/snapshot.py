@@ -1,8 +1,7 @@
-"""What a snapshot says: the replicated state at one slot, and what governs the slots after it.
+"""Snapshot types: the replicated state at one slot, and the configurations of later slots.
 
-Owns the head of a snapshot. The bytes of a snapshot are the shell's (``paxos.codec.snapshot``):
-equal states at equal slots give equal bytes on every replica, so that one that is being fetched can
-be gone on with at another helper, and so that digests can be compared.
+``paxos.codec.snapshot`` defines the encoding. Equal states at equal slots encode to identical bytes
+on every replica, so a download can resume from another peer, and digests can be compared.
 """
 
 from __future__ import annotations
@@ -14,27 +13,26 @@ from paxos.core.config import Governing
 from paxos.core.ids import Slot
 
 SESSIONS = ""
-"""The section of a snapshot that holds the session table; no state machine may bear this name."""
+"""The name of the session table's snapshot section. No state machine may use it."""
 
 
 class SnapshotPart(NamedTuple):
-    """A piece of one section: of the session table, or of the state machine of that name."""
+    """A chunk of one snapshot section, such as the session table or a state machine."""
 
     section: str
     chunk: bytes
 
 
 class SnapshotHead(NamedTuple):
-    """What a snapshot says before its parts. All of it is replicated.
+    """The metadata at the start of a snapshot. All of it is replicated state.
 
     Attributes:
-        through: The last slot that it reflects.
+        through: The last slot that the snapshot reflects.
         time: Replicated time, in microseconds.
-        log_bytes: Size of all values decided so far, as ``Executor.log_bytes`` counts them.
-        results_digest: Of every result so far, as ``Executor.results_digest`` chains them.
-        governing: Every configuration that governs a slot from ``through`` + 1 to alpha beyond
-            ``through``, with its first slot.
-        calendar: What the calendar showed at ``time``; None as long as no stamp had one.
+        log_bytes: The size of all values so far. See ``Executor.log_bytes``.
+        results_digest: The digest of all results so far. See ``Executor.results_digest``.
+        governing: The configurations of the alpha slots above ``through``, with their first slots.
+        calendar: The calendar at ``time``, or None if no timestamp has had one yet.
     """
 
     through: Slot
@@ -46,10 +44,10 @@ class SnapshotHead(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """A snapshot in memory, or on its way from or to disk.
+    """A snapshot that is in memory or is being streamed from or to disk.
 
-    ``parts`` may be called once for each reading; it gives the pieces in order: sections in order
-    of their names, the session table first.
+    Call ``parts`` once per read. It yields the sections sorted by name, so the session table comes
+    first.
     """
 
     head: SnapshotHead

@@ -1,9 +1,9 @@
-"""The port for state machines: four methods, no inheritance, no imports needed.
+"""The state machine interface: four methods, with no base class or import required.
 
-A state machine is replicated by running the same commands in the same order on every replica, so
-``apply`` must depend on nothing but the state, its arguments and its own code: no clock, no
-randomness, no iteration over sets, no floats that could round differently. Time comes in as
-``Stamp``. A command may recurse 900 frames deep on every replica, whatever called it there.
+Every replica runs the same commands in the same order, so ``apply`` must be deterministic. It may
+depend only on the state and its arguments: no clocks, randomness, iteration over sets, or
+floating-point results that could differ between machines. Use ``Stamp`` for the time. A command may
+recurse about 900 frames deep, and that limit is the same on every replica.
 """
 
 from __future__ import annotations
@@ -23,24 +23,25 @@ class _Place(NamedTuple):
 
 
 class Stamp(_Place):
-    """Where and when a command is applied; equal on every replica.
+    """The log position and time of a command, identical on every replica.
 
-    A tuple of the first three. Count durations by ``time``, compare dates with ``calendar``.
+    A stamp is a tuple of ``slot``, ``position`` and ``time``. Use ``time`` for durations and
+    ``calendar`` for dates.
 
     Args:
         slot: See below.
         position: See below.
         time: See below.
-        calendar: See below; ``time`` if it is left out.
+        calendar: See below. Defaults to ``time``.
 
     Attributes:
         slot: The log slot.
-        position: Position of the command in the slot's batch, from 0.
-        time: Replicated time in microseconds. It began as the time of day when the cluster was
-            founded, runs as fast as real time, and never goes back, whatever is done to the nodes'
-            clocks: for leases, retries and all durations.
-        calendar: The time of day in microseconds since the Unix epoch, as most voters' clocks show
-            it. It jumps, back too, when they are put right.
+        position: The index of the command in the slot's batch, starting at 0.
+        time: Replicated time in microseconds, for leases, retries and other durations. It starts at
+            the wall-clock time of bootstrap, advances with real time, and never decreases, even if
+            the nodes' clocks are changed.
+        calendar: Wall-clock time in microseconds since the Unix epoch, according to most voters. It
+            jumps forward or backward when their clocks are corrected.
         feature: The cluster's feature level at this slot, from level 5 on; 1 below that.
         caller: The authenticated name of the client, in a cluster with ACLs from feature level 5
             on; otherwise empty.
@@ -51,126 +52,135 @@ class Stamp(_Place):
     caller: str = ""
 
     def __new__(cls, slot: Slot, position: int, time: int, calendar: int | None = None) -> Stamp:
-        """Make one, for a test."""
+        """Create a stamp, for example in a test."""
         made = super().__new__(cls, slot, position, time)
         if calendar is not None:
             made.calendar = calendar
         return made
 
     def __getattr__(self, name: str) -> int:
-        """Return the calendar where the log has none of its own."""
+        """Return ``time`` as the calendar if the stamp has no separate calendar."""
         if name == "calendar":
             return self.time
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def moved_to(self, position: int) -> Stamp:
-        """Return the stamp of another command of the same batch."""
+        """Return the stamp for another position in the same batch."""
         made = Stamp(self.slot, position, self.time)
         made.__dict__.update(self.__dict__)
         return made
 
     @property
     def has_calendar(self) -> bool:
-        """Whether the log keeps a calendar of its own: every replica is of a release that knows."""
+        """Whether the stamp has a separate calendar, which requires ``FEATURE_CALENDAR``."""
         return "calendar" in self.__dict__
 
 
 class CommandFailed(PaxosError):
-    """Raised by ``apply`` or ``query`` to refuse a command with a text for the client.
+    """Raised by ``apply`` or ``query`` to reject a request with a message for the client.
 
-    The text must be deterministic: it is a result like any other. Any other exception counts as a
-    failed command too, but only its class name is reported, because its text may differ from
-    replica to replica.
+    The message is a replicated result, so it must be deterministic. Any other exception also fails
+    the command, but only its class name is reported, because its message may differ between
+    replicas.
     """
 
 
 @runtime_checkable
 class StateMachine(Protocol):
-    """What the library asks of a user's class."""
+    """The methods that every replicated state machine must implement."""
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Change the state; return the result for the client. Raise CommandFailed to refuse."""
+        """Apply a command and return the result for the client.
+
+        Raise CommandFailed to reject it.
+        """
 
     def query(self, query: bytes) -> bytes:
-        """Answer a question without changing the state. Raise CommandFailed to refuse.
+        """Return the result of a query without changing the state.
 
-        A program that holds the node may call it in a thread of its own, never beside another call.
+        Raise CommandFailed to reject it.
+
+        An application that embeds the node may call this from another thread, but never
+        concurrently with another call.
         """
 
     def snapshot(self) -> Iterable[bytes]:
-        """Return the whole state, as it is at this call, as chunks.
+        """Return a point-in-time copy of the whole state, as chunks.
 
-        The chunks are taken later, a few at a time, and commands are applied in between: those must
-        not show in them. The call itself must be short, since nothing else runs meanwhile: keep
-        references (a copy of a dictionary, whose values are replaced and never changed in place),
-        and encode in the iterator, in chunks of some 64 KiB. More than one may be under way, and
-        one may be dropped half way. ``restore`` may come in between, too.
+        The chunks are consumed later, a few at a time. Commands applied in between must not affect
+        them, and neither must ``restore``. Several snapshots may be in progress at once, and one
+        may be abandoned midway.
 
-        Equal states must give equal chunks, cut at the same places: an original and what was
-        restored from it are compared byte by byte. A dictionary's own order will do, if ``restore``
-        fills it in the order of the chunks; the order of a set will not.
+        This call blocks the node, so keep it short. Capture references here, for example a shallow
+        copy of a dictionary whose values are never mutated, and encode them in the iterator, in
+        chunks of about 64 KiB.
+
+        Equal states must produce identical chunks with identical boundaries, because an original
+        and its restored copy are compared byte by byte. Dictionary order is fine if ``restore``
+        inserts in chunk order. Set order is not.
         """
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the whole state by what ``snapshot`` of an equal machine returned.
+        """Replace the whole state with the chunks that ``snapshot`` returned.
 
-        The chunks are read once and may come slowly; whatever is kept of them must be copied.
+        The chunks can be read only once and may arrive slowly. Copy any data that you keep.
         """
 
 
 @runtime_checkable
 class Watchable(Protocol):
-    """Optional: a state machine that can be watched."""
+    """Optional interface for a state machine that supports watches."""
 
     def watch(self, query: bytes) -> bytes | None:
-        """Answer ``query`` if there is something to tell, else return None to be asked again.
+        """Return the events that match ``query``, or None to be polled again later.
 
-        Called after every applied batch while a client waits, so it must be cheap when there is
-        nothing new. The answer must let the client ask for what comes next. Raise CommandFailed
-        when it can never be answered (for example because the revision was compacted).
+        This is called after every applied batch while a client waits, so it must be fast when there
+        is no event. The result must let the client request the next events. Raise CommandFailed if
+        the watch can never succeed, for example because its revision was compacted.
         """
 
 
 @runtime_checkable
 class Stirring(Protocol):
-    """Optional: a watchable one that knows when no watch has news, however many wait."""
+    """Optional interface that lets the replica skip polling watches when nothing has changed."""
 
     def stirs(self) -> bool:
-        """Return whether a watch that was answered by None may be answered otherwise now.
+        """Return True if any pending watch may have a new event since the previous call.
 
-        Called after an applied batch while clients wait. If it is so, each watch is asked; so it is
-        about the time since it was called last. Must be cheap.
+        The replica calls this after each applied batch while watches are pending, and polls them
+        only if it returns True. It must be fast.
         """
 
 
 @runtime_checkable
 class Timed(Protocol):
-    """Optional: a state machine in which things happen by time alone, such as the end of a lease.
+    """Optional interface for a state machine with timers, such as lease expiry.
 
-    It is asked from ``FEATURE_CALENDAR`` on, when every replica is of a release that does so.
+    The replica uses it from ``FEATURE_CALENDAR`` on, when every replica supports it.
     """
 
     def due(self) -> int | None:
-        """Return the replicated time at which something happens next, or None. Must be cheap.
+        """Return the replicated time of the next timer, or None. This must be fast.
 
-        It is compared with ``Stamp.time`` before each batch of commands.
+        The replica compares it with ``Stamp.time`` before each batch of commands.
         """
 
     def pass_time(self, at: Stamp) -> None:
-        """Let happen what is due at ``at.time``; afterwards ``due`` must be later.
+        """Fire the timers that are due at ``at.time``. Afterward, ``due`` must be later.
 
-        Called before the commands of the first batch that is stamped so late. If clients send none,
-        the leader proposes an empty one, up to a heartbeat interval after the time.
+        This is called before the commands of the first batch whose timestamp reaches ``due``. If
+        clients send no commands, the leader proposes an empty batch within one heartbeat interval.
         """
 
 
 class Need(NamedTuple):
-    """One thing that a command or a query touches, as rights are granted for it.
+    """One permission that a command or query requires.
 
     Attributes:
         right: ``read``, ``write``, ``lease``, ``submit``, ``claim`` or ``administer``.
-        path: Where: segments between single slashes. A right counts there and below. Empty: in the
-            whole machine. None: anywhere in it will do.
+        path: Segments separated by single slashes. A grant for this path or an ancestor satisfies
+            the need. An empty path requires a grant for the whole state machine. None accepts a
+            grant for any path.
     """
 
     right: str
@@ -193,45 +203,45 @@ class Ownership(NamedTuple):
 
 @runtime_checkable
 class Guarded(Protocol):
-    """Optional: a state machine in whose parts rights can be granted.
+    """Optional interface for a state machine with path-level ACLs.
 
-    Without it, a command needs the right to ``write`` the whole machine, and a query or watch that
-    to ``read`` it. Nothing is asked as long as a cluster has no rights.
+    Without it, a command requires ``write`` permission on the whole state machine, and a query or
+    watch requires ``read``. These methods are not called while the cluster has no grants.
     """
 
     def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
-        """Return all that ``command`` could touch if it were applied now, whatever comes of it.
+        """Return the permissions for everything that ``command`` could access if applied now.
 
-        Conditions are reads, and all branches count. Must not change the state. Raise CommandFailed
-        for what is no command: it is refused so, and not applied.
+        Count conditions as reads, and include every branch. This must not change the state. Raise
+        CommandFailed for a malformed command, which then fails without being applied.
         """
 
     def query_needs(self, query: bytes) -> Iterable[Need]:
-        """Return all that the answer to a query or watch could show now."""
+        """Return the permissions for everything that a query or watch could reveal now."""
 
 
 @runtime_checkable
 class Batched(StateMachine, Protocol):
-    """Optional: a state machine that applies commands cheaper together than one by one."""
+    """Optional interface for a state machine that applies commands faster in batches."""
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> Sequence[bytes | Exception]:
-        """Do what ``apply`` would for each command in turn, and return what each gave or raised.
+        """Apply each command as ``apply`` would, and return its result or exception.
 
-        ``at`` is the stamp of the first; the others are at the positions that follow. Only a
-        MemoryError is raised. Where a subclass has an ``apply`` of its own, this is not called.
+        ``at`` is the stamp of the first command, and the others have the following positions. Only
+        MemoryError may be raised. This method is not used if a subclass overrides only ``apply``.
         """
 
 
 def batched(machine: StateMachine) -> Batched | None:
-    """Return a machine if its ``apply_all`` is about the same commands as its ``apply``."""
+    """Return ``machine`` if the class that defines its ``apply`` also defines ``apply_all``."""
     own = next((each for each in type(machine).__mro__ if "apply" in vars(each)), object)
     return machine if "apply_all" in vars(own) and isinstance(machine, Batched) else None
 
 
 def pass_time(machine: StateMachine, at: Stamp) -> None:
-    """Let happen in a state machine what is due by itself at ``at``.
+    """Fire a state machine's timers that are due at ``at``.
 
-    For whoever runs one without a replica, before each command.
+    Call this before each command when running a state machine without a replica.
     """
     if isinstance(machine, Timed):
         due = machine.due()
@@ -241,13 +251,14 @@ def pass_time(machine: StateMachine, at: Stamp) -> None:
 
 @runtime_checkable
 class Numbered(Protocol):
-    """Optional: a state machine that hands out numbers which rise: revisions, fencing tokens."""
+    """Optional interface for a state machine that issues revisions or fencing tokens."""
 
     def skip_numbers(self, least: int) -> None:
-        """Give no number below ``least`` from now on, nor one that was ever given.
+        """From now on, issue only numbers that are at least ``least`` and were never issued.
 
-        Called once, on one node, when a cluster is founded from a backup or from what is left of
-        another: what came after the state is not in it, but clients may still hold its numbers. The
-        machine's snapshot is taken afterwards, and every node begins with that. ``least`` is the
-        time then, in microseconds since the Unix epoch: more than any machine counts in its life.
+        This is called once, on one node, when a cluster is bootstrapped from a backup or by
+        disaster recovery. The restored state lacks the latest writes, but clients may still hold
+        numbers from them. Every node then starts from a snapshot taken after this call. ``least``
+        is the current time in microseconds since the Unix epoch, which exceeds any realistic
+        counter.
         """

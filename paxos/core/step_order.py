@@ -1,18 +1,19 @@
-"""A pass: in which order a node takes what arrived, and lets leave what comes of it.
+"""The order of steps in one event loop iteration, shared by real and simulated nodes.
 
-It owns that order, for the node that ships and for the simulated one, which run this very code. It
-guards invariant 7 together with whoever writes: what waits for a write leaves only when that has
-handed it back. It knows no clock, disk or network; a node brings its own.
+Together with the log writer, it ensures that a message that depends on a write is sent only after
+the write is durable (invariant 7). Subclasses supply the clock, disk and network.
 
-1. All that has arrived is handed to the replica, and after each event what the replica says to
-   itself about it.
-2. Then the deadline, if it still is one: whoever is judged to be silent has been heard first.
-3. What may leave at once leaves. A leader's Accept is under way while its own disk writes.
-4. A leader applies what is decided: clients wait for the results, and the others' votes take longer
-   than its own write.
-5. One write begins, with all that was staged so far.
-6. What waited for a write that is durable now leaves, and the node hears its own votes.
-7. What is still to be applied is applied only now, as somebody waits for a follower's vote.
+1. Pass every received event to the replica. After each event, deliver the messages that the replica
+   sent to itself.
+2. Handle the deadline, if it is still due. Input comes first so that a peer whose message has
+   already arrived does not time out.
+3. Send the messages that need no write. A leader's Accept is thus in flight during its own write.
+4. On a leader, apply decided slots. Clients are waiting for the results, and the other nodes' votes
+   take longer than the local write.
+5. Start one write for all staged records (group commit).
+6. Send the messages whose write is now durable, and deliver the node's own votes.
+7. Apply the remaining decided slots. A follower does this last because the leader is waiting for
+   its vote.
 """
 
 from __future__ import annotations
@@ -37,36 +38,36 @@ from paxos.core.messages import ClientAnswer, PeerMessage
 
 
 class StepOrder:
-    """A node, as far as it makes passes.
+    """The base class that runs a node's event loop iterations.
 
     Args:
         me: This node.
-        now: Its clocks.
+        now: The node's clocks.
     """
 
-    # What a node brings.
+    # Supplied by the subclass.
     _read_clocks: Callable[[], Instant]
-    """Returns what its clocks show."""
+    """Reads the clocks."""
     _take_arrived: Callable[[], None]
-    """Reads the clocks, once all that is there is taken, and gives it to ``_handle``."""
+    """Collects all available input, then reads the clocks and passes each event to ``_handle``."""
     _take_deadline: Callable[[], None]
-    """Gives ``_handle`` that the replica's deadline has passed, if it has."""
+    """Passes ``DeadlinePassed`` to ``_handle`` if the replica's deadline has passed."""
     _react: Callable[[Event, Instant], list[Effect]]
-    """Returns what the replica wants done about an event: its ``take``."""
+    """Calls ``Replica.take``."""
     _execute: Callable[[Instant, bool], list[Effect]]
-    """Applies what that has left, if it is time for that: its ``execute``, early or not."""
+    """Calls ``Replica.execute``. The second argument is ``early``."""
     _post: Callable[[Send], None]
-    """Keeps a message until ``_flush``; one to this node goes to ``_to_self``."""
+    """Buffers a message until ``_flush``. A message to this node goes to ``_to_self``."""
     _answer: Callable[[ClientId, ClientAnswer], None]
-    """Keeps an answer until ``_flush``."""
+    """Buffers a client response until ``_flush``."""
     _flush: Callable[[], None]
-    """Sends all that was kept."""
+    """Sends everything that is buffered."""
     _stage: Callable[[Persist], None]
-    """Puts records, and what waits for them, behind all earlier ones."""
+    """Queues records, and the messages that depend on them, after all earlier ones."""
     _write: Callable[[], Sequence[Send]]
-    """Begins a write with what was staged, if none is under way; returns what may leave now."""
+    """Starts writing the staged records unless a write is in flight. Returns released messages."""
     _keep: Callable[[SaveSnapshot | Compact | ServeSnapshot | StoreChunk], None]
-    """Does what concerns snapshots."""
+    """Executes a snapshot or compaction effect."""
 
     def __init__(self, me: Voter, now: Instant) -> None:
         self._me = me
@@ -74,13 +75,13 @@ class StepOrder:
         self._to_self: deque[PeerMessage] = deque()
 
     def _run_iteration(self) -> bool:
-        """Make one pass. Return whether a write released something: then another may follow."""
+        """Run one iteration. Return True if a write released messages, so more work may follow."""
         self._take_arrived()
         self._take_deadline()
         return self._send_and_write()
 
     def _send_and_write(self) -> bool:
-        """Send, write, and send what waited for a write. Return whether anything had."""
+        """Send, write, then send the messages that the write released. Return whether any were."""
         self._flush()
         self._apply(True)
         released = self._write()
@@ -88,7 +89,7 @@ class StepOrder:
             for send in released:
                 self._post(send)
             if self._to_self:
-                self._now = self._read_clocks()  # a write may have taken long
+                self._now = self._read_clocks()  # the write may have been slow
                 self._hear_itself()
             self._flush()
         self._apply(False)
@@ -102,7 +103,7 @@ class StepOrder:
             self._flush()
 
     def _handle(self, event: Event) -> None:
-        """Hand one event to the replica, and what it says to itself after it."""
+        """Pass one event to the replica, followed by the messages that it sends to itself."""
         self._carry_out(self._react(event, self._now))
         if self._to_self:
             self._hear_itself()

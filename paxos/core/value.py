@@ -1,6 +1,6 @@
-"""What a slot holds: a batch of clients' submissions with the leader's stamp, a change, or a no-op.
+"""Log entries: a timestamped batch of client submissions, a membership change, or a no-op.
 
-The bytes stay opaque from the client to the executor. Nothing on the way decodes them.
+Commands remain opaque bytes from the client to the executor. No layer in between decodes them.
 """
 
 from __future__ import annotations
@@ -13,15 +13,17 @@ from paxos.core.config import Change
 
 @dataclass(slots=True)
 class Value:
-    """The value of one slot. Immutable by convention: never assign to a field.
+    """The value of one slot. Treat it as immutable.
 
-    ``stamp`` is replicated time in microseconds, fixed when the value is first proposed, or None
-    for a no-op (which has no time). ``commands`` is a concatenation of clients' submissions exactly
-    as they arrived; where the cluster has rights the name of who sent each stands before it. A
-    ``change`` of the configuration stands alone: such a value has no stamp, and in place of
-    commands the name of who asked for it, or nothing. ``calendar`` is the time of day that goes
-    with the stamp, in microseconds since the Unix epoch; None before ``FEATURE_CALENDAR``, when the
-    stamp is both.
+    Attributes:
+        stamp: Replicated time in microseconds, fixed when the value is first proposed. None for a
+            no-op or a membership change.
+        commands: The clients' submissions, concatenated exactly as received. In a cluster with
+            ACLs, each is preceded by its sender's name. For a membership change, this is the
+            requester's name, or empty.
+        change: A membership change. It always has a slot to itself.
+        calendar: The wall-clock time of ``stamp``, in microseconds since the Unix epoch. None below
+            ``FEATURE_CALENDAR``, where ``stamp`` serves both purposes.
     """
 
     stamp: int | None
@@ -31,12 +33,12 @@ class Value:
 
     @property
     def is_noop(self) -> bool:
-        """Whether this value fills a hole and does nothing."""
+        """Whether this value is a no-op, which only fills a gap in the log."""
         return self.stamp is None and self.change is None
 
     @property
     def size(self) -> int:
-        """Length in bytes of what the clients sent."""
+        """The length of ``commands`` in bytes."""
         return len(self.commands)
 
     def __str__(self) -> str:
@@ -48,4 +50,4 @@ class Value:
 
 
 NOOP = Value(None, b"")
-"""Fills a slot for which phase 1 reported nothing although it reported a higher one."""
+"""Fills a slot for which phase 1 reported no value, below a slot for which it reported one."""

@@ -1,10 +1,9 @@
-"""Divergence: whether this node's state is that of the others at equal slots, and since when not.
+"""Divergence detection: a runtime check that replicas have equal states at equal slots.
 
-It guards invariant 6 (equal state at equal slots) while the cluster runs: heartbeats carry what a
-node's latest durable snapshot was, and what all results through some slot came to. When two nodes'
-results differ, each next pair of heartbeats halves the slots between the last that agreed and the
-first that did not, until the very slot is known. It never knows what a state is, and it decides
-nothing but whether this node is the one that is wrong.
+Heartbeats carry the digest of the sender's latest durable snapshot, and a digest of all its results
+up to some slot. When two nodes' results differ, they bisect: each exchange of heartbeats halves the
+range between the last matching slot and the first differing slot, until the exact slot is known.
+The detector's only decision is whether this node must stop.
 """
 
 from __future__ import annotations
@@ -16,55 +15,55 @@ from paxos.core.ids import Slot, Voter
 from paxos.core.messages import NO_DIGEST, SnapshotName, StateDigest
 
 SNAPSHOTS_COMPARED = 4
-"""Of so many snapshots, of this node and of each other, the digest is remembered."""
+"""The number of recent snapshot digests to keep for each node, including this one."""
 
 HALVINGS_MAX = 256
-"""After so many comparisons a node that is contradicted stops, even if it does not know since when.
+"""After this many comparisons, an outvoted node stops even if the bisection is unfinished.
 
-That many halve all slots whose results a node remembers, with every second one of each of six other
-nodes, and some heartbeats lost.
+This is enough to bisect all slots whose result digests are kept, using every second comparison with
+each of six peers, and allowing for some lost heartbeats.
 """
 
 ResultsAt = Callable[[Slot], bytes | None]
-"""What all results through a slot came to, if that is still known."""
+"""Returns the digest of all results up to a slot, or None if it is no longer kept."""
 
 
 class Divergence:
-    """What the others' states were, beside this node's own.
+    """Compares the peers' state digests with this node's.
 
     Args:
-        me: This node; None for one that keeps no state, and so compares none.
-        latest: Its latest durable snapshot at start, if it has one.
+        me: This node, or None if it keeps no state to compare.
+        latest: This node's latest durable snapshot at startup, if any.
     """
 
     def __init__(self, me: Voter | None, latest: SnapshotName | None) -> None:
         self._alike = set[Voter]() if me is None else {me}
         self._mine: dict[Slot, bytes] = {}
         self._theirs: dict[Voter, dict[Slot, bytes]] = {}
-        self._unlike: set[Voter] = set()  # whose snapshot at some slot is not this node's
-        # Of each node whose results were compared: the last slot known to agree, the first known
-        # not to, with what they came to there, and what was compared since that came up.
+        self._unlike: set[Voter] = set()  # peers with a different snapshot at the same slot
+        # For each peer: the last slot known to match, and the first slot known to differ with the
+        # peer's digest there. _compared counts the comparisons made while results differ.
         self._agreed: dict[Voter, Slot] = {}
         self._differing: dict[Voter, StateDigest] = {}
         self._compared = 0
-        self._turns: dict[Voter | None, bool] = {}  # whose turn it was last, for each and for all
-        self._told = NO_DIGEST  # the last that was told in peace
-        self._gone_back: dict[Voter, None] = {}  # whose votes were forgotten
+        self._turns: dict[Voter | None, bool] = {}  # alternates per recipient; None means all
+        self._told = NO_DIGEST  # the last digest sent while no results differed
+        self._gone_back: dict[Voter, None] = {}  # peers whose data directory was rolled back
         if latest is not None:
             self.saved(latest)
 
     @property
     def differing(self) -> dict[Voter, Slot]:
-        """Whose results differ from this node's, each with the first slot known to."""
+        """The peers whose results differ, each with the first slot known to differ."""
         return {voter: found.slot for voter, found in self._differing.items()}
 
     def since(self, voter: Voter) -> Slot:
-        """Return the first slot whose results differ from that node's; 0 while it is not found."""
+        """Return the first slot whose results differ from ``voter``'s, or 0 if not yet found."""
         slot = self._differing[voter].slot if voter in self._differing else 0
         return slot if slot == self._agreed.get(voter, 0) + 1 else 0
 
     def saved(self, name: SnapshotName) -> None:
-        """This node's snapshot is durable."""
+        """Record this node's new durable snapshot, and compare it with the peers' snapshots."""
         _remember(self._mine, name.through, name.digest)
         for voter, theirs in self._theirs.items():
             self._judge(voter, theirs)
@@ -72,10 +71,10 @@ class Divergence:
     def heard(
         self, voter: Voter, snapshot: StateDigest, results: StateDigest, at: ResultsAt
     ) -> bool:
-        """Note what a heartbeat said of its sender's state.
+        """Compare the digests in a heartbeat with this node's.
 
         Returns:
-            Whether it is known to differ from this node's.
+            Whether the sender's state is known to differ.
         """
         if snapshot.slot:
             theirs = self._theirs.setdefault(voter, {})
@@ -95,18 +94,18 @@ class Divergence:
         return voter in self._differing or voter in self._unlike
 
     def _judge(self, voter: Voter, theirs: Mapping[Slot, bytes]) -> None:
-        """Compare snapshots, when one of them is new."""
+        """Compare a peer's snapshot digests with this node's, after either has changed."""
         if any(digest != self._mine.get(slot, digest) for slot, digest in theirs.items()):
             self._unlike.add(voter)
         else:
             self._unlike.discard(voter)
 
     def went_back(self, voter: Voter) -> None:
-        """A node's votes were forgotten, and others may have decided again with its help."""
+        """Record that a peer lost votes in a rollback, so slots may have been decided twice."""
         self._gone_back[voter] = None
 
     def forget(self, voter: Voter) -> None:
-        """A node is gone: whatever it said, it says again when it is back."""
+        """Forget a disconnected peer. It resends its digests when it reconnects."""
         self._theirs.pop(voter, None)
         self._unlike.discard(voter)
         self._agreed.pop(voter, None)
@@ -114,10 +113,11 @@ class Divergence:
         self._turns.pop(voter, None)
 
     def to_tell(self, voter: Voter | None, applied_through: Slot, at: ResultsAt) -> StateDigest:
-        """Return what a heartbeat, or an answer to ``voter``, says of this node's results.
+        """Return the results digest for a heartbeat, or for a response to ``voter``.
 
-        In peace, of all so far; else by turns of the slot in the middle of those in doubt (the last
-        that agreed, in the end) and of the first known to differ, so that the other knows too.
+        Normally it covers all applied slots. During a bisection, it alternates between the midpoint
+        of the range (finally the last matching slot) and the first slot known to differ, so that
+        the peer learns both.
         """
         if not self._differing:
             if applied_through != self._told.slot:
@@ -129,17 +129,19 @@ class Divergence:
         agreed, differing = self._agreed.get(about, 0), self._differing[about].slot
         slot = (agreed + differing) // 2 if turn else differing
         while slot < differing and at(slot) is None:
-            slot = (slot + differing + 1) // 2  # too old to be remembered
+            slot = (slot + differing + 1) // 2  # that slot's digest is no longer kept
         digest = at(slot)
         return NO_DIGEST if digest is None else StateDigest(slot, digest)
 
     def contradiction(self, live: Iterable[Configuration]) -> str:
-        """Return why this node must stop, empty if it need not.
+        """Return why this node must stop, or an empty string if it may continue.
 
-        It must if others that agree with each other, and form a phase-2 quorum of every live
-        configuration, say that its state is another one, and they are more than those that have
-        its state: with small quorums the wrong ones might form one too. And it must if a node went
-        back: then one other is enough, since both may know what was truly decided.
+        The node must stop if a group of peers agree on a different state, form a phase-2 quorum of
+        every live configuration, and outnumber the voters that have this node's state. The last
+        condition is needed because, with small quorums, the faulty nodes could also form one.
+
+        After a peer was rolled back, one other differing node is enough, because each side may hold
+        values that were really decided.
         """
         if self._gone_back and (text := self._text_of_past()):
             return text
@@ -164,7 +166,7 @@ class Divergence:
         return self._alike | {voter for voter, agreed in self._agreed.items() if agreed >= slot}
 
     def _doubt(self, voters: Iterable[Voter]) -> tuple[Slot, Slot] | None:
-        """Return among which slots the results first differed from those of voters that agree."""
+        """Return the range that contains the first slot whose results differ from ``voters``."""
         against = list(voters)
         found = [self._differing[voter].slot for voter in against if voter in self._differing]
         agreed = max(self._agreed.get(voter, 0) for voter in against)
@@ -199,12 +201,12 @@ class Divergence:
 def majority_against(
     differing: Mapping[Voter, bytes], alike: Set[Voter], live: Iterable[Configuration]
 ) -> tuple[Voter, ...]:
-    """Return the voters that outweigh those with this node's state, empty if none do.
+    """Return a group of agreeing voters that outvotes this node's state, or an empty tuple.
 
     Args:
-        differing: What the state of each other voter that differs is.
-        alike: Who has this node's state, itself included.
-        live: In every one of these they must form a phase-2 quorum.
+        differing: The digest of each voter whose state differs.
+        alike: The voters that have this node's state, including this node.
+        live: The group must form a phase-2 quorum, and outnumber ``alike``, in each of these.
     """
     configurations = list(live)
     for digest in sorted(set(differing.values())):

@@ -1,7 +1,7 @@
-"""What the latest commands gave, so that it can be told should another node's results differ.
+"""A size-limited buffer of recent command results, used to diagnose divergence.
 
-It owns those bytes and how long they are kept: a few for each command, and a bounded number in all,
-which is about what the log holds between two snapshots. Nothing reads them unless results differ.
+The buffer covers roughly the log between two snapshots. It is read only when replicas' results
+differ.
 """
 
 from __future__ import annotations
@@ -10,30 +10,29 @@ from array import array
 from collections.abc import Iterator, Sequence
 
 KEPT_BYTES_MAX = 4 * 1024 * 1024
-"""Of results: between a half of it and all of it is kept, the latest. What is more at once is not
-kept at all."""
+"""The buffer keeps the latest results, between half this size and this size.
+
+A larger batch of results is not kept.
+"""
 
 _END = 2**32 - 1
-"""Stands behind the lengths of a slot's pieces. No result is so long."""
+"""Terminates the list of piece lengths of one slot. No piece has this length."""
 
 
 class RecentResults:
     """The results of the latest slots, each slot's as pieces of bytes."""
 
     def __init__(self) -> None:
-        # All pieces, with a byte between each two of a slot, and how long each is.
+        # The concatenated pieces, with a separator byte within each slot, and their lengths.
         self._joined, self._lengths = bytearray(), array("I")
         self._older = bytearray(), array("I")
 
     def add(self, pieces: Sequence[bytes], joined: bytes) -> None:
-        """Keep a slot's pieces, of which the first tells it from others; see ``chain_results``.
-
-        It costs 1 us, and 0.05 for each command.
-        """
+        """Store one slot's pieces. The first piece identifies the slot; see ``chain_results``."""
         try:
             self._lengths += array("I", [*map(len, pieces), _END])
         except OverflowError:
-            return  # a result of 4 GiB, far more than is kept
+            return  # a result of 4 GiB or more is too large to keep anyway
         self._joined += joined
         if len(self._joined) > KEPT_BYTES_MAX // 2:
             fits = len(self._joined) <= KEPT_BYTES_MAX
@@ -41,7 +40,7 @@ class RecentResults:
             self._joined, self._lengths = bytearray(), array("I")
 
     def beginning_with(self, first: bytes) -> list[bytes]:
-        """Return the pieces of the slot whose first one begins so; none if they are not kept."""
+        """Return the pieces of the slot that starts with ``first``, or an empty list."""
         for joined, lengths in ((self._joined, self._lengths), self._older):
             for start, stop, at in _slots(lengths):
                 if joined.startswith(first, at):
@@ -50,7 +49,7 @@ class RecentResults:
 
 
 def _slots(lengths: array[int]) -> Iterator[tuple[int, int, int]]:
-    """Yield where each slot's lengths begin and end, and where its pieces begin."""
+    """Yield each slot's start and end index in ``lengths``, and the offset of its pieces."""
     start = at = following = 0
     for position, length in enumerate(lengths):
         if length == _END:

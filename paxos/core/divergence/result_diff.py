@@ -1,9 +1,9 @@
-"""Differences: which command gave two nodes different results, and what it gave on each.
+"""Identification of the first command whose result differs between two nodes.
 
-``divergence`` finds the first slot whose results differ. Then each of the two nodes tells the other
-digests of all results there. Whoever has compared them tells which is the first to differ, and what
-it was here, and with that both know. It decides nothing; a node that must stop because its state is
-another one waits a moment for it, so that operators learn what happened from all that are left.
+After ``detector`` has found the first differing slot, the two nodes exchange a digest of each
+result in that slot. Each node compares the digests, and sends the position of the first difference
+with its own result. This is only diagnostic. A diverged node delays stopping briefly for the
+exchange, so that the remaining nodes can report the cause.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ from paxos.core.messages import GaveResults, Malformed, OpenSession, Proved, Sub
 DIGEST_BYTES = 8
 
 RESULT_BYTES_MAX = 1024
-"""So much of a result is told."""
+"""A result is truncated to this size before it is sent."""
 
 RESULTS_MAX = 16 * 1024
-"""So many results of one slot are compared."""
+"""The maximum number of results compared in one slot."""
 
 TOLD_ENOUGH = 3
-"""So often the same is said: a message may be lost, and the first must have left by the last."""
+"""How often the result is sent. Messages can be lost, or still be queued when the node stops."""
 
 PATIENCE = 20
-"""So many messages are sent to a node, and for so many heartbeats is one waited for."""
+"""The maximum number of messages to one peer, and of heartbeats for which a stop is delayed."""
 
 
 class Difference(NamedTuple):
-    """The first command to give different results on this node and another.
+    """The first command whose result differs between this node and a peer.
 
     Attributes:
-        slot: Where it stands.
-        request: Its name; None if it is not known any more which command it was.
-        command: What the state machine got, likewise.
-        here: The result of this node, or its beginning.
-        there: That of the other one.
+        slot: The slot of the command.
+        request: The request name, or None if the command can no longer be identified.
+        command: The command, or empty if it can no longer be identified.
+        here: This node's result, possibly truncated.
+        there: The peer's result, possibly truncated.
     """
 
     slot: Slot
@@ -52,19 +52,19 @@ class Difference(NamedTuple):
 
 @dataclass(slots=True)
 class _Exchange:
-    """What was said between this node and another.
+    """The state of the comparison with one peer.
 
-    What stands in the slot, and what it gave here, is kept from the first word on: the log and the
-    latest results go on meanwhile.
+    The slot's submissions and results are copied at the start, because the log and the buffer of
+    recent results move on during the exchange.
     """
 
     slot: Slot
     results: list[bytes]
     submissions: list[Submit | OpenSession | Malformed | Proved]
-    position: int = 0  # of the first result that differs, once it is known
-    said: int = 0  # messages
-    told: int = 0  # of them with this node's result
-    is_over: bool = False  # the other one has told its result, or does not know it any more
+    position: int = 0  # of the first differing result, once known
+    said: int = 0  # messages sent
+    told: int = 0  # messages sent with this node's result
+    is_over: bool = False  # the peer has sent its result, or no longer has it
     found: Difference | None = None
 
     @property
@@ -74,11 +74,11 @@ class _Exchange:
 
 
 class Differences:
-    """What is known of the results of others that are not this node's.
+    """The result comparisons with all diverging peers.
 
     Args:
-        results_at: Returns the pieces that a slot's results are made of, none if forgotten.
-        submissions_at: Returns what stands in a slot, nothing if forgotten.
+        results_at: Returns the pieces of a slot's results, or an empty list if they are gone.
+        submissions_at: Returns the submissions in a slot, or none if they are gone.
     """
 
     def __init__(
@@ -93,20 +93,20 @@ class Differences:
 
     @property
     def found(self) -> dict[Voter, Difference]:
-        """By node, the first command whose result is not this node's."""
+        """The first command with a different result, by peer."""
         exchanges = self._exchanges.items()
         return {voter: each.found for voter, each in exchanges if each.found is not None}
 
     def wait(self) -> bool:
-        """Whether a node that must stop is to wait for the next heartbeat.
+        """Whether a diverged node should delay stopping until the next heartbeat.
 
-        That is while more will be known in a moment, here or at another node.
+        It should while an exchange is unfinished, up to a limit. Each call counts as one heartbeat.
         """
         self._waited += 1
         return self._waited <= PATIENCE and any(each.goes_on for each in self._exchanges.values())
 
     def tell(self, voter: Voter, slot: Slot) -> GaveResults | None:
-        """Return what to say to a node whose results first differ in ``slot``, if anything."""
+        """Return the next message for a peer whose results first differ in ``slot``, if any."""
         exchange = self._with(voter, slot)
         if not exchange.goes_on:
             return None
@@ -118,7 +118,7 @@ class Differences:
         return GaveResults(slot, b"", exchange.position, result)
 
     def heard(self, voter: Voter, m: GaveResults) -> None:
-        """Compare what a node has told of its results."""
+        """Compare a peer's results with this node's."""
         exchange = self._with(voter, m.slot)
         mine = exchange.results
         if 0 < m.position < len(mine):
@@ -131,7 +131,7 @@ class Differences:
             exchange.is_over = True
 
     def forget(self, voter: Voter) -> None:
-        """A node is gone."""
+        """Forget a disconnected peer."""
         self._exchanges.pop(voter, None)
 
     def _with(self, voter: Voter, slot: Slot) -> _Exchange:
@@ -144,7 +144,7 @@ class Differences:
 
 
 def _command(exchange: _Exchange) -> tuple[RequestName | None, bytes]:
-    """Return which command gave the result, if every command of its session gave one."""
+    """Identify the differing command. Every command of its session must have a result."""
     at, position = 1, exchange.position
     while at < position:
         session, count, *name = exchange.results[at].split(b" ", 2)
@@ -159,7 +159,7 @@ def _command(exchange: _Exchange) -> tuple[RequestName | None, bytes]:
 def _commands(
     submissions: Submissions, session: SessionId, by: str
 ) -> Iterator[tuple[RequestName, bytes]]:
-    """Yield the commands of a session that somebody sent, in order."""
+    """Yield the commands that the client named ``by`` sent in a session, in order."""
     name = ""
     for each in submissions:
         if isinstance(each, Proved):
@@ -177,7 +177,7 @@ def _digests(results: list[bytes]) -> bytes:
 
 
 def _first_difference(mine: bytes, theirs: bytes) -> int:
-    """Return the position of the first digest that differs; 0 if none that both have does."""
+    """Return the position of the first differing digest, or 0 if all common ones match."""
     for start in range(0, min(len(mine), len(theirs)), DIGEST_BYTES):
         if mine[start : start + DIGEST_BYTES] != theirs[start : start + DIGEST_BYTES]:
             return start // DIGEST_BYTES

@@ -1,15 +1,16 @@
-"""The read barrier: linearizable reads without a write.
+"""The read barrier (ReadIndex in Raft), which makes reads linearizable without a log write.
 
-A read may be answered once a phase-2 quorum has confirmed, *in a round begun after the read
-arrived*, that it has promised nothing above the leader's ballot, and once this node has applied
-everything that could have been done before: the highest slot that phase 1 reported, and whatever
-was decided here when the round began. One round serves every read that waited when it began.
+A read may be served when both conditions hold (invariant 11):
 
-It guards invariant 11 for linearizable reads. It never knows time, and it never answers: it says
-which reads may be answered at which slot.
+- A phase-2 quorum has confirmed that it has promised nothing above the leader's ballot, *in a round
+  that began after the read arrived*. A read never joins a round in progress.
+- This node has applied everything that could have completed before the read: all slots that phase 1
+  reported, and all slots that were decided here when the round began.
 
-After Ongaro's dissertation, section 6.4 (ReadIndex): a read never joins a round that
-had already begun.
+One round serves all reads that were waiting when it began. The barrier uses no clock. It only
+returns the reads that may be served, and the slot that they require.
+
+See Ongaro's dissertation, section 6.4.
 """
 
 from __future__ import annotations
@@ -24,23 +25,24 @@ Reader = tuple[ClientId, Read]
 
 
 class Question(NamedTuple):
-    """A replica's question for a barrier: it answers reads itself."""
+    """A barrier request from a replica that serves its reads itself."""
 
     node: NodeId
     number: int
 
 
 class ReadBarrier:
-    """The reads that wait for a confirmation of leadership."""
+    """The reads that are waiting for a quorum to confirm this node's leadership."""
 
     def __init__(self) -> None:
-        self._waiting: list[Reader] = []  # arrived after the present round began
-        self._round: int | None = None  # the heartbeat number that began it
-        self._readers: list[Reader] = []  # served by the present round
-        # The same of replicas, by node: who asks again takes the later answer for the earlier too.
+        self._waiting: list[Reader] = []  # arrived after the current round began
+        self._round: int | None = None  # the number of the heartbeat that began the round
+        self._readers: list[Reader] = []  # served by the current round
+        # Barrier requests from replicas, for the next round and the current round. One per node is
+        # enough, because the response to a later request also serves the earlier ones.
         self._questions: dict[NodeId, Question] = {}
         self._asked: dict[NodeId, Question] = {}
-        self._required: Slot = 0  # what they must see
+        self._required: Slot = 0  # the slot that the current round's reads must reflect
         self._confirmed: set[Voter] = set()
 
     def __len__(self) -> int:
@@ -49,24 +51,24 @@ class ReadBarrier:
 
     @property
     def in_round(self) -> bool:
-        """Whether a round is under way."""
+        """Whether a round is in progress."""
         return self._round is not None
 
     @property
     def wants_round(self) -> bool:
-        """Whether reads wait and no round is under way."""
+        """Whether reads are waiting and no round is in progress."""
         return self._round is None and bool(self._waiting or self._questions)
 
     def add(self, reader: Reader) -> None:
-        """Let a read wait for the next round."""
+        """Queue a read for the next round."""
         self._waiting.append(reader)
 
     def ask(self, question: Question) -> None:
-        """Let a replica's question wait for the next round."""
+        """Queue a replica's barrier request for the next round."""
         self._questions[question.node] = question
 
     def begin(self, number: int, required: Slot) -> None:
-        """Begin a round with heartbeat ``number``, which has not been sent before now."""
+        """Begin a round with heartbeat ``number``, which must not have been sent earlier."""
         self._round, self._required = number, required
         self._readers, self._waiting = self._waiting, []
         self._asked, self._questions = self._questions, {}
@@ -75,11 +77,11 @@ class ReadBarrier:
     def confirm(
         self, voter: Voter, number: int, live: tuple[Configuration, ...]
     ) -> tuple[Slot, list[Reader | Question]]:
-        """Count a voter that answered heartbeat ``number`` and has promised nothing higher.
+        """Count a voter that responded to heartbeat ``number`` and has promised no higher ballot.
 
         Returns:
-            The slot that must be applied first, and the reads that may then be answered, here or
-            by other replicas (none while a quorum is missing).
+            The slot that must be applied first, and the reads and barrier requests that are now
+                confirmed. The list is empty until there is a quorum.
         """
         if self._round is None or number < self._round:
             return 0, []
@@ -91,14 +93,14 @@ class ReadBarrier:
         return self._required, served
 
     def forget(self, client: ClientId) -> None:
-        """Drop the reads of a client that is gone."""
+        """Drop the reads of a disconnected client."""
         self._waiting = [reader for reader in self._waiting if reader[0] != client]
         self._readers = [reader for reader in self._readers if reader[0] != client]
 
     def abandon(self) -> list[Reader]:
-        """Leadership is lost: return every waiting read, unanswered, and start afresh.
+        """Reset after losing leadership, and return all waiting reads.
 
-        Replicas that asked will ask whoever leads next.
+        Barrier requests are dropped. Their senders retry with the next leader.
         """
         readers = self._readers + self._waiting
         self._questions, self._asked = {}, {}

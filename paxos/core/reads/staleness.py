@@ -1,13 +1,14 @@
-"""Reads that say how old they are: what a replica can prove about the age of its own state.
+"""Bounded-staleness reads and linearizable follower reads.
 
-The replica notes its clock, then asks the leader for a barrier, in a question with a number. When
-it has applied the slot that the answer *to that number* names, its state reflects everything that
-was acknowledged before the note. So the state is as old as the latest note that was answered.
+The replica records its clock (a *note*) and then sends the leader a numbered barrier request. The
+response *to that number* names a slot. Once the replica has applied that slot, its state reflects
+every write acknowledged before the note. The age of the state is thus at most the time since the
+latest such note (invariant 18).
 
-It guards invariant 18. A read that needs a newer state waits for a question that has not left yet:
-one that has may have been answered already. Nothing is asked while no such reads come. Ages are
-measured by a clock that runs while the machine sleeps; linearizable reads (``max_age`` 0) need no
-clock at all.
+A read that needs a fresher state waits for a request that has not been sent yet, because the leader
+may already have responded to one in flight. No requests are sent while there are no such reads.
+Ages are measured with a clock that includes suspended time. Linearizable reads (``max_age`` 0) do
+not depend on a clock.
 """
 
 from __future__ import annotations
@@ -23,68 +24,72 @@ from paxos.core.limits import DEFAULT_TIMING, Timing
 from paxos.core.messages import BarrierRequest, FreshRead
 
 QUESTIONS_MAX = 16
-"""Unanswered questions that are remembered. One is repeated, under a new number, after
-``Timing.resend_interval_s``; over a slower link than that, the answer to an earlier one counts."""
+"""The maximum number of unanswered barrier requests to track.
+
+A request is retried with a new number after ``Timing.resend_interval_s``. On a slower link, the
+response to an earlier one is still used.
+"""
 
 NOTES_MAX = 16
-"""Answered questions whose slot is not applied yet, of a replica that is behind."""
+"""The maximum number of barrier responses whose slot a lagging replica has not yet applied."""
 
 NEVER = -(2**62)
-"""Stands for a note where none was answered: no clock has ever shown it."""
+"""The note before any barrier response has arrived. It is earlier than any clock reading."""
 
 
 @dataclass(slots=True)
 class TakenRead(FreshRead):
-    """A read that has arrived here, ``at`` so many microseconds on this node's clock."""
+    """A read with its arrival time, ``at``, in microseconds on this node's clock."""
 
     at: int
 
 
 def arrived(read: FreshRead, now: Instant) -> TakenRead:
-    """Return a read with the moment at which it arrived."""
+    """Return the read with ``now`` as its arrival time."""
     asked = (read.number, read.level, read.machine, read.query, read.at_least, read.max_age)
     return TakenRead(*asked, now.elapsed)
 
 
 class Staleness:
-    """The notes of one replica, and the reads that wait for the next one.
+    """The known age of one replica's state, and the reads that wait for a fresher state.
 
     Args:
-        number: No question of an earlier life had a number soon after it.
-        timing: When an unanswered question is repeated, and how long a read waits for an answer.
+        number: Request numbers start after this one. They must not collide with numbers used before
+            a restart.
+        timing: The retry interval for barrier requests, and the timeout for waiting reads.
     """
 
     def __init__(self, number: int, timing: Timing = DEFAULT_TIMING) -> None:
-        self._number = number  # of the last question that left
+        self._number = number  # of the last request sent
         self._resend_s = timing.resend_interval_s
         self._patience_us = int(timing.election_timeout_s * 1e6)
-        self._leader: NodeId = 0  # whom it was put to
-        self._asked_at = -math.inf  # when, in monotonic seconds
-        self._notes: dict[int, int] = {}  # by number: the clock before each unanswered question
-        # Answered, by rising slot and note: the state reflects a note once its slot is applied.
+        self._leader: NodeId = 0  # its recipient
+        self._asked_at = -math.inf  # its send time, in monotonic seconds
+        self._notes: dict[int, int] = {}  # the note of each unanswered request, by number
+        # (slot, note) pairs in ascending order. A note takes effect once its slot is applied.
         self._answered: deque[tuple[Slot, int]] = deque()
-        self._note = NEVER  # the latest that the state reflects
-        # Reads, each with the number of the first question that left, or will, after it came.
+        self._note = NEVER  # the latest note that the state reflects
+        # Each waiting read, with the number of the first request sent after it arrived.
         self._waiting: list[tuple[int, ClientId, TakenRead]] = []
-        self._refreshing = False  # the state will soon be too old for reads like the last
+        self._refreshing = False  # the state will soon be too stale for reads like the last one
 
     @property
     def wants_barrier(self) -> bool:
-        """Whether a question is to be asked, unless it is under way."""
+        """Whether a barrier is needed. A request for it may already be in flight."""
         return self._refreshing or bool(self._waiting)
 
     def is_overdue(self, now: Instant) -> bool:
-        """Whether a read has waited for an answer longer than a leader that works ever needs."""
+        """Whether a read has waited for a barrier for more than an election timeout."""
         return bool(self._waiting) and now.elapsed - self._waiting[0][2].at > self._patience_us
 
     def age(self, at: int, applied_through: Slot) -> int:
-        """Return how old the state was ``at`` a moment, at most; both in microseconds."""
+        """Return an upper bound on the age of the state at time ``at``, both in microseconds."""
         while self._answered and self._answered[0][0] <= applied_through:
             self._note = max(self._note, self._answered.popleft()[1])
         return max(0, at - self._note)
 
     def trouble(self, leader: NodeId, now: Instant, applied_through: Slot) -> str:
-        """Return why reads get no newer state: ``leader`` does not answer, or is 0 for none."""
+        """Describe why the state cannot be refreshed. ``leader`` is 0 if none is known."""
         age = self.age(now.elapsed, applied_through)
         known = "of unknown age" if age >= -NEVER else f"up to {age / 1e6:.1f} s old"
         silent = f"has no answer from leader n{leader}" if leader else "hears no leader"
@@ -98,19 +103,19 @@ class Staleness:
         if age > read.max_age:
             return False
         if 2 * age > read.max_age:
-            self._refreshing = True  # ahead of time, so that a steady stream of reads never waits
+            self._refreshing = True  # refresh early, so that a steady stream of reads never waits
         return True
 
     def wait(self, client: ClientId, read: TakenRead) -> None:
-        """Let a read wait for the answer to a question that has not left yet."""
+        """Queue a read for the response to the next barrier request."""
         self._waiting.append((self._number + 1, client, read))
 
     def ask(self, leader: NodeId, promised: Ballot, now: Instant) -> list[Send]:
-        """Ask for a barrier, unless an answer may still come from the same leader.
+        """Request a barrier, unless a recent request to the same leader is still in flight.
 
         Args:
-            leader: Whom to ask.
-            promised: What this node has promised by ``now``.
+            leader: The node to send the request to.
+            promised: This node's promised ballot as of ``now``.
             now: This node's clocks.
         """
         patient = now.monotonic - self._asked_at < self._resend_s
@@ -125,10 +130,10 @@ class Staleness:
         return [Send(leader, BarrierRequest(self._number, promised))]
 
     def answered(self, number: int, through: Slot) -> list[tuple[ClientId, TakenRead]]:
-        """Take the answer to a question: all that was acknowledged before it is in ``through``.
+        """Handle a barrier response. ``through`` covers all writes acknowledged before the request.
 
         Returns:
-            The reads that may be answered once that slot is applied.
+            The reads that may be served once that slot is applied.
         """
         note = self._notes.get(number)
         if note is None:
@@ -136,7 +141,7 @@ class Staleness:
         self._notes = {later: at for later, at in self._notes.items() if later > number}
         self._refreshing = False
         while self._answered and self._answered[-1][0] >= through:
-            self._answered.pop()  # it says less
+            self._answered.pop()  # superseded by this response
         if len(self._answered) == NOTES_MAX:
             self._answered.pop()
         self._answered.append((through, note))
@@ -145,11 +150,11 @@ class Staleness:
         return served
 
     def forget(self, client: ClientId) -> None:
-        """Drop the reads of a client that is gone."""
+        """Drop the reads of a disconnected client."""
         self._waiting = [each for each in self._waiting if each[1] != client]
 
     def abandon(self) -> list[tuple[ClientId, TakenRead]]:
-        """Nobody answers: return every read that waits."""
+        """Remove and return all waiting reads, when no leader responds."""
         waiting, self._waiting = self._waiting, []
         self._refreshing = False
         return [(client, read) for _, client, read in waiting]

@@ -1,9 +1,8 @@
-"""Compaction: when a snapshot is due, which ones are durable, and what peers still need.
+"""Snapshot scheduling and the limits on log compaction.
 
-It guards invariant 5's "compacted_through <= snapshot_through": what may be forgotten is bounded
-here by what is durable, by what is kept for peers a little behind, and by the snapshots that peers
-are fetching. It decides from the log alone *where* snapshots stand, so that all replicas have them
-at the same slots. It never knows what a snapshot holds, who leads, or what the log looks like.
+Compaction never passes the latest durable snapshot (invariant 5). It also keeps the entries that
+peers need after the snapshots they are fetching. The snapshot schedule depends only on the log, so
+all replicas take snapshots at the same slots.
 """
 
 from __future__ import annotations
@@ -16,24 +15,24 @@ from paxos.core.limits import Limits
 from paxos.core.messages import SnapshotName
 
 PIN_PATIENCE_S = 60.0
-"""A peer that has not asked for its next chunk for so long no longer holds compaction up."""
+"""A peer that requests no chunk for this many seconds no longer blocks compaction."""
 
 SNAPSHOTS_KEPT = 2
-"""Durable snapshots that a storage keeps: the latest, and one that a peer may still be fetching."""
+"""The number of durable snapshots kept: the latest, and one that a peer may still be fetching."""
 
 
 class Compaction:
-    """What one node has saved, and when it saves next.
+    """One node's durable snapshots, and the schedule for the next one.
 
-    A snapshot is due at each slot where the log's size since its beginning passes a multiple of
-    ``snapshot_log_bytes``, or its slots one of ``snapshot_entries``. Both are doubled until the log
-    between two snapshots is as large as the last snapshot: writing it again costs no more than
-    the log itself did. All of that is replicated.
+    A snapshot is due when the cumulative log size passes a multiple of ``snapshot_log_bytes``, or
+    the slot number a multiple of ``snapshot_entries``. Both intervals are doubled until the byte
+    interval is at least the size of the last snapshot, which limits write amplification. All these
+    inputs are replicated.
 
     Args:
-        limits: Bounds.
-        latest: The latest durable snapshot at start, if there is one that holds state.
-        log_bytes: Size of the log through it.
+        limits: The snapshot intervals.
+        latest: The latest durable snapshot with state at startup, if any.
+        log_bytes: The cumulative log size at that snapshot.
     """
 
     def __init__(self, limits: Limits, latest: SnapshotName | None, log_bytes: int) -> None:
@@ -43,7 +42,7 @@ class Compaction:
         self._saving: Slot = 0
         self._due_slot: Slot = 0
         self._due_bytes = 0
-        self._pins: dict[Voter, tuple[Slot, float]] = {}  # who fetches what, and asked last when
+        self._pins: dict[Voter, tuple[Slot, float]] = {}  # snapshot slot and last request time
         self._aim(self._covered, log_bytes)
 
     @property
@@ -53,7 +52,7 @@ class Compaction:
 
     @property
     def covered(self) -> Slot:
-        """Everything through this slot is in something durable other than this node's log."""
+        """The slots up to this one are durable somewhere other than in this node's log."""
         return self._covered
 
     @property
@@ -65,13 +64,13 @@ class Compaction:
         """Whether this snapshot is durable here and can be served."""
         return name in self._names
 
-    # --- when ---
+    # --- scheduling ---
 
     def is_due(self, slot: Slot, log_bytes: int) -> bool:
-        """Whether a snapshot is to be taken now that ``slot`` is applied. Asked once for each slot.
+        """Whether to take a snapshot at ``slot``. Call this once after applying each slot.
 
-        One that is due is passed over while another is under way, and while a peer fetches one that
-        would be given up for it.
+        A due snapshot is skipped while another is being saved, or while a peer is fetching one that
+        it would replace.
         """
         if slot < self._due_slot and log_bytes < self._due_bytes:
             return False
@@ -80,17 +79,18 @@ class Compaction:
         return not self._saving and all(pinned >= latest for pinned, _ in self._pins.values())
 
     def began(self, through: Slot) -> None:
-        """A snapshot at ``through`` is being written."""
+        """Record that a snapshot at ``through`` is being written."""
         self._saving = through
 
     def ended(self) -> None:
-        """It is written, or there was no room for it."""
+        """Record that the write has finished or failed."""
         self._saving = 0
 
     def saved(self, name: SnapshotName, slot: Slot, log_bytes: int) -> None:
-        """``name`` is durable, fetched or written; ``slot`` is applied and the log so large.
+        """Record a durable snapshot. ``slot`` and ``log_bytes`` are the current applied position.
 
-        That alone ends nothing: one fetched may be of the very slot of the one that is written.
+        This does not imply ``ended``, because a fetched snapshot may have the same slot as the one
+        being written.
         """
         self.cover(name.through)
         latest = self.latest
@@ -99,11 +99,14 @@ class Compaction:
             self._aim(slot, log_bytes)
 
     def cover(self, through: Slot) -> None:
-        """Full voters hold everything through this slot, and this node the configurations above."""
+        """Record that full voters hold the state up to ``through``.
+
+        The configurations of the later slots must be durable on this node.
+        """
         self._covered = max(self._covered, through)
 
     def spoilt(self, name: SnapshotName) -> bool:
-        """Note that a durable snapshot cannot be read any more; return whether it was one."""
+        """Forget an unreadable snapshot. Return whether it was one of the durable snapshots."""
         if name not in self._names:
             return False
         self._names.remove(name)
@@ -117,18 +120,18 @@ class Compaction:
         self._due_bytes = (log_bytes // every_bytes + 1) * every_bytes
         self._due_slot = (slot // every_slots + 1) * every_slots
 
-    # --- what peers are fetching ---
+    # --- snapshots that peers are fetching ---
 
     def pin(self, peer: Voter, through: Slot, now: Instant) -> None:
-        """``peer`` fetches the snapshot at ``through``, and then needs every slot above it."""
+        """Keep the log above ``through`` for ``peer``, which is fetching that snapshot."""
         self._pins[peer] = (through, now.monotonic)
 
     def unpin(self, peer: Voter) -> None:
-        """``peer`` has it all, or is gone."""
+        """Release the pin of a peer that has finished or disconnected."""
         self._pins.pop(peer, None)
 
     def pinned(self, now: Instant) -> Slot | None:
-        """Return the slot above which some peer still needs the log, if there is one."""
+        """Expire idle pins, and return the lowest pinned slot, or None."""
         since = now.monotonic - PIN_PATIENCE_S
         for peer in [peer for peer, (_, asked_at) in self._pins.items() if asked_at < since]:
             del self._pins[peer]
@@ -136,13 +139,13 @@ class Compaction:
 
 
 def covered_by_voters(saved: Mapping[Voter, Slot], live: Iterable[Configuration]) -> Slot:
-    """Return through which slot full voters hold the state, whatever is lost of all others.
+    """Return the highest slot that a quorum of full voters has in durable snapshots.
 
-    That is: in every live configuration those whose durable snapshots reach so far form a phase-2
-    quorum. A node that keeps no state may forget so much, and no more.
+    In every live configuration, the full voters whose snapshots reach that slot form a phase-2
+    quorum. A node without state may compact up to that slot, and no further.
 
     Args:
-        saved: Through which slot each voter's latest durable snapshot reaches.
+        saved: The slot of each voter's latest durable snapshot.
         live: The live configurations.
     """
     bounds: list[Slot] = []

@@ -1,14 +1,12 @@
-"""Snapshots: the part of a replica's routing that saves, serves, fetches and installs them.
+"""Coordination of saving, serving, fetching and installing snapshots.
 
-It is the replica's hand, not a role: it carries facts between agreement, the executor and its own
-three parts (when and what to forget: ``compaction``; one fetched from peers: ``fetching``; whether
-states are equal: ``divergence``). It guards that nothing is forgotten
-but in consequence of something durable, and that a snapshot at or below what this node knows is
-never installed. It never decides who leads, and the replica never asks it anything about votes.
+``Snapshots`` connects ``agreement`` and the executor to ``compaction``, ``fetcher`` and divergence
+detection. It compacts only slots that a durable snapshot covers, and never installs a snapshot at
+or below this node's decided prefix.
 
-A node that runs no state machine (a witness) saves heads without state: the configurations. It
-forgets only what full voters hold in snapshots of theirs, even what it has fetched itself, and
-serves none.
+A witness runs no state machine, so its snapshots have only a head with the configurations. It
+compacts only slots that full voters have in their own snapshots, even if it has fetched a later
+snapshot. It never serves snapshots.
 """
 
 from __future__ import annotations
@@ -49,29 +47,29 @@ from paxos.core.snapshots.compaction import Compaction, covered_by_voters
 from paxos.core.snapshots.fetcher import CHUNK_PATIENCE_TIMEOUTS, Fetcher
 
 REQUESTS_MAX = 64
-"""Administrators that wait for a snapshot; more are refused."""
+"""The maximum number of administrative requests that wait for a snapshot."""
 
 KEEP = (
     "Keep the data directory: `paxos member replace` puts a new node beside this one, and if others"
     " were put back from older copies, only this one has what they lost"
 )
-"""What is to be done about a state that is not that of others."""
+"""The advice for the operator in a divergence error."""
 
 
 class Snapshots:
-    """What one node does about snapshots.
+    """The snapshot handling of one node.
 
     Args:
-        executing: This node, if it runs state machines.
-        agreement: Goes on behind a snapshot, and forgets what one covers.
-        executor: Makes the state, and takes it over.
-        limits: Bounds.
-        timing: Durations.
-        recovered: What this node remembers; its snapshot is installed here and now.
+        executing: This node, or None if it runs no state machines.
+        agreement: Advances to installed snapshots and compacts the log.
+        executor: Captures and restores the state.
+        limits: Size and count limits.
+        timing: Timeouts and intervals.
+        recovered: The state recovered from storage. The constructor installs its snapshot.
 
     Attributes:
-        must_stop: The state here is not that of the others. In a moment the node ends; until then
-            it must tell no client anything.
+        must_stop: Whether this node has diverged and is about to stop. It must not respond to
+            clients in the meantime.
     """
 
     def __init__(
@@ -92,12 +90,12 @@ class Snapshots:
         self._executor = executor
         self._limits = limits
         self.must_stop = False
-        self._taken: Snapshot | None = None  # and not yet given to the shell
-        # Who asked for a snapshot, and the slot that it must reach.
+        self._taken: Snapshot | None = None  # captured, but not yet passed to the runtime
+        # The requests for a snapshot, each with the slot that the snapshot must reach.
         self._waiting: list[tuple[ClientId, TakeSnapshot, Slot]] = []
-        self._wanted = False  # one more, beside those that are due
-        self._saved_by: dict[Voter, Slot] = {}  # how far each node's latest snapshot reaches
-        self._head_through: Slot = 0  # without state: what is durable of the configurations
+        self._wanted = False  # whether an unscheduled snapshot is needed
+        self._saved_by: dict[Voter, Slot] = {}  # the slot of each peer's latest snapshot
+        self._head_through: Slot = 0  # on a witness, the slot of the latest durable head
         name, log_bytes = None, 0
         if recovered.snapshot is not None:
             found, snapshot = recovered.snapshot
@@ -113,11 +111,11 @@ class Snapshots:
         self._divergence = Divergence(executing, name)
         self._differences = Differences(executor.recent_results_at, self._submissions_at)
 
-    # --- what it is ---
+    # --- state ---
 
     @property
     def keeps_what_left_the_log(self) -> bool:
-        """Whether a restart would find again what the log no longer says, with its state."""
+        """Whether a durable snapshot with state covers every compacted slot."""
         through, latest = self._acceptor.compacted_through, self._compaction.latest
         return not through or (latest is not None and latest.through >= through)
 
@@ -128,43 +126,43 @@ class Snapshots:
 
     @property
     def fetcher(self) -> Fetcher:
-        """What is being fetched: for status, and for what asks whether that makes progress."""
+        """The snapshot download, for status and progress checks."""
         return self._fetcher
 
     @property
     def differing(self) -> dict[Voter, Slot]:
-        """Whose results differ from this node's, each with the first slot known to."""
+        """The peers whose results differ, each with the first slot known to differ."""
         return self._divergence.differing
 
     @property
     def differences(self) -> dict[Voter, Difference]:
-        """By node whose results differ from this node's, the first command that gave another."""
+        """The first command with a different result, by peer."""
         return self._differences.found
 
     @property
     def digest(self) -> StateDigest:
-        """Of the latest durable snapshot, for heartbeats and answers."""
+        """The digest of the latest durable snapshot, for heartbeats and their responses."""
         latest = self._compaction.latest
         return NO_DIGEST if latest is None else StateDigest(latest.through, latest.digest)
 
     def results(self, to: Voter | None) -> StateDigest:
-        """Of results, for a heartbeat, or for an answer to ``to``."""
+        """Return the results digest for a heartbeat, or for a response to ``to``."""
         through = self._executor.applied_through
         if not self._executes or not self._is_on(through):
             return NO_DIGEST
         return self._divergence.to_tell(to, through, self._executor.results_digest_at)
 
-    # --- taking ---
+    # --- saving ---
 
     def applied(self, slot: Slot) -> None:
-        """``slot`` is applied, and the configurations know it: take the snapshot that is due."""
+        """Capture a snapshot if one is due. The state and configurations must include ``slot``."""
         if not self._is_on(slot):
             return
         if self._compaction.is_due(slot, self._executor.log_bytes):
             self._taken = self._executor.snapshot(self._configurations.recorded(slot))
 
     def flush(self, out: list[Effect]) -> None:
-        """Give the shell what was taken, if one was."""
+        """Emit ``SaveSnapshot`` for a captured or requested snapshot, if any."""
         if self._wanted and not self._compaction.saving and self._taken is None:
             through = self._executor.applied_through
             self._taken = self._executor.snapshot(self._configurations.recorded(through))
@@ -175,7 +173,7 @@ class Snapshots:
             self._taken = None
 
     def on_take(self, client: ClientId, request: TakeSnapshot, out: list[Effect]) -> None:
-        """An administrator asks for a snapshot now."""
+        """Handle an administrator's request for a snapshot."""
         latest, through = self._compaction.latest, self._executor.applied_through
         if not self._executes:
             self._refuse(client, request, "this node runs no state machine: ask another", out)
@@ -195,11 +193,11 @@ class Snapshots:
             self._wanted = True
 
     def client_gone(self, client: ClientId) -> None:
-        """A client's connection is closed."""
+        """Drop the snapshot requests of a disconnected client."""
         self._waiting = [each for each in self._waiting if each[0] != client]
 
     def on_saved(self, event: SnapshotSaved, now: Instant, out: list[Effect]) -> None:
-        """The snapshot that was given to the shell is durable."""
+        """Respond to waiting clients and compact the log, now that the snapshot is durable."""
         name = event.name
         self._compaction.ended()
         if self._executes:
@@ -216,7 +214,7 @@ class Snapshots:
         self._compact(now, out)
 
     def on_not_saved(self, event: SnapshotNotSaved, now: Instant, out: list[Effect]) -> None:
-        """There was no room for it: the log goes on growing."""
+        """Refuse the waiting requests, because the disk had no space for the snapshot."""
         self._compaction.ended()
         self._executor.release_snapshot()
         self._wanted = False
@@ -224,10 +222,10 @@ class Snapshots:
         for client, request, _ in waiting:
             self._refuse(client, request, "there is no room on this node's disk", out)
 
-    # --- forgetting ---
+    # --- compaction ---
 
     def _compact(self, now: Instant, out: list[Effect]) -> None:
-        """Forget what is durable elsewhere, but for what peers a little behind will ask for."""
+        """Compact the covered slots, except those that lagging or fetching peers need."""
         covered = self._compaction.covered
         entries_max, bytes_max = self._limits.kept_entries, self._limits.kept_bytes
         through = self._acceptor.kept_from(covered, entries_max, bytes_max)
@@ -237,9 +235,9 @@ class Snapshots:
         self._agreement.forget(through, out)
 
     def _follow_voters(self, now: Instant, out: list[Effect]) -> None:
-        """A node without state: forget what full voters have made durable.
+        """On a witness, compact the slots that full voters have in durable snapshots.
 
-        Not before the configurations that govern what follows are in a head of its own.
+        The witness first saves a head with the configurations of the following slots.
         """
         decided_through = self._learner.decided_through
         live = self._configurations.live(decided_through)
@@ -254,14 +252,14 @@ class Snapshots:
     # --- serving ---
 
     def offer(self, peer: Voter, after: Slot, out: list[Effect]) -> None:
-        """A peer asked for what this node has forgotten: offer the latest snapshot instead."""
+        """Offer the latest snapshot to a peer that requested compacted slots."""
         latest = self._compaction.latest
         if latest is not None and latest.through > after:
             offer = SnapshotOffer(latest, self._learner.decided_through)
             out.append(Send(peer.node, offer))
 
     def on_request(self, peer: Voter, m: SnapshotRequest, now: Instant, out: list[Effect]) -> None:
-        """A peer asks for a piece; or, at the end, for nothing any more."""
+        """Serve a chunk, or release the peer's pin if its download is complete."""
         if not self._compaction.has(m.name):
             self._compaction.unpin(peer)
             out.append(Send(peer.node, SnapshotChunk(m.name, m.offset, b"")))
@@ -275,22 +273,22 @@ class Snapshots:
     # --- fetching ---
 
     def on_offer(self, peer: Voter, m: SnapshotOffer, now: Instant, out: list[Effect]) -> None:
-        """A peer has a snapshot above what this node knows."""
+        """Handle a peer's offer of a snapshot."""
         through = self._learner.decided_through
         out.extend(self._fetcher.handle_offer(peer, m.name, through, now))
 
     def on_chunk(
         self, peer: Voter, m: SnapshotChunk, reached: list[Voter], now: Instant, out: list[Effect]
     ) -> bool:
-        """A piece has come; return whether that was progress."""
+        """Handle a chunk, and return whether it advanced the download."""
         before = self._fetcher.progress
         out.extend(self._fetcher.handle_chunk(peer, m, reached, now))
         return self._fetcher.progress > before
 
     def caught_up(self) -> None:
-        """The log has grown; if beyond what is being fetched, that is not needed any more.
+        """Cancel the download if the decided prefix has reached the snapshot's slot.
 
-        If it is beyond what was compacted by a snapshot that is lost, a new one is wanted now.
+        Also request a new snapshot if this node has relearned the compacted slots of a lost one.
         """
         name, through = self._fetcher.name, self._learner.decided_through
         if name is not None and name.through <= through and not self._fetcher.is_whole:
@@ -302,16 +300,16 @@ class Snapshots:
             self._wanted = True
 
     def on_spoilt(self, event: SnapshotSpoilt, now: Instant, out: list[Effect]) -> None:
-        """What was fetched is useless; or one that was durable here can no longer be read."""
+        """Handle a failed download, or a durable snapshot that has become unreadable."""
         if self._compaction.spoilt(event.name):
             self._wanted = self._executes
         self._fetcher.handle_spoilt(event.name, now)
 
     def on_fetched(self, event: SnapshotFetched, now: Instant, out: list[Effect]) -> Learned | None:
-        """A snapshot of a peer is whole and durable: take it over.
+        """Install a fetched snapshot, which is complete and durable.
 
         Returns:
-            What is decided by that; None if this node knows as much by itself.
+            The resulting decisions, or None if the snapshot is not ahead of this node.
         """
         name, snapshot = event.name, event.snapshot
         through = snapshot.head.through
@@ -329,7 +327,7 @@ class Snapshots:
         if learned is not None:
             whole = self._executor.restore(snapshot)
             ensure(whole, f"the snapshot at slot {through} has no state")
-            self._agreement.forget(through, out)  # a lost one may have gone further: then nothing
+            self._agreement.forget(through, out)  # no-op if a lost snapshot went further
         self._keep(name)
         self._compact(now, out)
         return learned
@@ -339,7 +337,7 @@ class Snapshots:
         self._compaction.saved(name, executor.applied_through, executor.log_bytes)
         self._divergence.saved(name)
 
-    # --- signs of life ---
+    # --- heartbeats and divergence ---
 
     def heard(
         self,
@@ -348,13 +346,13 @@ class Snapshots:
         now: Instant,
         out: list[Effect],
     ) -> bool:
-        """A heartbeat, or an answer to one, has come.
+        """Handle the digests in a heartbeat or heartbeat response.
 
         Returns:
-            Whether its sender's state differs from this node's.
+            Whether the sender's state differs from this node's.
 
         Raises:
-            InvariantBroken: It is this node's state that is wrong.
+            StatesDiffer: This node has diverged and must stop.
         """
         if self._fetcher.name is not None:
             out.extend(self._fetcher.handle_alive(peer, now))
@@ -377,14 +375,14 @@ class Snapshots:
         return differs
 
     def _tell_results(self, peer: Voter, out: list[Effect]) -> None:
-        """Once the first slot is known whose results differ, find out which command it was."""
+        """Exchange results to identify the differing command, once its slot is known."""
         slot = self._divergence.since(peer)
         told = self._differences.tell(peer, slot) if slot else None
         if told is not None:
             out.append(Send(peer.node, told))
 
     def on_results(self, peer: Voter, m: GaveResults, now: Instant, out: list[Effect]) -> None:
-        """A peer whose results differ tells of them."""
+        """Handle the results sent by a diverging peer."""
         if self._executes:
             self._differences.heard(peer, m)
 
@@ -393,13 +391,13 @@ class Snapshots:
         return () if held is None else self._executor.submissions_in(held.value)
 
     def on_went_back(self, event: PeerWentBack, now: Instant, out: list[Effect]) -> None:
-        """A peer's data directory is an older copy: it may have let others decide anew."""
+        """Record a peer's rollback, which may have allowed slots to be decided twice."""
         self._divergence.went_back(event.peer)
 
     def on_disconnected(
         self, peer: Voter, reached: list[Voter], now: Instant, out: list[Effect]
     ) -> None:
-        """A connection broke: of one who fetched here, or of one who helped."""
+        """Release a disconnected peer's state, and move any download to another peer."""
         self._compaction.unpin(peer)
         self._divergence.forget(peer)
         self._differences.forget(peer)
@@ -407,7 +405,7 @@ class Snapshots:
         out.extend(self._fetcher.handle_disconnected(peer, reached, now))
 
     def on_deadline(self, reached: list[Voter], now: Instant, out: list[Effect]) -> None:
-        """Ask again for what does not come. Called with every heartbeat, at least."""
+        """Retry an overdue chunk and expire pins. Called at least once per heartbeat."""
         out.extend(self._fetcher.repeat(reached, now))
         self._compaction.pinned(now)
 

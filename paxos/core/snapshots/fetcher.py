@@ -1,10 +1,9 @@
-"""Fetching: one snapshot from whichever peers have it, piece by piece, from where it stopped.
+"""Resumable download of one snapshot, chunk by chunk, from any peer that has it.
 
-It owns which snapshot this node fetches, from whom, and how far it has come. It guards that a piece
-is taken only where it belongs, so that repeated, late and foreign ones change nothing, and that a
-broken connection or a helper that lost the snapshot costs no byte twice. It never knows what the
-bytes say: whether they are what the name promises is checked by whoever stores them. The one who
-fetches sets the pace.
+The peer that currently serves the download is the *helper*. Only the chunk at the current offset is
+accepted, so duplicate, late and unrelated chunks are ignored. If the helper disconnects or loses
+the snapshot, the download resumes at the same offset from another peer. The runtime verifies the
+contents against the snapshot's name.
 """
 
 from __future__ import annotations
@@ -17,76 +16,75 @@ from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotRequest
 
 CHUNK_PATIENCE_TIMEOUTS = 10
-"""A chunk that has not come for so many election timeouts is asked for again, of another at best.
+"""A chunk is requested again after this many election timeouts, preferably from another peer.
 
-That is longer than a large chunk takes over a link of 1 Mbit/s that others use too.
+This is longer than a large chunk takes on a shared 1 Mbit/s link.
 """
 
 WAITS_TOLERATED = 2
-"""For so many times the patience a fetch whose pieces come now and then is borne.
+"""The total stall time, in chunk timeouts, that an intermittent download is allowed.
 
-After that it gives way to a newer one that another peer offers, if it waited for most of the time.
-The next is borne twice as long, so that of helpers that are all bad one is heard to its end.
+After that, a download that was mostly stalled is replaced if another peer offers a newer snapshot.
+The allowance then doubles, so that a download eventually finishes even if every helper is slow.
 """
 
 WAIT_SHARE = 4
-"""For most of the time: in vain for so many times as long as pieces were on their way."""
+"""A download is mostly stalled if its stall time is at least this multiple of its transfer time."""
 
 SPOILT_PAUSE_S = 5.0
-"""After what was fetched proved useless (or there was no room) so long nothing is fetched."""
+"""The pause in seconds after a download was corrupt or did not fit on disk."""
 
 
 class Fetcher:
-    """What one node is fetching. At most one snapshot at a time.
+    """One node's snapshot download. There is at most one at a time.
 
     Args:
-        patience_s: How long it waits for a chunk.
+        timeout_s: How long to wait for a chunk, in seconds.
     """
 
     def __init__(self, patience_s: float) -> None:
         self._patience_s = patience_s
         self._name: SnapshotName | None = None
-        self._offset = 0  # everything before it was taken
-        self._helper: Voter | None = None  # whom the next chunk was asked of
+        self._offset = 0  # the number of bytes received
+        self._helper: Voter | None = None  # the peer that was asked for the next chunk
         self._asked_at = -math.inf
-        self._stalled = False  # a chunk was waited for in vain since the last one came
-        # Since chunks last came for as long as the patience without an interruption: the seconds
-        # that were waited in vain, those in which a chunk was on its way, and when the first chunk
-        # came after the last interruption (None: none yet).
+        self._stalled = False  # whether a request has timed out since the last chunk
+        # The seconds spent stalled and transferring, reset after a full timeout of steady progress,
+        # and the arrival time of the first chunk since the last stall, if any.
         self._waited_s = self._flowed_s = 0.0
         self._flows_since: float | None = None
         self._tolerated = WAITS_TOLERATED
-        self._lacking: list[Voter] = []  # who said that they do not have it
+        self._lacking: list[Voter] = []  # peers that reported not having the snapshot
         self._not_before = -math.inf
-        self._fetched = 0  # bytes in all, ever
+        self._fetched = 0  # total bytes of all downloads
 
     @property
     def name(self) -> SnapshotName | None:
-        """What is being fetched, or is fetched and being checked."""
+        """The snapshot that is being downloaded or verified, or None."""
         return self._name
 
     @property
     def offset(self) -> int:
-        """How much of it has come."""
+        """The number of bytes received."""
         return self._offset
 
     @property
     def helper(self) -> Voter | None:
-        """Whom it is fetched from at present."""
+        """The peer that currently serves the download."""
         return self._helper
 
     @property
     def progress(self) -> int:
-        """Bytes fetched since the start, of any snapshot: grows while fetching makes progress."""
+        """The total bytes fetched since startup, over all snapshots."""
         return self._fetched
 
     @property
     def is_whole(self) -> bool:
-        """Whether all of it has come, and is being checked and made durable."""
+        """Whether all bytes have arrived, and the snapshot is being verified and made durable."""
         return self._name is not None and self._offset == self._name.size
 
     def next_deadline(self) -> float:
-        """When ``repeat`` is due, in monotonic seconds."""
+        """Return when ``repeat`` is due, in monotonic seconds."""
         if self._name is None or self.is_whole or self._helper is None:
             return math.inf
         return self._asked_at + self._patience_s
@@ -94,10 +92,10 @@ class Fetcher:
     def handle_offer(
         self, sender: Voter, name: SnapshotName, decided_through: Slot, now: Instant
     ) -> list[Effect]:
-        """A peer offers a snapshot: begin with it, or go on with it if it is the one wanted.
+        """Start downloading an offered snapshot, or resume if it is the current one.
 
-        One that makes progress is not given up for another; what it lacks will be in the log. A
-        helper that gives a piece now and then is no progress, if another has one to offer.
+        A download that makes progress is not replaced, because the later slots will be in the log.
+        A mostly stalled download is replaced if another peer offers a newer snapshot.
         """
         if name.through <= decided_through or now.monotonic < self._not_before:
             return []
@@ -112,12 +110,12 @@ class Fetcher:
     def handle_chunk(
         self, sender: Voter, chunk: SnapshotChunk, others: Iterable[Voter], now: Instant
     ) -> list[Effect]:
-        """Take a piece, if it is the next one, and ask for the one behind it.
+        """Store a chunk if it is the next one, and request the following chunk.
 
         Args:
-            sender: Who sent it.
-            chunk: The piece; an empty one says that the sender has no such snapshot.
-            others: Who else is reached and could help.
+            sender: The peer that sent the chunk.
+            chunk: The chunk. Empty data means that the sender does not have the snapshot.
+            others: The reachable peers that could serve the download instead.
             now: The node's clocks.
         """
         name = self._name
@@ -133,20 +131,20 @@ class Fetcher:
         self._offset += len(chunk.data)
         self._fetched += len(chunk.data)
         self._note_flow(now)
-        # At its end this says that the helper need keep nothing more.
+        # After the last chunk, this request tells the helper to release its pin.
         return [StoreChunk(name, chunk.offset, chunk.data), *self._ask(sender, now)]
 
     def handle_disconnected(
         self, peer: Voter, others: Iterable[Voter], now: Instant
     ) -> list[Effect]:
-        """A connection broke; if it was the helper's, go on with another."""
+        """Switch to another peer if the helper has disconnected."""
         if peer != self._helper or self.is_whole:
             return []
         self._note_wait(now)
         return self._ask_another((other for other in others if other != peer), now)
 
     def repeat(self, others: Iterable[Voter], now: Instant) -> list[Effect]:
-        """A chunk does not come: ask another, or whoever shows a sign of life next."""
+        """Retry an overdue chunk with another peer, or with the next peer that is heard from."""
         if now.monotonic < self.next_deadline():
             return []
         self._stalled = True
@@ -154,24 +152,24 @@ class Fetcher:
         return self._ask_another([other for other in others if other != self._helper], now)
 
     def handle_alive(self, peer: Voter, now: Instant) -> list[Effect]:
-        """A peer shows a sign of life: if nobody helps at present, it may."""
+        """Request the next chunk from a live peer if the download has no helper."""
         if self._name is None or self._helper is not None or peer in self._lacking:
             return []
         return self._ask(peer, now)
 
     def handle_spoilt(self, name: SnapshotName, now: Instant) -> None:
-        """What was fetched is not what its name says, or there is no room for it."""
+        """Abandon a download that is corrupt or does not fit on disk, and pause."""
         if name == self._name:
             self.drop()
             self._not_before = now.monotonic + SPOILT_PAUSE_S
 
     def drop(self) -> None:
-        """Fetch nothing any more: it is installed, or not needed."""
+        """End the download, because the snapshot is installed or no longer needed."""
         self._clear()
         self._tolerated = WAITS_TOLERATED
 
     def _begin(self, name: SnapshotName) -> None:
-        """Fetch this one, from its beginning, and nothing else."""
+        """Replace the current download with ``name``, starting at offset 0."""
         tolerated = 2 * self._tolerated if self._hardly_flows() else self._tolerated
         self._clear()
         self._name, self._tolerated = name, tolerated
@@ -183,7 +181,7 @@ class Fetcher:
         self._lacking.clear()
 
     def _gives_way_to(self, sender: Voter, name: SnapshotName) -> bool:
-        """Whether what is fetched is given up for another snapshot, which ``sender`` has."""
+        """Whether to abandon the current download for the snapshot that ``sender`` offers."""
         assert self._name is not None
         if self.is_whole:
             return False
@@ -193,17 +191,17 @@ class Fetcher:
         return is_newer and sender != self._helper and self._hardly_flows()
 
     def _hardly_flows(self) -> bool:
-        """Whether pieces come, but are waited for in vain most of the time, and for too long."""
+        """Whether the download is mostly stalled and has used up its stall allowance."""
         too_long = self._waited_s >= self._tolerated * self._patience_s
         return too_long and self._waited_s >= WAIT_SHARE * self._flowed_s
 
     def _note_wait(self, now: Instant) -> None:
-        """A piece was waited for in vain since it was asked for."""
+        """Count the time since the last request as stall time."""
         self._waited_s += now.monotonic - self._asked_at
         self._flows_since = None
 
     def _note_flow(self, now: Instant) -> None:
-        """A piece came: once they do so for as long as the patience, all is well again."""
+        """Count transfer time. A full timeout of steady progress resets the counters."""
         self._stalled = False
         self._flowed_s += now.monotonic - self._asked_at
         if self._flows_since is None:
@@ -218,9 +216,9 @@ class Fetcher:
         return [Send(helper.node, SnapshotRequest(self._name, self._offset))]
 
     def _ask_another(self, others: Iterable[Voter], now: Instant) -> list[Effect]:
-        """Go on with the first of ``others`` that might have it.
+        """Continue with the first of ``others`` that may have the snapshot.
 
-        With none the snapshot waits for a peer that comes back, or gives way to the next offer.
+        If there is none, the download waits for a peer to return, or is replaced by the next offer.
         """
         for other in others:
             if other not in self._lacking:
