@@ -15,8 +15,14 @@ html_title = project
 html_show_copyright = False
 
 
+def drop_generated_docstring(app, what, name, member, options, lines):
+    """Remove the docstring that Python gives to each field of a named tuple."""
+    if lines and lines[0].startswith("Alias for field number"):
+        lines.clear()
+
+
 def setup(app):
-    """Show Mermaid diagrams as text, so that the pages need no scripts from the network."""
     from pygments.lexers.special import TextLexer
 
-    app.add_lexer("mermaid", TextLexer)
+    app.add_lexer("mermaid", TextLexer)  # as text, so that pages load no scripts from the network
+    app.connect("autodoc-process-docstring", drop_generated_docstring)

@@ -42,7 +42,7 @@ def show(who: str, what: object) -> None:
 
 
 for node, wish in (2, "red"), (1, "green"), (3, "blue"):
-    print(f"proposer {node} wishes for {wish}")
+    print(f"proposer {node} wants {wish}")
     proposer = Proposer(VOTERS[node - 1], MAJORITY, BALLOT_ZERO, DEFAULT_LIMITS, DEFAULT_TIMING)
     highest = BALLOT_ZERO  # highest ballot that this proposer has seen
     while not proposer.start_leading(decided_through=0):  # phase 1
