@@ -1,7 +1,7 @@
-"""What a state machine's client needs of a connection to a cluster.
+"""The connection interface that state machine clients depend on.
 
-The port that typed clients stand on and connections implement. It knows no machine, no event loop
-and no network.
+Typed clients call these protocols, and cluster connections implement them. They are independent of
+the state machine, the event loop and the network.
 """
 
 from __future__ import annotations
@@ -12,37 +12,38 @@ from typing import Literal, Protocol
 Level = Literal["linearizable", "session", "local"]
 
 Undo = Callable[[bytes], Sequence[bytes]]
-"""Given the answer to a command, returns the commands that release what it acquired."""
+"""Given the response to a command, returns the commands that release what it acquired."""
 
 
 class MachineClient(Protocol):
-    """What the client needs of a connection to a cluster. Each returns (slot, answer).
+    """A connection to a cluster. Each method returns ``(slot, response)``.
 
-    All three raise ``CommandFailed`` with the state machine's text when it refused, and whatever
-    the implementation has for requests that ended refused or unknown.
+    All methods raise ``CommandFailed`` with the state machine's message if it rejects the request.
+    The implementation raises its own errors if the cluster refuses the request or the outcome is
+    unknown.
     """
 
     async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
-        """Replicate a command, exactly once, and return what applying it gave."""
+        """Replicate a command exactly once, and return the result of applying it."""
 
     async def query(
         self, machine: str, query: bytes, level: Level = "linearizable"
     ) -> tuple[int, bytes]:
-        """Ask the state machine at a read level."""
+        """Query the state machine at the given read consistency level."""
 
     async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
-        """Ask a watchable state machine, and wait until it has something to tell."""
+        """Send a watch query, and wait until the state machine has an event to report."""
 
 
 class UndoingClient(MachineClient, Protocol):
-    """A connection that can undo a cancelled command, as those of this library can."""
+    """A connection that can undo a canceled command. All built-in connections can."""
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[int, bytes]:
-        """As ``execute``. If cancelled, wait briefly for the answer, and submit its ``undo``."""
+        """Like ``execute``. If canceled, wait briefly for the response and submit its ``undo``."""
 
 
 class AgedClient(MachineClient, Protocol):
-    """A connection that can ask for answers of a bounded age, as those of this library can."""
+    """A connection that supports bounded-staleness reads. All built-in connections do."""
 
     async def query(
         self,
@@ -51,4 +52,4 @@ class AgedClient(MachineClient, Protocol):
         level: Level = "linearizable",
         max_age: float | None = None,
     ) -> tuple[int, bytes]:
-        """Ask likewise; with ``max_age``, in seconds, what is returned has an ``age`` too."""
+        """Run a query. With ``max_age`` (seconds), the result also has an ``age`` attribute."""

@@ -6,4 +6,4 @@ from paxos.core.errors import PaxosError
 
 
 class LeaseLost(PaxosError):
-    """What was held is held no more: its lease was not renewed in time. It never comes back."""
+    """The lease was not renewed in time, so everything held through it is permanently lost."""

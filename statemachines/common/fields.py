@@ -1,8 +1,7 @@
-"""The frame of commands and queries of a state machine: msgpack arrays of a format and a kind.
+"""Parsing of commands and queries, which are msgpack arrays ``(format, kind, *fields)``.
 
-It owns how bytes become fields, and knows neither the kinds nor what their fields mean. It guards
-that whatever bytes come in, only fields or ``CommandFailed`` come out, with a text equal on every
-replica.
+Each state machine interprets the kind and the fields itself. For any input, parsing either returns
+fields or raises ``CommandFailed`` with a message that is identical on every replica.
 """
 
 from __future__ import annotations
@@ -14,33 +13,33 @@ from msgpack import UnpackException, unpackb
 from paxos.core.state_machine import CommandFailed
 
 Fields = tuple[Any, ...]
-"""What msgpack made of bytes that nobody has checked yet."""
+"""The decoded fields of a request, not yet validated."""
 
 _ARRAY_ITEMS_MAX = 1024
-"""Longer arrays are malformed. msgpack reserves memory for an array before it has its items."""
+"""Longer arrays are malformed. msgpack allocates memory for an array before reading its items."""
 
 
 def fail_malformed(what: str) -> NoReturn:
-    """Refuse bytes that no builder of ours makes."""
+    """Raise ``CommandFailed`` for a request that no built-in client would produce."""
     raise CommandFailed(f"malformed: {what}")
 
 
 def unpack_fields(data: bytes, known_format: int) -> Fields:
-    """Return the fields of a command or query, at least its format and an integer kind.
+    """Return the fields of a command or query. The first two are its format and an integer kind.
 
     Args:
-        data: The bytes.
-        known_format: The number of the only format that is understood.
+        data: The encoded request.
+        known_format: The only format number that is accepted.
 
     Raises:
-        CommandFailed: Not msgpack, not an array, or not of that format.
+        CommandFailed: ``data`` is not a msgpack array of that format.
     """
     try:
         fields = unpackb(
             data, use_list=False, max_array_len=_ARRAY_ITEMS_MAX, max_map_len=0, max_ext_len=0
         )
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
-        # The library's own text may differ from version to version, and so between replicas.
+        # Discard msgpack's message: it may differ between versions, and so between replicas.
         fields = None
     if type(fields) is not tuple or len(fields) < 2:
         fail_malformed("not an array of a format and a kind")
@@ -52,6 +51,6 @@ def unpack_fields(data: bytes, known_format: int) -> Fields:
 
 
 def expect_fields(fields: Fields, count: int) -> None:
-    """Refuse a command or query with another number of fields than its kind has."""
+    """Raise ``CommandFailed`` unless the request has exactly ``count`` fields."""
     if len(fields) != count:
         fail_malformed(f"{len(fields)} fields instead of {count}")

@@ -1,14 +1,13 @@
-"""An ordered set of keys: what makes prefix and range reads cost what they return.
+"""A sorted set of keys, for prefix and range reads in time proportional to the result.
 
-It owns the order of keys and nothing else; it never knows what a key holds. It guards that a scan
-sees every key once, in their order (of text: code points, which is also that of the UTF-8 bytes),
-and that what was captured stays as it was: a block that a capture shares is copied before it
-changes.
+A scan yields every key once, in ascending order. Strings sort by code point, which matches the
+order of their UTF-8 bytes. Captures are copy-on-write: a block shared with a capture is copied
+before it is modified.
 
-Why this and not something else: one sorted list costs a move of the whole list per new key (half a
-millisecond at a million keys); a list that is sorted when it is first read makes the first read
-after a write cost as much. Sorted blocks cost about a microsecond per new key, nothing per write to
-a key that is there, and are too little code to be worth a dependency.
+Keys are stored in sorted blocks. A single sorted list would shift the whole list on every insert,
+and a lazily sorted list would move that cost to the first read after a write. With blocks, an
+insert touches one block and overwriting an existing key costs nothing. The code is too short to
+justify a dependency.
 """
 
 from __future__ import annotations
@@ -20,24 +19,24 @@ from typing import Generic, TypeVar
 Key = TypeVar("Key", str, int, tuple[int, int], tuple[int, str])
 
 _BLOCK_KEYS_MAX = 1024
-"""A block is split in two when it grows over this. Inserting moves at most so many references."""
+"""A block is split when it exceeds this size, which limits the references an insert shifts."""
 
 
 class KeyIndex(Generic[Key]):
-    """A sorted set of texts, numbers or tuples in blocks; blocks that run empty are dropped.
+    """A sorted set of strings, integers or tuples, stored in blocks. Empty blocks are dropped.
 
     Args:
-        keys: What to start with, in ascending order, each once.
+        keys: The initial keys, in ascending order and without duplicates.
     """
 
     def __init__(self, keys: Sequence[Key] = ()) -> None:
         half = _BLOCK_KEYS_MAX // 2
-        # Each block is sorted, none is empty, and they stand in ascending order.
+        # Each block is sorted and non-empty, and the blocks are in ascending order.
         self._blocks: list[list[Key]] = [
             list(keys[start : start + half]) for start in range(0, len(keys), half)
         ]
         self._lasts: list[Key] = [block[-1] for block in self._blocks]  # the last key of each block
-        self._shared = [False] * len(self._blocks)  # which blocks a capture may still read
+        self._shared = [False] * len(self._blocks)  # per block: whether a capture may still read it
         self._count = len(keys)
 
     def __len__(self) -> int:
@@ -61,7 +60,7 @@ class KeyIndex(Generic[Key]):
             self._lasts[at + 1] = self._blocks[at + 1][-1]
 
     def _append(self, key: Key) -> None:
-        """Add a key behind all others: keys that only rise fill block after block."""
+        """Add a key greater than all others. Ascending keys fill each block completely."""
         if self._blocks and len(self._blocks[-1]) < _BLOCK_KEYS_MAX:
             self._own_block(-1).append(key)
             self._lasts[-1] = key
@@ -82,26 +81,26 @@ class KeyIndex(Generic[Key]):
             del self._blocks[at], self._lasts[at], self._shared[at]
 
     def capture(self) -> list[list[Key]]:
-        """Return the keys of this moment, in order, in blocks that will not change. Only to read.
+        """Return a read-only, point-in-time view of the keys as sorted blocks.
 
-        Costs a reference per block, and later a copy of each block that gains or loses a key.
+        This costs one reference per block now, and later one copy of each block that is modified.
         """
         self._shared = [True] * len(self._blocks)
         return list(self._blocks)
 
     def _own_block(self, at: int) -> list[Key]:
-        """Return a block to change."""
+        """Return a writable block, copying it first if a capture shares it."""
         if self._shared[at]:
             self._blocks[at] = list(self._blocks[at])
             self._shared[at] = False
         return self._blocks[at]
 
     def first(self) -> Key | None:
-        """Return the least key; None if there is none."""
+        """Return the smallest key, or None if the set is empty."""
         return self._blocks[0][0] if self._blocks else None
 
     def scan(self, start: Key | None = None) -> Iterator[Key]:
-        """Yield the keys from ``start`` on, in order. The set must not change meanwhile."""
+        """Yield the keys from ``start`` on, in order. The set must not change during the scan."""
         first = 0 if start is None else bisect_left(self._lasts, start)
         for at in range(first, len(self._blocks)):
             block = self._blocks[at]

@@ -1,9 +1,9 @@
 """Storage quotas: how many bytes of state and of history a built-in state machine may hold.
 
 All state is in memory on every replica, so a limit on the number of entries is not enough. From
-``FEATURE_QUOTAS`` on, a machine discards its oldest history beyond ``history_bytes``, and refuses
+``FEATURE_QUOTAS`` on, a machine discards its oldest history beyond ``history_bytes``, and rejects
 commands that add data while its state is at or above ``state_bytes``. The quota is replicated
-state. Both built-in machines understand the same request:
+state. Both built-in machines accept the same request::
 
     QUOTA, state_bytes or nil, history_bytes or nil  (command: nil keeps the limit)  -> usage
     QUOTA                                            (query)                         -> usage
@@ -22,14 +22,17 @@ QUOTA: Final = 60
 """The kind of the command and of the query."""
 
 ENTRY_BYTES: Final = 256
-"""What a key or a task counts for in addition to its own bytes. Replicated: never change it."""
+"""The overhead charged per key or task, on top of its own bytes. Replicated: never change it."""
 
 QUOTA_EXCEEDED: Final = "quota exceeded: "
-"""The prefix of a refusal. Unlike other refusals, it ends when data is deleted."""
+"""The prefix of a quota error. Unlike other rejections, it clears when data is deleted."""
 
 MAY_SET_QUOTA: Final = Ownership("", "the quota", (Need("administer"),))
-"""Not a plain ``Need``: below feature level 5 every caller must be refused as older releases do
-it, with "unknown command"."""
+"""The permission to set the quota.
+
+It is not a plain ``Need`` because, below feature level 5, every caller must get the same "unknown
+command" error that older releases return.
+"""
 
 _FORMAT = 1
 _BYTES_MAX = 2**63 - 1

@@ -1,7 +1,8 @@
-"""What the clients of all state machines that ship do alike: requests to bytes, answers from bytes.
+"""Request encoding, response decoding and error mapping shared by the built-in clients.
 
-It guards that what the state machine would refuse without looking at its state is refused before it
-is sent, and that an answer is read whole or refused. Which fields there are is each client's own.
+A request that the state machine would reject regardless of its state is rejected before it is sent.
+A response is either decoded completely or raises ``AnswerInvalid``. Each client defines its own
+fields.
 """
 
 from __future__ import annotations
@@ -21,15 +22,15 @@ _idle_packers: list[Callable[[object], bytes]] = []
 
 
 class RequestInvalid(CopyableError, ValueError):
-    """The caller asked for something no state could satisfy. Nothing was sent."""
+    """The request is invalid regardless of the cluster's state. It was not sent."""
 
 
 class AnswerInvalid(ValueError):
-    """A node answered what this client cannot read: it runs another version, or another machine."""
+    """The response cannot be decoded: the node runs a different version or state machine."""
 
 
 def check(what: Callable[..., object], *arguments: object) -> None:
-    """Run one of the state machine's own checks on what the caller gave."""
+    """Run a state machine's validator on the client, raising ``RequestInvalid`` on failure."""
     try:
         what(*arguments)
     except CommandFailed as failure:
@@ -37,22 +38,22 @@ def check(what: Callable[..., object], *arguments: object) -> None:
 
 
 def names(given: Iterable[str]) -> tuple[str, ...]:
-    """Return the keys, ids or prefixes that a caller gave. A text is one, not one per letter."""
+    """Return keys, IDs or prefixes as a tuple. A single string becomes a one-item tuple."""
     return (given,) if isinstance(given, str) else tuple(given)
 
 
 def check_seconds(value: object, name: str) -> None:
-    """Refuse a duration that is no number, at the call that names it.
+    """Validate that the argument called ``name`` is a number of seconds.
 
     Raises:
-        TypeError: It is a text or a timedelta, for instance.
+        TypeError: The value is not a number; for example, it is a string or a timedelta.
     """
-    if type(value) is not float and not isinstance(value, int | Real):  # told faster so
+    if type(value) is not float and not isinstance(value, int | Real):  # fast path for float
         raise TypeError(f"{name} is a number of seconds, such as 2.5, not {value!r}")
 
 
 def request(number: int, kind: int, *fields: object) -> bytes:
-    """Return a command or query of format ``number`` as bytes."""
+    """Encode a command or query in format ``number``."""
     try:
         pack = _idle_packers.pop()
     except IndexError:
@@ -63,7 +64,7 @@ def request(number: int, kind: int, *fields: object) -> bytes:
 
 
 def answer_fields(data: bytes, count: int, number: int, machine: str) -> tuple[Any, ...]:
-    """Return the ``count`` fields of an answer that stand after its format's number."""
+    """Decode a response in format ``number``, and return the ``count`` fields after the format."""
     try:
         fields = unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
@@ -74,32 +75,32 @@ def answer_fields(data: bytes, count: int, number: int, machine: str) -> tuple[A
 
 
 def answer_list(items: object) -> tuple[Any, ...]:
-    """Return a list that stands in an answer."""
+    """Validate that a response field is a list, and return it."""
     if type(items) is not tuple:
         raise AnswerInvalid("an answer holds no list where there should be one")
     return items
 
 
 def answer_row(items: object, count: int) -> tuple[Any, ...]:
-    """Return an item of ``count`` fields that stands in an answer."""
+    """Validate that a response item has ``count`` fields, and return it."""
     if type(items) is not tuple or len(items) != count:
         raise AnswerInvalid("an answer holds something of another form")
     return items
 
 
 def age_of(answer: tuple[int, bytes]) -> float | None:
-    """Return how old an answer is, in seconds and at most; None if it was not asked to say."""
+    """Return the maximum staleness of a response in seconds, or None without ``max_age``."""
     age: float | None = getattr(answer, "age", None)
     return age
 
 
 class Calls:
-    """Calls of one state machine, whose refusals have types of their own.
+    """A wrapper that sends requests to one state machine and raises typed errors for failures.
 
     Args:
         client: The connection.
-        machine: Name of the state machine.
-        typed: Makes a refusal that a caller must tell apart from its text.
+        machine: The name of the state machine.
+        typed: Converts a ``CommandFailed`` to a more specific subclass, based on its message.
     """
 
     def __init__(
@@ -113,15 +114,16 @@ class Calls:
         self._typed = typed
 
     async def execute(self, command: bytes) -> tuple[int, bytes]:
-        """Have a command applied; return the slot and the result."""
+        """Replicate and apply a command. Return the slot and the result."""
         try:
             return await self._client.execute(self._machine, command)
         except CommandFailed as failure:
             raise self._typed(failure) from None
 
     async def execute_or_undo(self, command: bytes, undo: Undo) -> tuple[int, bytes]:
-        """As ``execute``; a cancelled call is undone if the connection supports that."""
-        # On the type: a wrapper that forwards unknown attributes must not be bypassed.
+        """Like ``execute``, but undo a canceled call if the connection supports that."""
+        # Check the type, not the instance, so that a wrapper that forwards unknown attributes is
+        # not bypassed.
         if not hasattr(type(self._client), "execute_or_undo"):
             return await self.execute(command)
         try:
@@ -133,9 +135,9 @@ class Calls:
     async def query(
         self, query: bytes, level: Level, max_age: float | None = None
     ) -> tuple[int, bytes]:
-        """Ask at a read level, or for an answer of a bounded age; return the slot and the answer.
+        """Run a query at a read level or with bounded staleness. Return the slot and the response.
 
-        ``age_of`` says how old it is.
+        Pass the result to ``age_of`` to get its staleness.
         """
         try:
             if max_age is None:
@@ -146,7 +148,7 @@ class Calls:
             raise self._typed(failure) from None
 
     async def watch(self, query: bytes) -> tuple[int, bytes]:
-        """Wait until there is something to tell; return the slot and the answer."""
+        """Wait for the next watch event. Return the slot and the response."""
         try:
             return await self._client.watch_once(self._machine, query)
         except CommandFailed as failure:

@@ -1,8 +1,9 @@
-"""A snapshot as checked chunks: records in, chunks out, and back.
+"""Encoding of snapshot records as checksummed chunks.
 
-It owns the form (msgpack records, cut into chunks, each chunk led by a checksum over everything up
-to its end, a count at the end) and never knows what a record means. It guards that a chunk that is
-damaged, missing, repeated or out of place is found out before the last record is handed over.
+The records are packed with msgpack, followed by their count, and split into chunks. Each chunk
+starts with a running CRC-32 of all data up to the end of that chunk. A corrupt, missing, duplicated
+or reordered chunk is therefore detected before iteration ends. The records themselves are opaque
+here.
 """
 
 from __future__ import annotations
@@ -14,25 +15,25 @@ from typing import Any
 from msgpack import Packer, Unpacker, UnpackException
 
 CHUNK_BYTES_MAX = 64 * 1024
-"""One chunk, checksum included. Making one holds up everything else on its node: about a
-millisecond, for records of 100 bytes."""
+"""The size of one chunk, including its checksum. Encoding a chunk blocks the node's event loop."""
 
 _CHECKSUM_BYTES = 4
-_ARRAY_ITEMS_MAX = 64  # no record is wider; keeps damaged lengths from reserving memory
+_ARRAY_ITEMS_MAX = 64  # the widest record; stops a corrupt length from allocating memory
 
 
 class SnapshotDamaged(ValueError):
-    """The chunks are not what ``snapshot`` returned; the text says where that shows."""
+    """The chunks are not a valid snapshot. The message says where the corruption was detected."""
 
 
 def cut_records(
     records: Iterable[tuple[Any, ...]], chunk_bytes_max: int | None = None
 ) -> Iterator[bytes]:
-    """Yield chunks for records (tuples of what msgpack knows, at most 64 items each).
+    """Encode records and yield them as chunks.
 
     Args:
-        records: The records.
-        chunk_bytes_max: ``CHUNK_BYTES_MAX`` if None; less where a record takes longer to make.
+        records: Tuples of at most 64 values that msgpack can encode.
+        chunk_bytes_max: The chunk size; ``CHUNK_BYTES_MAX`` if None. Use a smaller size if records
+            are slow to produce.
     """
     pack = Packer().pack
     room = (chunk_bytes_max or CHUNK_BYTES_MAX) - _CHECKSUM_BYTES
@@ -48,7 +49,7 @@ def cut_records(
             checksum = zlib.crc32(body, checksum)
             yield checksum.to_bytes(_CHECKSUM_BYTES, "big") + body
         del pending[:start]
-    # The count marks the end. If it does not fit, the chunk in hand is full and goes first.
+    # The count marks the end. If it does not fit, it spills over into one more chunk.
     pending += pack(count)
     for start in range(0, len(pending), room):
         body = bytes(pending[start : start + room])
@@ -57,10 +58,10 @@ def cut_records(
 
 
 def read_records(chunks: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
-    """Yield the records of chunks. What was yielded is whole only if the iterator ends.
+    """Yield the records in the chunks. They are complete only if iteration ends without an error.
 
     Raises:
-        SnapshotDamaged: A chunk is damaged, missing, repeated or out of place.
+        SnapshotDamaged: A chunk is corrupt, missing, duplicated or out of order.
     """
     unpacker = Unpacker(
         use_list=False, max_buffer_size=0, max_array_len=_ARRAY_ITEMS_MAX, max_map_len=0

@@ -1,14 +1,14 @@
-"""Which waiting watches have something new, found once per change instead of once per watch.
+"""An index of pending watches, which matches each change once instead of once per watch.
 
-A watch that found nothing is asked again, with the same bytes, after every applied batch. Looking
-each time through all changes since its revision would cost (changes x watches). Here every change
-is looked at once against a table of the watched keys and prefixes, so that asking a quiet watch
-again is one dictionary lookup.
+A pending watch is polled again, with the same query bytes, after applied batches. Scanning all
+changes since its revision on every poll would cost O(changes * watches). Instead, each change is
+matched once against a table of watched keys and prefixes, so polling an idle watch is one
+dictionary lookup.
 
-It owns what this node remembers about waiting watches: a cache, no part of the replicated state.
-Forgetting any of it costs time only. It guards one claim: a waiting watch whose interest is
-untouched had no matching change between its revision and ``through``; else ``touched_at`` is the
-revision of the first.
+The index is a node-local cache, not replicated state. Dropping an entry only costs time.
+
+Invariant: if a pending watch's ``touched_at`` is 0, no change between its revision and ``through``
+matched it. Otherwise ``touched_at`` is the revision of the first matching change.
 """
 
 from __future__ import annotations
@@ -18,35 +18,35 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 WAITING_MAX = 65_536
-"""Watches remembered; the one not asked about for longest is forgotten first."""
+"""The maximum number of cached watches. The least recently polled one is evicted first."""
 
 
 KeysAt = Callable[[int], Iterable[str]]
-"""Returns what the change at a revision touched."""
+"""Returns the keys that were changed at a revision."""
 
 
 class Interest:
-    """One key or prefix that somebody waits for, until the first change that touches it."""
+    """A watched key or prefix, which is tracked until the first change that matches it."""
 
     __slots__ = ("exact", "pattern", "since", "touched_at", "waiting")
 
     def __init__(self, pattern: str, exact: bool, since: int) -> None:
-        self.since = since  # every change after this revision is held against it
+        self.since = since  # every change after this revision is matched against the pattern
         self.pattern = pattern
         self.exact = exact
-        self.touched_at = 0  # the first revision that touched it; 0: none yet
-        self.waiting = 0  # watches that share it
+        self.touched_at = 0  # the first revision that matched, or 0
+        self.waiting = 0  # the number of watches that share this interest
 
 
 class Waiting(NamedTuple):
-    """A watch that found nothing: what it waits for, and the revision it knows."""
+    """A pending watch: its watched keys or prefixes, and the last revision it has seen."""
 
     interests: tuple[Interest, ...]
     after: int
 
     @property
     def touched_at(self) -> int:
-        """The first revision that touched any of it; 0 if none has."""
+        """The first revision that matched any of the interests, or 0 if none has."""
         touched = 0
         for interest in self.interests:
             if interest.touched_at and (not touched or interest.touched_at < touched):
@@ -55,27 +55,26 @@ class Waiting(NamedTuple):
 
 
 class WatchIndex:
-    """The watches that wait on this node, by what they wait for.
+    """The pending watches on this node, indexed by watched key or prefix.
 
     Attributes:
-        through: Changes up to this revision have been looked at. Read with every write and so a
-            plain attribute; only ``advance`` and ``pass_over`` move it.
-        stirred: Whether some watch may be answered otherwise than before. Assign False to it before
-            all are asked.
+        through: The last revision whose changes have been matched. It is a plain attribute because
+            every write reads it. Only ``advance`` and ``pass_over`` change it.
+        stirred: Whether any watch may have a new event. Set it to False before polling all watches.
     """
 
     def __init__(self, waiting_max: int = WAITING_MAX) -> None:
         self._waiting_max = waiting_max
-        self._waiting: OrderedDict[bytes, Waiting] = OrderedDict()  # by query, last asked last
-        self._keys: dict[str, Interest] = {}  # untouched interests in one key
-        self._prefixes: dict[str, Interest] = {}  # untouched interests in a prefix
-        self._lengths: dict[int, int] = {}  # how many of those prefixes have which length
+        self._waiting: OrderedDict[bytes, Waiting] = OrderedDict()  # by query, in LRU order
+        self._keys: dict[str, Interest] = {}  # unmatched interests, by key
+        self._prefixes: dict[str, Interest] = {}  # unmatched interests, by prefix
+        self._lengths: dict[int, int] = {}  # the number of those prefixes, by length
         self._ascending: tuple[int, ...] = ()  # the keys of _lengths, sorted
         self.through = 0
-        self.stirred = True  # nothing is known of those that wait
+        self.stirred = True  # a new index has not seen the pending watches yet
 
     def advance(self, keys_at: KeysAt, through: int) -> None:
-        """Look at the changes up to revision ``through``, each once."""
+        """Match each new change up to revision ``through`` against the watched patterns."""
         if self._keys or self._prefixes:
             for revision in range(self.through + 1, through + 1):
                 for key in keys_at(revision):
@@ -83,30 +82,30 @@ class WatchIndex:
         self.through = through
 
     def pass_over(self, through: int) -> None:
-        """Take note that nothing changed after what was looked at last and ``through``."""
+        """Advance to ``through``, given that nothing changed since the last matched revision."""
         self.through = max(self.through, through)
 
     def find(self, query: bytes) -> Waiting | None:
-        """Return what is known of a watch that waits with exactly these bytes, if anything."""
+        """Return the pending watch with exactly this query, or None."""
         waiting = self._waiting.get(query)
         if waiting is not None:
             self._waiting.move_to_end(query)
         return waiting
 
     def is_quiet(self, pattern: str | tuple[str, ...], exact: bool, after: int) -> bool:
-        """Whether other watches show that nothing touched it between ``after`` and ``through``."""
+        """Return whether the index proves that no change in ``(after, through]`` matched."""
         table = self._keys if exact else self._prefixes
         patterns = (pattern,) if isinstance(pattern, str) else pattern
         return all(each in table and table[each].since <= after for each in patterns)
 
     def wait(self, query: bytes, pattern: str | tuple[str, ...], exact: bool, after: int) -> None:
-        """Remember a watch that found nothing between ``after`` and ``through``.
+        """Register a watch that found no change between ``after`` and ``through``.
 
         Args:
-            query: The watch.
-            pattern: A key if ``exact``; else a prefix, or several.
-            exact: See there.
-            after: The revision that it knows.
+            query: The encoded watch query.
+            pattern: A key, a prefix, or a tuple of prefixes.
+            exact: Whether ``pattern`` is a key.
+            after: The last revision that the watch has seen.
         """
         self._drop(query)
         patterns = (pattern,) if isinstance(pattern, str) else pattern
@@ -116,7 +115,7 @@ class WatchIndex:
             self.stirred = True
 
     def _join(self, pattern: str, exact: bool) -> Interest:
-        """Return the interest in one key or prefix, with one more that waits."""
+        """Return the interest for a key or prefix, and increment its reference count."""
         table = self._keys if exact else self._prefixes
         interest = table.get(pattern)
         if interest is None:

@@ -1,10 +1,11 @@
-"""The client's side of edge configuration: typed requests to bytes, bytes to typed answers.
+"""The typed client of the configuration store.
 
-The upper half is pure: builders make commands and queries, decoders read answers, and neither does
-I/O. ``EdgeConfigClient`` below joins them over any object with three async methods; it knows no
-event loop, no connection and no node. It guards two things: what the state machine would refuse
-without looking at its state is refused here, before it is sent; and a watch hands on every event
-once and in order, or ends with an error that says why it cannot.
+``EdgeConfigClient`` combines the request builders and response decoders over any ``MachineClient``,
+and does not depend on an event loop or transport. This module also re-exports the builders,
+decoders and result types.
+
+A request that the state machine would reject regardless of its state raises ``RequestInvalid``
+before it is sent. A watch delivers every event once and in order, or raises an error.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import Level, MachineClient
 
-# The errors are this module's to raise, so programs find them here.
+# Re-exported, so that callers can import these errors from this module.
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import (
     Calls,
@@ -163,16 +164,16 @@ __all__ = [
 ]
 
 
-# --- over a cluster -------------------------------------------------------------------------------
+# --- client ---------------------------------------------------------------------------------------
 
 
 class EdgeConfigClient:
-    """Edge configuration over a cluster.
+    """An async client for the configuration store.
 
     Args:
-        client: The connection.
+        client: The connection to the cluster.
         machine: The name under which the cluster hosts the state machine.
-        limits: Bounds, as the cluster has them.
+        limits: The store's limits, which should match the cluster's.
     """
 
     def __init__(
@@ -189,17 +190,17 @@ class EdgeConfigClient:
     async def put(
         self, key: str, value: bytes, content_type: str = BYTES, lease: int = 0
     ) -> PutResult:
-        """Write a value; see ``put_command``. With a ``lease`` it is deleted when that ends.
+        """Write a value; see ``put_command``. With ``lease``, the key is deleted when that ends.
 
         Raises:
-            LeaseEnded: The lease is over, and nothing was written.
+            LeaseEnded: The lease has ended. Nothing was written.
         """
         if lease:
             put = Put(key, value, content_type, lease)
             done = await self.transaction([], [put])
             return PutResult(done.revision, done.slot)
         command = put_command(key, value, content_type, self._limits)
-        # No refusal of a plain put has a type of its own.
+        # A plain put has no typed errors, so ``_calls`` is not needed.
         slot, data = await self._client.execute(self._machine, command)
         return decode_put(data, slot)
 
@@ -208,14 +209,14 @@ class EdgeConfigClient:
         return await self.put(key, json_value(document), JSON)
 
     async def delete(self, key: str) -> DeleteResult:
-        """Delete a key; it is no error if it is absent."""
+        """Delete a key. Deleting an absent key is not an error."""
         slot, data = await self._calls.execute(delete_command(key, self._limits))
         return decode_delete(data, slot)
 
     async def compare_and_set(
         self, key: str, expected: int | bytes | None, value: bytes, content_type: str = BYTES
     ) -> CompareAndSetResult:
-        """Write a value if the key is as expected; see ``compare_and_set_command``."""
+        """Write a value if the key is in the expected state; see ``compare_and_set_command``."""
         command = compare_and_set_command(key, expected, value, content_type, self._limits)
         slot, data = await self._calls.execute(command)
         return decode_compare_and_set(data, slot)
@@ -226,19 +227,19 @@ class EdgeConfigClient:
         then: Sequence[Operation],
         otherwise: Sequence[Operation] = (),
     ) -> TransactionResult:
-        """Run one of two branches at one revision; see ``transaction_command``."""
+        """Atomically run one of two branches; see ``transaction_command``."""
         command = transaction_command(conditions, then, otherwise, self._limits)
         slot, data = await self._calls.execute(command)
         return decode_transaction(data, slot)
 
     async def grant(self, seconds: float) -> LeaseGranted:
-        """Begin a lease: keys that are put with it are deleted when it ends.
+        """Create a lease. Keys that are attached to it are deleted when it ends.
 
-        It ends when it was not renewed for ``seconds`` of replicated time, which runs through a
-        change of leader too; up to 0.1 s later if nobody writes.
+        The lease expires after ``seconds`` of replicated time without a renewal, or up to 0.1 s
+        later in an idle cluster. Replicated time keeps running during a leader failover.
 
         Raises:
-            LeasesUnavailable: Some node may still be of a release that knows no leases.
+            LeasesUnavailable: The cluster's feature level does not support leases yet.
         """
         try:
             slot, data = await self._calls.execute_or_undo(
@@ -252,44 +253,44 @@ class EdgeConfigClient:
         return decode_granted(data, slot)
 
     async def renew(self, lease: int) -> LeaseRenewed:
-        """Let a lease live on, for its length from now; raises ``LeaseEnded`` if it is over."""
+        """Restart a lease's TTL. Raise ``LeaseEnded`` if the lease has already ended."""
         slot, data = await self._calls.execute(renew_command(lease))
         return decode_renewed(data, slot)
 
     async def end(self, lease: int) -> LeaseGivenUp:
-        """End a lease and delete its keys, at one revision. One that is over is no error."""
+        """Revoke a lease and delete its keys at one revision. An ended lease is not an error."""
         slot, data = await self._calls.execute(end_command(lease))
         return decode_given_up(data, slot)
 
     async def lease(self, lease: int, level: Level = "linearizable") -> LeaseState:
-        """Read how long a lease is, and which keys hang on it."""
+        """Return a lease's TTL and attached keys."""
         slot, data = await self._calls.query(lease_query(lease), level)
         return decode_lease(data, slot)
 
     async def compact(self, revision: int) -> RetentionResult:
-        """Forget what only reads and watches from before ``revision`` need."""
+        """Discard history before ``revision``."""
         slot, data = await self._calls.execute(compact_command(revision))
         return decode_retention(data, slot)
 
     async def retain(self, revisions: int) -> RetentionResult:
-        """Keep the last ``revisions`` revisions from now on."""
+        """Set the retention policy to keep the last ``revisions`` revisions."""
         slot, data = await self._calls.execute(retain_command(revisions))
         return decode_retention(data, slot)
 
     async def import_entries(
         self, entries: Iterable[Put], progress: Callable[[int], object] = lambda _written: None
     ) -> ImportResult:
-        """Write many entries in bounded transactions, one after the other.
+        """Write many entries as a sequence of size-limited transactions.
 
-        All entries are checked before the first is sent. An error between two transactions leaves
-        the earlier ones written; to import again is safe.
+        All entries are validated before the first is sent. The import is not atomic: after an
+        error, the earlier transactions remain applied. It is safe to repeat the import.
 
         Args:
-            entries: What to write, each key once.
-            progress: Told after each transaction how many entries are written.
+            entries: The entries to write, each key at most once.
+            progress: Called after each transaction with the number of entries written so far.
 
         Raises:
-            RequestInvalid: An entry is not allowed, or there is none.
+            RequestInvalid: An entry is invalid, or there are no entries.
         """
         commands = list(import_commands(entries, self._limits))
         if not commands:
@@ -308,9 +309,10 @@ class EdgeConfigClient:
         level: Level = "linearizable",
         max_age: float | None = None,
     ) -> GetResult:
-        """Read one key, now or as it was at a kept revision.
+        """Read one key, at the current or a retained revision.
 
-        With ``max_age``, in seconds, any replica answers that can prove its state to be no older.
+        ``max_age`` requests bounded staleness: any replica may respond if it can prove that its
+        state is at most that many seconds old.
         """
         query = get_query(key, revision, self._limits)
         answer = await self._calls.query(query, level, max_age)
@@ -366,7 +368,7 @@ class EdgeConfigClient:
         level: Level = "linearizable",
         max_age: float | None = None,
     ) -> KeyValues:
-        """Iterate over every key below a prefix; see ``KeyValues``."""
+        """Iterate over all keys with a prefix; see ``KeyValues``."""
         return KeyValues(self, prefix, revision, level, max_age)
 
     async def history(
@@ -376,38 +378,38 @@ class EdgeConfigClient:
         limit: int | None = None,
         level: Level = "linearizable",
     ) -> HistoryPage:
-        """Read the kept changes of one key after a revision, oldest first."""
+        """Read a key's retained changes after a revision, oldest first."""
         slot, data = await self._calls.query(history_query(key, after, limit, self._limits), level)
         return decode_history(data, slot)
 
     async def stats(self, level: Level = "linearizable") -> Stats:
-        """Read the configuration in numbers."""
+        """Return the store's statistics."""
         slot, data = await self._calls.query(stats_query(), level)
         return decode_stats(data, slot)
 
     def watch_batches(
         self, pattern: str = "", *, after: int | None = None, exact: bool = False
     ) -> WatchBatches:
-        """Iterate over what happens after a revision, whole revisions at a time, for ever.
+        """Iterate indefinitely over changes, in batches of whole revisions.
 
         Args:
-            pattern: A prefix, or with ``exact`` a key.
-            after: The revision that is already known; None begins with the next change.
-            exact: Watch one key instead of a prefix.
+            pattern: A prefix, or a key if ``exact`` is true.
+            after: The last revision already seen. None starts with the next change.
+            exact: Whether to watch one key instead of a prefix.
         """
         return WatchBatches(self, pattern, after, exact)
 
     def watch(
         self, pattern: str = "", *, after: int | None = None, exact: bool = False
     ) -> WatchEvents:
-        """Iterate over events one by one; arguments as for ``watch_batches``."""
+        """Iterate over individual events. The arguments are those of ``watch_batches``."""
         return WatchEvents(self.watch_batches(pattern, after=after, exact=exact))
 
     async def watch_once(self, pattern: str, after: int, exact: bool = False) -> WatchBatch:
-        """Wait for the next batch of a watch; ``watch_batches`` does it again and again.
+        """Wait for the next batch of a watch. ``watch_batches`` calls this in a loop.
 
         Raises:
-            RevisionCompacted: Events after ``after`` are no longer kept.
+            RevisionCompacted: Events after ``after`` have been compacted.
         """
         query = watch_query(pattern, after, exact, self._limits)
         slot, data = await self._calls.watch(query)
@@ -417,17 +419,17 @@ class EdgeConfigClient:
         return batch
 
 
-# Iterators, not generators: whoever leaves an ``async for`` early need not close them.
+# These are iterators, not generators, so that leaving an ``async for`` early needs no cleanup.
 
 
 class KeyValues:
-    """Every key below a prefix in order, all as of one revision, however many pages.
+    """An iterator over all keys with a prefix, in order. All pages are read at the same revision.
 
-    Iterating raises RevisionCompacted if the revision was forgotten between two pages. To go on
-    from what was listed without a gap, watch with ``revision`` as ``after``.
+    Iteration raises ``RevisionCompacted`` if that revision is compacted between two pages. To
+    follow later changes without a gap, start a watch with ``after=revision``.
 
     Attributes:
-        age: Of a read with ``max_age``: how old the revision was when the first page came.
+        age: For a read with ``max_age``, the staleness of the first page, in seconds.
     """
 
     def __init__(
@@ -441,18 +443,18 @@ class KeyValues:
         self.age: float | None = None
         self._config = config
         self._prefix = prefix
-        self._revision = revision  # None until the first page says which one it read
+        self._revision = revision  # None until the first page arrives
         self._level: Level = level
         self._max_age = max_age
-        self._start: str | None = ""  # where the next page begins; None: there is none
+        self._start: str | None = ""  # the start of the next page; None after the last page
         self._items: deque[KeyValue] = deque()
 
     @property
     def revision(self) -> int:
-        """The revision that all keys are read at, once the first was asked for.
+        """The revision at which all keys are read.
 
         Raises:
-            RuntimeError: Nothing was asked for so far.
+            RuntimeError: Iteration has not started, so the revision is not known yet.
         """
         if self._revision is None:
             raise RuntimeError("the revision is known once iterating has begun")
@@ -477,18 +479,18 @@ class KeyValues:
             if self._max_age is not None:
                 self.age, self._max_age = page.age, None
             if self._level == "linearizable":
-                # An old revision is the same on every node that has it: no further barrier, but a
-                # node asked next that lags behind must catch up with this one first.
+                # A past revision is identical on all nodes, so later pages need no read barrier. A
+                # session read still makes a lagging node catch up first.
                 self._level = "session"
         return self._items.popleft()
 
 
 class WatchBatches:
-    """What happens after a revision, whole revisions at a time, for ever.
+    """An endless iterator over changes, in batches of whole revisions.
 
-    To resume later without gap or repeat, keep the ``revision`` of the last batch dealt with and
-    begin a new watch with it as ``after``. Iterating raises RevisionCompacted if events were
-    forgotten before they could be told.
+    To resume later without gaps or duplicates, save the ``revision`` of the last processed batch
+    and pass it as ``after``. Iteration raises ``RevisionCompacted`` if events were compacted before
+    they could be delivered.
     """
 
     def __init__(
@@ -511,10 +513,10 @@ class WatchBatches:
 
 
 class WatchEvents:
-    """The events of ``WatchBatches``, one by one.
+    """An iterator over the individual events of ``WatchBatches``.
 
-    Those of one transaction share a revision: whoever stops between two of them and resumes from
-    that revision misses the rest. ``WatchBatches`` never splits them.
+    The events of a transaction share one revision. If you stop between two of them and resume from
+    that revision, you miss the rest. ``WatchBatches`` never splits a revision.
     """
 
     def __init__(self, batches: WatchBatches) -> None:

@@ -1,10 +1,10 @@
-"""The bytes of edge configuration: what commands, queries and their answers look like.
+"""The wire format of the configuration store, and the validators that client and replica share.
 
-It owns the numbers and the checks that the state machine and its client share, so that both mean
-the same; it knows no state. It guards that whatever bytes come in, the only thing that comes out
-beside well-typed fields is ``CommandFailed``, with a text that is equal on every replica.
+For any input, a validator either accepts well-typed fields or raises ``CommandFailed`` with a
+message that is identical on every replica. Validators do not read the store's state.
 
-Everything is one msgpack array that begins with FORMAT. A command or query names its kind next:
+Every message is one msgpack array that starts with FORMAT. In a command or query, the kind
+follows::
 
     PUT, key, value, content_type                                 -> revision
     DELETE, key                                                   -> revision, deleted
@@ -16,7 +16,6 @@ Everything is one msgpack array that begins with FORMAT. A command or query name
     RENEW, lease                                                  -> revision
     END, lease                                                    -> revision, keys deleted
     ADD, key, digits                                              -> revision, digits of the sum
-
     GET, key, revision                                            -> revision, item
     RANGE, prefix, start, stop, limit, revision, keys_only        -> revision, items, next key
     HISTORY, key, after, limit                                    -> revision, items, next after
@@ -29,20 +28,21 @@ Everything is one msgpack array that begins with FORMAT. A command or query name
 
 ``statemachines.common.quota`` defines one more command and query, QUOTA.
 
-SINCE says: after one revision and through the other, these are all changes of keys that begin with
-one of the prefixes. As a query it is answered at once, as a watch when there are some. A name is
-(key, revision, size). DIGEST is of all that RANGE would answer. At an edge, these three tell only
-what is agreed.
+SINCE returns all changes in ``(after, through]`` to keys that match one of the prefixes. As a query
+it returns immediately; as a watch it waits for a change. NAMES returns (key, revision, size) for
+each key. DIGEST returns a hash of the items that RANGE would return. At an edge, these three
+queries exclude pending writes.
 
-A condition is (key, field, comparison, operand); an operation (PUT, key, value, content_type) and
-perhaps the lease that the key is to hang on, (DELETE, key) or (GET, key). The results of a
-transaction are, in the order of its operations: true for a put, whether the key was there for a
-delete, an item for a get. An item is nil (absent) or (key, value, content_type, created, revision,
-version, time): with a value of nil it is a deletion, with an integer in place of the value
-(keys_only) it is the value's size.
+A condition is (key, field, comparison, operand). An operation is (PUT, key, value, content_type)
+with an optional lease ID, (DELETE, key) or (GET, key). A transaction returns one result per
+operation: true for a put, whether the key existed for a delete, and an item for a get.
 
-A lease is a number, its length is in microseconds, or nil once it has ended. ADD, and all that is
-said of leases, is unknown to the state machine before ``FEATURE_CALENDAR``, as to earlier releases.
+An item is nil for an absent key, or (key, value, content_type, created, revision, version, time). A
+nil value marks a deletion. With keys_only, the value is replaced by its size.
+
+A lease is an integer ID. Its length (TTL) is in microseconds, or nil once the lease has ended.
+Below ``FEATURE_CALENDAR``, the state machine rejects ADD and all lease commands as unknown, as
+earlier releases do.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import fail_malformed
 
 FORMAT: Final = 1
-"""The first field of every command, query and answer."""
+"""The first field of every command, query and response."""
 
 PUT: Final = 1
 DELETE: Final = 2
@@ -80,13 +80,13 @@ DIGEST: Final = 18
 ADD: Final = 19
 
 DIGITS_MAX: Final = 600
-"""Of what is added up. Python can be told to convert no more than 640, on one replica alone."""
+"""The most digits that ADD accepts. One replica's ``int`` conversion limit may be as low as 640."""
 
 NO_NUMBER: Final = f"holds no whole number of up to {DIGITS_MAX} digits"
 _WHOLE_NUMBER: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
 
 UNKNOWN_COMMAND: Final = "malformed: unknown command"
-"""How a kind of command is refused that the state machine does not know, or not yet."""
+"""The error for a command kind that is unknown, or not enabled at the current feature level."""
 
 VALUE: Final = 0
 REVISION: Final = 1
@@ -98,11 +98,13 @@ EQUAL: Final = 0
 NOT_EQUAL: Final = 1
 LESS: Final = 2
 GREATER: Final = 3
-"""Comparisons. LESS and GREATER never hold for the value of an absent key."""
+"""Comparison operators. LESS and GREATER are always false for the value of an absent key."""
 
 WAITING: Final = 2**62
-"""An edge shows a key that a waiting write has made at this revision, plus the write's number. No
-cluster ever gives one so high."""
+"""The base of provisional revisions, which no cluster ever reaches.
+
+An edge reports a pending write at this revision plus the write's sequence number.
+"""
 
 COUNT_MAX: Final = 2**63 - 1
 """The largest revision, count or limit that a field may hold."""
@@ -114,25 +116,28 @@ TEXT: Final = "text/plain"
 
 @dataclass(frozen=True, slots=True)
 class EdgeConfigLimits:
-    """Bounds of an edge configuration. Replicated: equal on every node of a cluster.
+    """Limits of the configuration store. They must be identical on every node of a cluster.
 
     Attributes:
-        key_bytes_max: A key in UTF-8.
-        value_bytes_max: A value. Keep it below the cluster's ``command_bytes_max``.
-        content_type_bytes_max: A content type.
-        operations_max: Conditions, and operations of each branch, of one transaction.
-        answer_bytes_max: Values in one answer. Pages and batches of events end before they exceed
-            it, unless their first item alone does (a transaction's events stay together); a
-            transaction that reads more is refused.
-        answer_items_max: Items in one page, and events in one batch but for a single revision's.
-        scan_max: Keys or revisions one query looks at before it answers with what it has.
-        keep_revisions: How many revisions are kept until a command says otherwise.
-        leases_max: Leases at a time.
-        lease_keys_max: Keys that hang on one lease: they are deleted in one step.
-        lease_length_max: The longest lease, in microseconds: 366 days.
+        key_bytes_max: The size of a key in UTF-8.
+        value_bytes_max: The size of a value. Keep it below the cluster's ``command_bytes_max``.
+        content_type_bytes_max: The size of a content type.
+        operations_max: The number of conditions in a transaction, and of operations in each branch.
+        answer_bytes_max: The total size of the values in one response. A page or event batch ends
+            before this limit, but always includes its first item and never splits a transaction's
+            events. A transaction that reads more is rejected.
+        answer_items_max: The number of items in a page, or of events in a batch. The events of a
+            single revision may exceed it.
+        scan_max: The number of keys or revisions that a query scans before it returns a partial
+            result.
+        keep_revisions: The number of revisions to retain, until a command changes it.
+        leases_max: The number of concurrent leases.
+        lease_keys_max: The number of keys attached to one lease, which are all deleted in one step.
+        lease_length_max: The longest lease TTL, in microseconds. The default is 366 days.
         state_bytes_max: The quota for all current keys and values, until a command changes it.
-        history_bytes_max: The quota for overwritten and deleted values, likewise. It is a little
-            below a power of two, because the distance between snapshots doubles at each of those.
+        history_bytes_max: The quota for overwritten and deleted values, until a command changes it.
+            It is slightly below a power of two, because the snapshot interval doubles at each power
+            of two.
     """
 
     key_bytes_max: int = 1024
@@ -152,21 +157,22 @@ class EdgeConfigLimits:
 
 DEFAULT_LIMITS: Final = EdgeConfigLimits()
 
-# Control characters (Unicode's category Cc, which will never change), and surrogates, which UTF-8
-# cannot write: msgpack lets none in, but a caller's text may hold them.
+# Control characters (Unicode category Cc, which will never change) and surrogates, which UTF-8
+# cannot encode. msgpack never decodes a surrogate, but a caller's string may contain one.
 _REFUSED = r"\x00-\x1f\x7f-\x9f\ud800-\udfff"
 _KEY = re.compile(rf"[^/{_REFUSED}]+(?:/[^/{_REFUSED}]+)*").fullmatch
 _PATTERN = re.compile(rf"[^{_REFUSED}]*").fullmatch
 _CONTENT_TYPE = re.compile(r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?").fullmatch
 COMMON_CONTENT_TYPES = {name: name for name in (JSON, BYTES, TEXT)}
-"""Content types that need no check, as the one string that all their items share."""
+"""Content types that need no validation, each mapped to one string that all items share."""
 
 
 def check_key(key: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
-    """Refuse what is no key: segments between single slashes, none empty.
+    """Validate a key, which consists of non-empty segments separated by single slashes.
 
     Raises:
-        CommandFailed: Too long, empty, a slash too many, a control character, or not UTF-8.
+        CommandFailed: The key is too long or empty, has an extra slash or a control character, or
+            cannot be encoded as UTF-8.
     """
     if type(key) is not str:
         fail_malformed("the key is not text")
@@ -177,13 +183,13 @@ def check_key(key: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
             "bad key: a key is segments joined by single slashes, none empty, without control"
             " characters"
         )
-    # Only a key that may be too long is encoded: a character is at most 4 bytes.
+    # A character is at most 4 bytes, so short keys do not need to be encoded.
     if len(key) * 4 > limits.key_bytes_max and len(key.encode()) > limits.key_bytes_max:
         raise CommandFailed(f"key too long: the limit is {limits.key_bytes_max} bytes")
 
 
 def check_pattern(pattern: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
-    """Refuse what begins no key: a prefix is any text without control characters."""
+    """Validate a prefix, which may be any string without control characters."""
     if type(pattern) is not str:
         fail_malformed("the prefix is not text")
     if len(pattern) > limits.key_bytes_max:
@@ -193,7 +199,7 @@ def check_pattern(pattern: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) ->
 
 
 def check_prefixes(prefixes: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
-    """Refuse anything but a list of prefixes, at least one."""
+    """Validate a non-empty list of prefixes."""
     if type(prefixes) is not tuple or not prefixes:
         fail_malformed("the prefixes are not a list")
     if len(prefixes) > limits.operations_max:
@@ -203,7 +209,7 @@ def check_prefixes(prefixes: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) 
 
 
 def check_value(value: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
-    """Refuse a value that is not bytes or too long. Whether JSON is JSON the builder checks."""
+    """Validate a value's type and size. JSON syntax is validated only by the client."""
     if type(value) is not bytes:
         fail_malformed("the value is not bytes")
     if len(value) > limits.value_bytes_max:
@@ -211,7 +217,7 @@ def check_value(value: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> Non
 
 
 def check_content_type(content_type: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> str:
-    """Return a content type as a shared string; refuse what is not printable ASCII."""
+    """Validate that a content type is printable ASCII, and return it as an interned string."""
     if type(content_type) is not str:
         fail_malformed("the content type is not text")
     common = COMMON_CONTENT_TYPES.get(content_type)
@@ -227,19 +233,19 @@ def check_content_type(content_type: object, limits: EdgeConfigLimits = DEFAULT_
 
 
 def check_count(count: object, what: str, least: int = 0) -> None:
-    """Refuse what is no integer from ``least`` to COUNT_MAX."""
+    """Validate an integer between ``least`` and ``COUNT_MAX``."""
     if type(count) is not int or not least <= count <= COUNT_MAX:
         fail_malformed(f"{what} is not a number from {least}")
 
 
 def check_flag(flag: object, what: str) -> None:
-    """Refuse what is neither true nor false."""
+    """Validate a boolean."""
     if type(flag) is not bool:
         fail_malformed(f"{what} is not true or false")
 
 
 def check_conditions(conditions: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
-    """Refuse anything but a list of at most ``operations_max`` well-formed conditions."""
+    """Validate a list of at most ``operations_max`` conditions."""
     if type(conditions) is not tuple:
         fail_malformed("the conditions are not a list")
     if len(conditions) > limits.operations_max:
@@ -257,7 +263,7 @@ def check_conditions(conditions: object, limits: EdgeConfigLimits = DEFAULT_LIMI
 
 
 def check_operand(field: object, operand: object, limits: EdgeConfigLimits) -> None:
-    """Refuse an operand that is not of its field's type; nil stands for an absent value."""
+    """Validate that an operand has its field's type. None represents an absent value."""
     if type(field) is not int or not VALUE <= field <= VERSION:
         fail_malformed("unknown field")
     if field != VALUE:
@@ -269,10 +275,11 @@ def check_operand(field: object, operand: object, limits: EdgeConfigLimits) -> N
 def check_operations(
     operations: object, limits: EdgeConfigLimits = DEFAULT_LIMITS, *, with_leases: bool = True
 ) -> None:
-    """Refuse anything but a list of at most ``operations_max`` operations.
+    """Validate a list of at most ``operations_max`` operations.
 
-    A transaction has one revision, and a key has one version per revision: a list that changes a
-    key twice is refused. Without leases, what names one is as unknown as it was to older releases.
+    The list may change each key only once, because a transaction has one revision and a key has one
+    version per revision. If ``with_leases`` is false, a put with a lease is rejected as unknown, as
+    in older releases.
     """
     if type(operations) is not tuple:
         fail_malformed("the operations are not a list")
@@ -298,12 +305,12 @@ def check_operations(
 
 
 def compacted(revision: int, oldest: int, begins: int = 0) -> CommandFailed:
-    """Return the error for a revision that is no longer kept.
+    """Return the error for a compacted revision.
 
     Args:
-        revision: The one asked for.
-        oldest: The oldest one that is kept.
-        begins: The revision with which the cluster began from a backup, or 0.
+        revision: The requested revision.
+        oldest: The oldest retained revision.
+        begins: The first revision after a restore from backup, or 0.
     """
     why = (
         f"is from before the cluster was restored, at revision {begins}"
@@ -316,25 +323,25 @@ def compacted(revision: int, oldest: int, begins: int = 0) -> CommandFailed:
 
 
 def future_revision(revision: int, present: int) -> CommandFailed:
-    """Return the error for a revision that has not come yet."""
+    """Return the error for a revision that does not exist yet."""
     return CommandFailed(
         f"future revision: {revision} has not come yet; the present revision is {present}"
     )
 
 
 def lease_ended(lease: int) -> CommandFailed:
-    """Return the error for a lease that is over, or never was."""
+    """Return the error for a lease that has ended or never existed."""
     return CommandFailed(f"lease {lease} has ended")
 
 
 def parse_lease_ended(text: str) -> int | None:
-    """Return the lease if ``text`` is that of ``lease_ended``."""
+    """Return the lease ID in a ``lease_ended`` message, or None for any other text."""
     found = re.fullmatch(r"lease (\d+) has ended", text)
     return None if found is None else int(found[1])
 
 
 def parse_compacted(text: str) -> tuple[int, ...] | None:
-    """Return the arguments of ``compacted`` if ``text`` is its text."""
+    """Return the arguments of a ``compacted`` message, or None for any other text."""
     restored = r"is from before the cluster was restored, at revision (\d+)"
     found = re.fullmatch(
         rf"compacted: revision (\d+) (?:{restored}|.*); the oldest kept revision is (\d+)", text
@@ -343,7 +350,7 @@ def parse_compacted(text: str) -> tuple[int, ...] | None:
 
 
 def parse_future_revision(text: str) -> tuple[int, int] | None:
-    """Return (asked revision, present revision) if ``text`` is that of ``future_revision``."""
+    """Return (requested, current revision) from a ``future_revision`` message, or None."""
     return _parse(r"future revision: (\d+) .* revision is (\d+)", text)
 
 
@@ -353,7 +360,7 @@ def _parse(pattern: str, text: str) -> tuple[int, int] | None:
 
 
 def whole_number(digits: object, where: str) -> int:
-    """Return the number that a value spells; ``where`` names it in the refusal."""
+    """Parse a value as a decimal integer. ``where`` names the value in the error message."""
     if type(digits) is not bytes or not _WHOLE_NUMBER.fullmatch(digits):
         raise CommandFailed(f"{where} {NO_NUMBER}")
     return int(digits)

@@ -1,7 +1,7 @@
-"""Edge configuration as one JSON document: what is imported, and what is exported.
+"""Import and export of the configuration store as one JSON document.
 
-It owns the mapping between a document and entries, and nothing of clusters. It guards that an
-export imported again gives the same keys with the same bytes and content types.
+This module converts between documents and entries, and does no I/O. Importing an export reproduces
+the same keys, bytes and content types.
 """
 
 from __future__ import annotations
@@ -26,27 +26,27 @@ _LITERALS = frozenset({_JSON_LITERAL, _TEXT_LITERAL, _BASE64_LITERAL, _CONTENT_T
 
 
 def flatten(document: object) -> list[Put]:
-    """Return the entries of a document, in order of their keys.
+    """Return the entries of a document, sorted by key.
 
-    Objects nest: each member adds a segment to the path, so that these two are the same, and may
-    be mixed::
+    Each nested object member adds a segment to the path. These two forms are equivalent, and may be
+    mixed::
 
         {"site-7": {"cam-3": {"fps": 25, "model": "people-v4"}}}
         {"site-7/cam-3/fps": 25, "site-7/cam-3/model": "people-v4"}
 
-    Everything but an object is a value, kept as JSON, and so is an object without members. What
-    that cannot say is written as an object of one of these forms, anywhere but at the top:
+    Anything other than a non-empty object is stored as a JSON value. Other values use one of these
+    forms, which may appear anywhere except at the top level:
 
-    * ``{"$json": VALUE}``: JSON that is itself an object;
+    * ``{"$json": VALUE}``: a JSON value that is itself an object;
     * ``{"$text": "...", "$content_type": "text/plain"}``: text in UTF-8;
     * ``{"$base64": "...", "$content_type": "image/png"}``: any bytes.
 
-    The content type may be left out (text/plain and application/octet-stream). Any other name with
-    a dollar sign is a name like any other.
+    The content type defaults to text/plain and application/octet-stream respectively. Other names
+    with a dollar sign have no special meaning.
 
     Raises:
-        RequestInvalid: The document is no object, a path is no key or comes twice, or one of the
-            three forms above is not as it should be. The text names the path.
+        RequestInvalid: The document is not an object, a path is invalid or duplicated, or one of
+            the three forms is malformed. The message names the path.
     """
     if not isinstance(document, dict):
         raise RequestInvalid("the document is not a JSON object of paths")
@@ -64,10 +64,10 @@ def flatten(document: object) -> list[Put]:
 
 
 def parse_document(text: str | bytes) -> list[Put]:
-    """Return the entries of a document in JSON.
+    """Parse a JSON document and return its entries.
 
     Raises:
-        RequestInvalid: It is not JSON, a member comes twice, or ``flatten`` refuses it.
+        RequestInvalid: The text is not JSON, has a duplicate member, or is rejected by ``flatten``.
     """
     try:
         document = parse_json(text)
@@ -77,7 +77,7 @@ def parse_document(text: str | bytes) -> list[Put]:
 
 
 def export_document(items: Iterable[KeyValue]) -> dict[str, Any]:
-    """Return a document, a flat map from paths, that ``flatten`` turns into the same entries."""
+    """Return a flat document, keyed by path, that ``flatten`` converts to the same entries."""
     return {item.key: _literal(item.value, item.content_type) for item in items}
 
 
@@ -118,14 +118,14 @@ def _literal_entry(path: str, literal: dict[str, Any]) -> Put:
 
 
 def _literal(value: bytes, content_type: str) -> Any:
-    """Return what ``flatten`` turns into exactly this value and content type."""
+    """Return the JSON form that ``flatten`` converts to exactly this value and content type."""
     if content_type == JSON:
         try:
             document = json.loads(value)
             if json_value(document) == value:
                 return {_JSON_LITERAL: document} if isinstance(document, dict) else document
         except (ValueError, RecursionError):
-            pass  # another client's bytes under this type; they are kept as they are
+            pass  # another client stored invalid JSON; export the bytes unchanged
     try:
         return {_TEXT_LITERAL: value.decode(), _CONTENT_TYPE: content_type}
     except UnicodeDecodeError:

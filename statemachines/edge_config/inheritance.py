@@ -1,7 +1,7 @@
-"""Settings that devices inherit from the levels above them. Owns which keys count, and which wins.
+"""Inheritance of device settings from ``defaults`` higher up in the key hierarchy.
 
-A device has the keys below its own path, such as ``eu/site-7/cam-3/fps``. A setting that it lacks
-comes from ``defaults`` of the nearest level above that has it: ``eu/site-7/defaults/fps``, then
+A device's settings are the keys below its path, such as ``eu/site-7/cam-3/fps``. A missing setting
+is inherited from the nearest ancestor that has a default for it: ``eu/site-7/defaults/fps``, then
 ``eu/defaults/fps``, then ``defaults/fps``.
 """
 
@@ -13,14 +13,14 @@ from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.keys import key_fault
 
 DEFAULTS = "defaults"
-"""Below this segment a level keeps what all devices below it inherit."""
+"""The path segment under which a level stores the settings that its devices inherit."""
 
 
 def levels_of(device: str) -> list[str]:
-    """Return the prefixes that a device has its settings from, its own last.
+    """Return the prefixes that a device's settings come from, in increasing order of precedence.
 
     Raises:
-        RequestInvalid: It is no path.
+        RequestInvalid: ``device`` is not a valid path.
     """
     fault = key_fault(device, DEFAULT_LIMITS)
     if fault is not None:
@@ -33,13 +33,13 @@ def levels_of(device: str) -> list[str]:
 async def read_effective(
     store: EdgeConfigClient, device: str, level: Level, max_age: float | None
 ) -> tuple[int, dict[str, KeyValue]]:
-    """Return a revision, and what counted for a device then: by the setting's name, in order.
+    """Return a revision and the device's effective settings at that revision, sorted by name.
 
     Args:
-        store: The configuration.
-        device: Its path.
-        level: How fresh it must be.
-        max_age: How old it may be instead, in seconds.
+        store: The configuration store client.
+        device: The device's path.
+        level: The read consistency level.
+        max_age: The maximum staleness in seconds, as an alternative to ``level``.
     """
     found: dict[str, KeyValue] = {}
     revision: int | None = None
@@ -47,8 +47,8 @@ async def read_effective(
         items = store.items(prefix, revision=revision, level=level, max_age=max_age)
         async for item in items:
             name = item.key.removeprefix(prefix)
-            if not name.startswith(f"{DEFAULTS}/"):  # those are for what is below the device
+            if not name.startswith(f"{DEFAULTS}/"):  # those apply to the device's children
                 found[name] = item
         revision, max_age = items.revision, None
-    assert revision is not None  # there is a level
+    assert revision is not None  # levels_of never returns an empty list
     return revision, dict(sorted(found.items()))

@@ -1,8 +1,8 @@
-"""Why a text is no key of edge configuration, and which key was meant.
+"""Client-side validation of keys and prefixes, with a suggested correction.
 
-The replicas' own check (``edge_config_format``) says the same few words on every release, because
-its text is replicated. What a person is told before anything is sent stands here. It guards that a
-key which cannot exist is refused where it is asked for, too: nothing would ever be found there.
+The replicas' own errors (in ``statemachines.edge_config.format``) are replicated state, so they
+must stay the same in every release. This module produces more helpful messages before a request is
+sent. Reads are validated too, because an invalid key could never match anything.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.edge_config.format import EdgeConfigLimits, check_key, check_pattern
 
 _UNSEEN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-_UNDECODED = re.compile(r"[\udc80-\udcff]")  # as Python hands on bytes that are not UTF-8
+_UNDECODED = re.compile(r"[\udc80-\udcff]")  # Python's surrogate escapes for non-UTF-8 bytes
 _SHOWN_MAX = 60
 
 
 def key_fault(key: str, limits: EdgeConfigLimits) -> str | None:
-    """Return why ``key`` is none and what to write, or None if it is one."""
+    """Return an error message with a suggested fix if ``key`` is invalid, else None."""
     try:
         check_key(key, limits)
     except CommandFailed as failure:
@@ -27,7 +27,7 @@ def key_fault(key: str, limits: EdgeConfigLimits) -> str | None:
 
 
 def prefix_fault(prefix: str, limits: EdgeConfigLimits) -> str | None:
-    """Return why no key begins with ``prefix`` and what to write, or None if one can."""
+    """Return an error message with a suggested fix if no key can match ``prefix``, else None."""
     try:
         check_pattern(prefix, limits)
     except CommandFailed as failure:

@@ -1,7 +1,6 @@
-"""Requests about leases of the edge configuration, and what is answered to them.
+"""Lease requests and responses of the configuration store.
 
-Pure, like the rest of the client's requests: seconds to bytes, bytes to typed answers. Calls are
-made by ``EdgeConfigClient``.
+These functions only encode and decode. ``EdgeConfigClient`` sends the requests.
 """
 
 from __future__ import annotations
@@ -18,10 +17,10 @@ _MACHINE = "edge configuration"
 
 
 class LeaseEnded(CommandFailed):
-    """The lease is over, and its keys are deleted. It never comes back: ask for another.
+    """The lease has expired or was revoked, and its keys are deleted. Request a new lease.
 
     Attributes:
-        lease: Its number.
+        lease: The lease ID.
     """
 
     def __init__(self, lease: int) -> None:
@@ -30,7 +29,7 @@ class LeaseEnded(CommandFailed):
 
 
 class LeasesUnavailable(CommandFailed):
-    """The cluster does not know leases yet."""
+    """The cluster's feature level does not support leases yet."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -40,7 +39,7 @@ class LeasesUnavailable(CommandFailed):
 
 @dataclass(frozen=True, slots=True)
 class LeaseGranted:
-    """A new lease, by its number, and the store's revision."""
+    """The ID of a new lease, and the store's current revision."""
 
     lease: int
     revision: int
@@ -49,7 +48,7 @@ class LeaseGranted:
 
 @dataclass(frozen=True, slots=True)
 class LeaseRenewed:
-    """A lease lives on; with the store's revision."""
+    """The result of renewing a lease, with the store's current revision."""
 
     revision: int
     slot: int = 0
@@ -57,7 +56,7 @@ class LeaseRenewed:
 
 @dataclass(frozen=True, slots=True)
 class LeaseGivenUp:
-    """A lease was ended: how many keys were deleted with it, at which revision."""
+    """The result of revoking a lease: how many keys were deleted, and at which revision."""
 
     revision: int
     deleted: int
@@ -66,13 +65,14 @@ class LeaseGivenUp:
 
 @dataclass(frozen=True, slots=True)
 class LeaseState:
-    """A lease as it is.
+    """The current state of a lease.
 
     Attributes:
-        seconds: How long it lives after each renewal; None if it has ended or never was.
-        keys: What hangs on it, in order.
-        revision: The store's.
-        slot: The log slot this reflects.
+        seconds: The time to live (TTL) after each renewal. None if the lease has ended or never
+            existed.
+        keys: The keys attached to the lease, sorted.
+        revision: The store's current revision.
+        slot: The log slot that this state reflects.
     """
 
     seconds: float | None
@@ -86,10 +86,10 @@ class LeaseState:
 
 
 def grant_command(seconds: float, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bytes:
-    """Ask for a lease.
+    """Build the command that creates a lease with a TTL of ``seconds``.
 
     Raises:
-        RequestInvalid: It would be shorter than a microsecond or longer than the limit.
+        RequestInvalid: The TTL is shorter than a microsecond or longer than the limit.
     """
     length = round(seconds * 1e6) if math.isfinite(seconds) else 0
     if not 1 <= length <= limits.lease_length_max:
@@ -99,46 +99,46 @@ def grant_command(seconds: float, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> 
 
 
 def renew_command(lease: int) -> bytes:
-    """Let a lease live for its length from now."""
+    """Build the command that restarts a lease's TTL."""
     return request(FORMAT, form.RENEW, lease)
 
 
 def end_command(lease: int) -> bytes:
-    """End a lease, and delete its keys."""
+    """Build the command that revokes a lease and deletes its keys."""
     return request(FORMAT, form.END, lease)
 
 
 def lease_query(lease: int) -> bytes:
-    """Read what there is to know of a lease."""
+    """Build the query for a lease's TTL and keys."""
     return request(FORMAT, form.LEASE, lease)
 
 
 def decode_granted(data: bytes, slot: int = 0) -> LeaseGranted:
-    """Read the answer to ``grant_command``."""
+    """Decode the response to ``grant_command``."""
     revision, lease = answer_fields(data, 2, FORMAT, _MACHINE)
     return LeaseGranted(lease, revision, slot)
 
 
 def decode_renewed(data: bytes, slot: int = 0) -> LeaseRenewed:
-    """Read the answer to ``renew_command``."""
+    """Decode the response to ``renew_command``."""
     (revision,) = answer_fields(data, 1, FORMAT, _MACHINE)
     return LeaseRenewed(revision, slot)
 
 
 def decode_given_up(data: bytes, slot: int = 0) -> LeaseGivenUp:
-    """Read the answer to ``end_command``."""
+    """Decode the response to ``end_command``."""
     revision, deleted = answer_fields(data, 2, FORMAT, _MACHINE)
     return LeaseGivenUp(revision, deleted, slot)
 
 
 def decode_lease(data: bytes, slot: int = 0) -> LeaseState:
-    """Read the answer to ``lease_query``."""
+    """Decode the response to ``lease_query``."""
     revision, length, keys = answer_fields(data, 3, FORMAT, _MACHINE)
     seconds = None if length is None else length / 1e6
     return LeaseState(seconds, answer_list(keys), revision, slot)
 
 
 def decode_lease_failure(text: str) -> CommandFailed | None:
-    """Return the typed error that a refusal's text stands for, if it is about leases."""
+    """Return the typed error for a lease failure message, or None for any other message."""
     lease = form.parse_lease_ended(text)
     return None if lease is None else LeaseEnded(lease)

@@ -1,11 +1,10 @@
-"""Leases of the edge configuration: which there are, until when, and which keys hang on them.
+"""The lease table of the configuration store: expiry times, attached keys and snapshot records.
 
-It owns the table and its records in a snapshot. It never deletes a key and knows no revision: the
-state machine asks what has ended, and deletes. It guards that a key hangs on one lease at most, and
-that the number of a lease is never given twice.
+The table does not delete keys. The state machine polls it for expired leases and deletes their
+keys. A key is attached to at most one lease, and lease IDs are never reused.
 
-All times are elapsed time (``Stamp.time``): whatever is done to anybody's clock, no lease ends
-early or late for it.
+All times are elapsed time (``Stamp.time``), so changing a wall clock cannot make a lease expire
+early or late.
 """
 
 from __future__ import annotations
@@ -35,13 +34,14 @@ class Lease(NamedTuple):
 
 
 class Leases:
-    """The leases of one state machine. Replicated.
+    """The leases of one state machine. This is replicated state.
 
     Attributes:
-        given: The highest number that a lease was ever given.
-        lease_of: By key, the lease that it hangs on. Read it; ``tie`` and ``untie`` change it.
-        ends: One entry for each lease at least, with an end that it had at some time. None is later
-            than the true one, so ``due`` looks at the first again before it counts.
+        given: The highest lease ID assigned so far.
+        lease_of: The lease that each key is attached to. Change it only with ``tie`` and ``untie``.
+        ends: A heap of ``(expiry time, lease ID)`` with at least one entry per lease. Renewals do
+            not update it, so an entry may be too early, but never too late. ``due`` corrects the
+            top entry before using it.
     """
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class Leases:
         self.lease_of: dict[str, int] = {}
         self._leases: dict[int, Lease] = {}
         self._keys: dict[int, set[str]] = {}
-        self._guests: set[str] = set()  # keys that an administrator attached to another's lease
+        self._guests: set[str] = set()  # keys an administrator attached to another user's lease
         self.ends: list[tuple[int, int]] = []
 
     def __len__(self) -> int:
@@ -59,7 +59,7 @@ class Leases:
         return lease in self._leases
 
     def get(self, lease: int) -> Lease | None:
-        """Return a lease, or None if it has ended or never was."""
+        """Return a lease, or None if it has ended or never existed."""
         return self._leases.get(lease)
 
     def owner(self, lease: int) -> str:
@@ -68,7 +68,7 @@ class Leases:
         return "" if found is None else found.owner
 
     def keys(self, lease: int) -> list[str]:
-        """Return the keys that hang on a lease, in order."""
+        """Return the keys attached to a lease, sorted."""
         return sorted(self._keys.get(lease, ()))
 
     def own_keys(self, lease: int) -> list[str]:
@@ -76,11 +76,11 @@ class Leases:
         return [key for key in self.keys(lease) if key not in self._guests]
 
     def count(self, lease: int) -> int:
-        """Return how many keys hang on a lease."""
+        """Return the number of keys attached to a lease."""
         return len(self._keys.get(lease, ()))
 
     def due(self) -> int | None:
-        """Return when the first lease ends, or None if there is none."""
+        """Return the earliest expiry time, or None if there are no leases."""
         ends = self.ends
         while ends:
             end, lease = ends[0]
@@ -94,23 +94,23 @@ class Leases:
         return None
 
     def over(self, now: int) -> int | None:
-        """Return the lease that ended first, if any has by ``now``: end it, and ask again."""
+        """Return the earliest lease expired at ``now``, or None. Call ``end`` to get the next."""
         due = self.due()
         return None if due is None or due > now else self.ends[0][1]
 
     def grant(self, length: int, now: int, owner: str = "") -> int:
-        """Begin a lease; return its number."""
+        """Create a lease and return its ID."""
         self.given += 1
         self._begin(self.given, Lease(length, now + length, owner))
         return self.given
 
     def renew(self, lease: int, now: int) -> None:
-        """Let a lease live on, for its length from now."""
+        """Restart a lease's TTL from ``now``."""
         length, _, owner = self._leases[lease]
         self._leases[lease] = Lease(length, now + length, owner)
 
     def end(self, lease: int) -> None:
-        """Forget a lease and what hung on it."""
+        """Remove a lease and detach its keys."""
         del self._leases[lease]
         for key in self._keys.pop(lease, ()):
             del self.lease_of[key]
@@ -125,7 +125,7 @@ class Leases:
         self._keys.setdefault(lease, set()).add(key)
 
     def untie(self, key: str) -> None:
-        """Let a key hang on no lease."""
+        """Detach a key from its lease, if it has one."""
         lease = self.lease_of.pop(key, None)
         if lease is not None:
             self._keys[lease].remove(key)
@@ -134,16 +134,16 @@ class Leases:
     # --- snapshots --------------------------------------------------------------------------------
 
     def records(self) -> Iterator[Fields]:
-        """Return the table as records, as it is at this call; none if there never was a lease."""
+        """Return a point-in-time copy of the table as records; none if no lease ever existed."""
         return _records(self.given, dict(self._leases), dict(self.lease_of), set(self._guests))
 
     @staticmethod
     def is_record(record: Fields) -> bool:
-        """Whether a record is one of ``records``, by its length."""
+        """Return whether a snapshot record belongs to the lease table, based on its length."""
         return len(record) <= _RECORD_FIELDS_MAX
 
     def restore(self, record: Fields) -> None:
-        """Take the next record of ``records``. Raises ValueError or TypeError on any other."""
+        """Load the next record from ``records``. Raise ValueError or TypeError if it is invalid."""
         first, *rest = record
         if not rest:
             self.given = first
@@ -165,11 +165,11 @@ class Leases:
 def _records(
     given: int, leases: dict[int, Lease], lease_of: dict[str, int], guests: set[str]
 ) -> Iterator[Fields]:
-    # Owners and guests are written only where they exist: older releases must write equal bytes.
+    # Omit absent owners and guests, so that the bytes match the snapshots of older releases.
     if given:
         yield (given,)
     for number, lease in leases.items():
         yield (number, *lease) if lease.owner else (number, lease.length, lease.ends)
-    # In order of the keys: two tables that are equal may have come by them in another order.
+    # Sort the keys, because equal tables may have different insertion orders.
     for key, number in sorted(lease_of.items()):
         yield (key, number, True) if key in guests else (key, number)

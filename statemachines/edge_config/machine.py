@@ -1,14 +1,18 @@
-"""Edge configuration: a replicated map from paths to values, with history and watches.
+"""The configuration store's state machine: a replicated key-value map with history and watches.
 
-Keys are paths (``site-7/cam-3/fps``), values bytes with a content type. Every change has a global
-revision from 1; a transaction's changes share one. A key may hang on a lease, and is deleted when
-that ends. This file owns what commands and queries mean; history is kept by ``MvccStore``,
-leases by ``Leases``, waiting watches by ``WatchIndex``, and the bytes are laid down in
-``edge_config_format``. It never knows who asks, or anything of the log beyond the ``Stamp``.
+Keys are paths such as ``site-7/cam-3/fps``, and values are bytes with a content type. Every change
+has a store-wide revision, starting at 1; the changes of a transaction share one revision. A key may
+be attached to a lease, and is deleted when the lease ends.
 
-It guards: equal commands give equal states and results on every replica; a command that fails
-leaves the state as it was (everything is checked before the first change); a watch sees every
-change after its revision once, in order, or is told that it cannot.
+This module implements the commands and queries. ``MvccStore`` holds the history, ``Leases`` the
+leases, and ``WatchIndex`` the pending watches. ``statemachines.edge_config.format`` defines the
+wire format.
+
+Invariants:
+
+* The same commands produce the same state and results on every replica.
+* A failed command leaves the state unchanged, because all validation precedes the first write.
+* A watch receives every change after its revision once and in order, or fails with an error.
 """
 
 from __future__ import annotations
@@ -46,23 +50,23 @@ from statemachines.edge_config.mvcc import (
 _COMMON_CONTENT_TYPES = form.COMMON_CONTENT_TYPES
 _SNAPSHOT_NAME = "edge_config"
 _SNAPSHOT_FORMAT = 1
-_CHANGE_FIELDS = 5  # (revision, key, value, content_type, time); a version of the base has 7
+_CHANGE_FIELDS = 5  # (revision, key, value, content_type, time); a base version has 7
 _PUT = b"\x95\x01\x01"
-"""How a put begins, as every client of ours writes it."""
+"""The first bytes of a put, as encoded by the built-in clients."""
 _COMPARED = {
     form.VALUE: VALUE,
     form.REVISION: REVISION,
     form.CREATED: CREATED,
     form.VERSION: VERSION,
 }
-"""Where a version has what a condition compares."""
+"""The index in a ``Version`` of each field that a condition can compare."""
 
 
 class EdgeConfig:
-    """The state machine. Its client is ``statemachines.edge_config.client``.
+    """The configuration store's state machine. See ``statemachines.edge_config.client``.
 
     Args:
-        limits: Bounds; must be equal on every node of a cluster.
+        limits: The store's limits, which must be identical on every node of a cluster.
     """
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
@@ -72,7 +76,7 @@ class EdgeConfig:
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
         self._enforces_quota = False  # follows the feature level of the slot that is being applied
         self._watches = WatchIndex()
-        self._stirred_at = 0  # the revision at which all watches were asked last
+        self._stirred_at = 0  # the revision at which all watches were last polled
         self._pack: Callable[[object], bytes] = Packer().pack
         self._commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.PUT: self._put,
@@ -82,7 +86,7 @@ class EdgeConfig:
             form.COMPACT: self._compact,
             form.RETAIN: self._retain,
         }
-        # Unknown to releases that may still run beside this one before ``FEATURE_CALENDAR``.
+        # Disabled below ``FEATURE_CALENDAR``, where other nodes may run a release without them.
         self._later_commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.GRANT: self._grant,
             form.RENEW: self._renew,
@@ -102,10 +106,10 @@ class EdgeConfig:
             QUOTA: self._usage,
         }
 
-    # --- the port --------------------------------------------------------------------------------
+    # --- the StateMachine interface --------------------------------------------------------------
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Run a command of ``edge_config_format``; see ``StateMachine.apply``."""
+        """Apply a command; see ``StateMachine.apply`` and ``statemachines.edge_config.format``."""
         fields = unpack_fields(command, FORMAT)
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
         handler = self._commands.get(fields[1])
@@ -138,24 +142,24 @@ class EdgeConfig:
                     given.append(self.apply(command, at.moved_to(position)))
             except MemoryError:
                 raise
-            except Exception as error:  # noqa: BLE001 - the result, as of ``apply``
+            except Exception as error:  # noqa: BLE001 - becomes the result, as in ``apply``
                 given.append(error)
         if store.revision > trimmed_at:
             self._trim(store.revision)
         return given
 
     def due(self) -> int | None:
-        """Return when the next lease ends; see ``Timed``."""
+        """Return the time at which the next lease expires; see ``Timed``."""
         return self._leases.due() if self._leases.ends else None
 
     def pass_time(self, at: Stamp) -> None:
-        """End the leases that are over, each with its keys at a revision of its own."""
+        """End all expired leases. Each lease's keys are deleted at a separate revision."""
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
         while (lease := self._leases.over(at.time)) is not None:
             self._end_lease(lease, at)
 
     def query(self, query: bytes) -> bytes:
-        """Answer a query of ``edge_config_format``; see ``StateMachine.query``."""
+        """Run a query; see ``StateMachine.query`` and ``statemachines.edge_config.format``."""
         fields = unpack_fields(query, FORMAT)
         handler = self._queries.get(fields[1])
         if handler is None:
@@ -163,12 +167,14 @@ class EdgeConfig:
         return self._pack(handler(fields))
 
     def watch(self, query: bytes) -> bytes | None:
-        """Return the events after the query's revision, or None while there are none.
+        """Return the events after the query's revision, or None if there are none yet.
 
-        Also answers, without events, when the query's revision would soon be compacted: whoever
-        watches a quiet prefix goes on from a newer revision and is never told "compacted" for it.
-        Revisions are never split. Quiet watches cost one lookup; events are found by looking at
-        each change once for all watches.
+        If the query's revision will soon be compacted, this returns an empty batch as a progress
+        notification. A client that watches an idle prefix then resumes from a newer revision, and
+        never gets a "compacted" error.
+
+        The events of one revision are never split across responses. Polling an idle watch costs one
+        lookup, because each change is matched once for all watches.
         """
         store = self._store
         self._watches.advance(store.keys_at, store.revision)
@@ -178,14 +184,14 @@ class EdgeConfig:
             return self._progress(waiting.after)
         pattern, exact, after = self._decode_watch(query)
         if after > store.revision:
-            self._watches.stirred = True  # it is to be asked again
-            return None  # this replica lags behind the one that answered before
+            self._watches.stirred = True  # make sure that this watch is polled again
+            return None  # this replica lags behind the one that sent the previous response
         return self._events(query, pattern, exact, touched_at or after + 1)
 
     def stirs(self) -> bool:
-        """Return whether a watch that had nothing to tell may have something now; see ``Stirring``.
+        """Return whether any pending watch may have a new event; see ``Stirring``.
 
-        That is also so from time to time for those that are quiet; see ``_progress``.
+        This also returns True periodically, so that idle watches get progress notifications.
         """
         store, watches = self._store, self._watches
         watches.advance(store.keys_at, store.revision)
@@ -195,11 +201,11 @@ class EdgeConfig:
         return True
 
     def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
-        """Return what a command could touch; see ``Guarded``."""
+        """Return the permissions that a command requires; see ``Guarded``."""
         return permissions.command_needs(command, self._leases, self._limits)
 
     def query_needs(self, query: bytes) -> Iterator[Need]:
-        """Return what the answer to a query or watch could show; see ``Guarded``."""
+        """Return the permissions that a query or watch requires; see ``Guarded``."""
         return permissions.query_needs(query, self._leases, self._limits)
 
     def quota_usage(self) -> Usage | None:
@@ -209,16 +215,16 @@ class EdgeConfig:
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as chunks: the base at the oldest revision in key order, then the log.
 
-        What is in it is settled when this is called, at hardly any cost; chunks are encoded as they
-        are taken, and later commands do not show in them. Several may be read at a time.
+        The call cheaply captures the current state. Chunks are encoded lazily, and later commands
+        do not affect them. Several snapshots may be read concurrently.
         """
         return cut_records(self._records())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state.
+        """Replace the state with a snapshot.
 
         Raises:
-            SnapshotDamaged: The chunks are not a snapshot; the state is as it was.
+            SnapshotDamaged: The chunks are not a valid snapshot. The state is unchanged.
         """
         self._take_records(read_records(chunks))
 
@@ -232,12 +238,12 @@ class EdgeConfig:
         self._watches = WatchIndex()
 
     def skip_numbers(self, least: int) -> None:
-        """Begin history anew at a later revision; see ``Numbered``. Keys keep their revisions."""
+        """Restart history at a later revision; see ``Numbered``. Keys keep their revisions."""
         self._store.begin_at(least)
         self._leases.given = max(self._leases.given, least)
         self._watches = WatchIndex()
 
-    # --- commands: check everything, then change --------------------------------------------------
+    # --- commands: validate everything, then write ------------------------------------------------
 
     def _put(self, fields: Fields, at: Stamp) -> Fields:
         if len(fields) != 5:
@@ -354,7 +360,7 @@ class EdgeConfig:
         return FORMAT, self._store.revision, count
 
     def _end_lease(self, lease: int, at: Stamp) -> int:
-        """End a lease: delete its keys at one revision, and return how many there were."""
+        """End a lease, delete its keys at one revision, and return their number."""
         keys = self._leases.keys(lease)
         self._leases.end(lease)
         for key in keys:
@@ -363,8 +369,8 @@ class EdgeConfig:
         return len(keys)
 
     def _check_put(self, key: Any, value: Any, content_type: Any) -> str:
-        # The usual case is decided here, for a call costs more than the check: a key that is held
-        # was checked when it came, most values are short, and most content types well known.
+        # Inlined fast path, because a call costs more than the check. A stored key has already been
+        # validated, most values are short, and most content types are well known.
         if type(key) is not str or key not in self._store.latest:
             form.check_key(key, self._limits)
         if type(value) is not bytes or len(value) > self._limits.value_bytes_max:
@@ -376,7 +382,7 @@ class EdgeConfig:
         return form.check_content_type(content_type, self._limits)
 
     def _check_growth(self, changes: Iterable[tuple[str, bytes | None]]) -> None:
-        """Refuse changes that would make a full state larger. A value of None deletes its key."""
+        """Reject changes that grow a state that is at its quota. A value of None is a deletion."""
         store = self._store
         if store.state_bytes >= self._quota.state_bytes and self._enforces_quota:
             growth = (entry_bytes(k, value) - version_bytes(store.live(k)) for k, value in changes)
@@ -384,7 +390,7 @@ class EdgeConfig:
                 raise self._quota.exceeded()
 
     def _check_answer_bytes(self, operations: Fields) -> None:
-        """Refuse operations whose gets return too much, before the first of them is run."""
+        """Reject a transaction whose gets would return too many bytes, before it runs."""
         sizes: dict[str, int] = {}
         total = 0
         for operation in operations:
@@ -404,7 +410,7 @@ class EdgeConfig:
             )
 
     def _check_leases(self, operations: Fields) -> None:
-        """Refuse a key on a lease that is over, or on one that would have too many."""
+        """Reject puts that attach a key to an ended lease, or exceed ``lease_keys_max``."""
         more: dict[int, int] = {}
         for operation in operations:
             if len(operation) == 5:
@@ -441,7 +447,7 @@ class EdgeConfig:
         return self._trim(self._store.commit())
 
     def _trim(self, revision: int) -> int:
-        """Forget what is not kept any more at the present revision; return that."""
+        """Compact history according to the retention policy and quota. Return ``revision``."""
         store = self._store
         oldest = revision - store.keep
         if store.history_bytes > self._quota.history_bytes and self._enforces_quota:
@@ -456,8 +462,8 @@ class EdgeConfig:
     def _forget_before(self, oldest: int) -> None:
         store = self._store
         if oldest > self._watches.through:
-            # Waiting watches must see a change before it is forgotten, or they could not tell
-            # "nothing came" from "something is lost".
+            # Match changes against pending watches before compacting them. Otherwise a watch could
+            # not distinguish "no events" from "events lost".
             self._watches.advance(store.keys_at, store.revision)
         self._watches.stirred = True
         store.compact_to(oldest)
@@ -530,7 +536,7 @@ class EdgeConfig:
         store = self._store
         if after > store.revision:
             raise form.future_revision(after, store.revision)
-        # Nearly always who asks has waited for the same, so that it is known from where on to look.
+        # The client has usually sent the same query as a watch, so the index knows where to start.
         self._watches.advance(store.keys_at, store.revision)
         waiting = self._watches.find(self._pack(fields))
         if waiting is None:
@@ -544,7 +550,7 @@ class EdgeConfig:
         expect_fields(fields, 6)
         _, _, prefix, start, limit, revision = fields
         asked = (FORMAT, form.RANGE, prefix, start, None, limit, revision, True)
-        # Of what is agreed, also at an edge, which lists more.
+        # Bypass the edge's override of ``_range``, which includes pending writes.
         _, revision, items, next_key = EdgeConfig._range(self, asked)
         return FORMAT, revision, [(item[0], item[4], item[1]) for item in items], next_key
 
@@ -552,12 +558,12 @@ class EdgeConfig:
         expect_fields(fields, 6)
         _, _, prefix, start, stop, revision = fields
         asked = (FORMAT, form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
-        _, revision, items, next_key = EdgeConfig._range(self, asked)  # as above
+        _, revision, items, next_key = EdgeConfig._range(self, asked)  # as in ``_names``
         digest = blake2b(self._pack(items), digest_size=32).digest()
         return FORMAT, revision, digest, next_key
 
     def _check_revision(self, revision: object) -> int:
-        """Return the revision to read at; nil means the present one."""
+        """Validate and return the revision to read at. None means the current revision."""
         store = self._store
         if revision is None:
             return store.revision
@@ -597,11 +603,11 @@ class EdgeConfig:
     def _events(
         self, query: bytes, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> bytes | None:
-        """Answer a watch that has seen everything before revision ``first``."""
+        """Return the response for a watch that has seen everything before ``first``, or None."""
         through, events = self._changes(pattern, exact, first)
         if events or through < self._store.revision:
             return self._pack((FORMAT, through, events))
-        # Who follows several prefixes asks now and then anyway, and need not be moved on.
+        # A SINCE watcher polls periodically anyway, so it needs no progress notifications.
         after = first - 1 if isinstance(pattern, str) else form.WAITING
         self._watches.wait(query, pattern, exact, after)
         return self._progress(after)
@@ -609,12 +615,12 @@ class EdgeConfig:
     def _changes(
         self, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> tuple[int, list[Fields | None]]:
-        """Return what fits into an answer of the changes from ``first`` on, and how far it goes."""
+        """Return the last revision scanned and one response's worth of changes from ``first``."""
         store = self._store
         if first <= store.oldest:
             raise form.compacted(first - 1, store.oldest, store.begins)
         if self._watches.is_quiet(pattern, exact, first - 1):
-            # A thousand edges ask again and again: none need look through the others' changes.
+            # Many edges poll repeatedly, and none should have to scan the others' changes.
             return min(store.revision, first - 1 + self._limits.scan_max), []
         room = _Room(self._limits, self._limits.answer_items_max)
         events: list[Fields | None] = []
@@ -632,7 +638,7 @@ class EdgeConfig:
         return through, events
 
     def _progress(self, after: int) -> bytes | None:
-        """Move a quiet watch on when half of what is kept has passed since its revision."""
+        """Return a progress notification once an idle watch lags by half the retained history."""
         store = self._store
         passed = store.revision - after
         if after < store.oldest or passed >= max(1, self._window() // 2):
@@ -649,7 +655,7 @@ class EdgeConfig:
 
 
 class _Room:
-    """What still fits into one answer. The first thing always does."""
+    """The remaining size, item and scan budget of one response. The first item always fits."""
 
     __slots__ = ("_bytes", "_items", "_scan", "_taken")
 
@@ -660,7 +666,10 @@ class _Room:
         self._taken = False
 
     def take(self, size: int | None, items: int = 1) -> bool:
-        """Take room for ``items`` of ``size`` bytes in all (None: only looked at), if there is."""
+        """Reserve ``items`` items of ``size`` bytes in total, and return whether they fit.
+
+        A size of None means that an entry was scanned but is not returned.
+        """
         if self._scan == 0:
             return False
         self._scan -= 1
@@ -679,13 +688,13 @@ def _size(version: Version) -> int:
 
 
 def summary_fields(version: Version) -> Fields:
-    """Return a version as it stands in answers without values: with its size in their place."""
+    """Return a version for a keys-only response, with the value replaced by its size."""
     key, value, *rest = version
     return key, len(value or b""), *rest
 
 
 def holds(version: Version | None, field: int, comparison: int, operand: Any) -> bool:
-    """Whether a condition holds. An absent key has value None and 0 for everything else."""
+    """Evaluate a condition. An absent key has the value None, and 0 for the other fields."""
     present: Any
     if version is None:
         present = None if field == form.VALUE else 0
@@ -710,12 +719,12 @@ def _snapshot_records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fi
     yield from tables
     yield from capture.base()
     for key, value, content_type, _, revision, _, time in capture.log():
-        # What a change left beside these follows from the changes before it.
+        # The other fields of a version can be derived from the preceding changes.
         yield revision, key, value, content_type, time
 
 
 def _state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases, Quota | None]:
-    """Return what ``_snapshot_records`` was given. With gaps, some revisions changed nothing."""
+    """Rebuild the state from snapshot records. If ``gaps``, a revision may have no changes."""
     leases, quota = Leases(), None
     try:
         name, number, revision, oldest, keep, *begins = next(records, ())

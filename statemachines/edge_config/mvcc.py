@@ -1,20 +1,21 @@
-"""Keys with their versions over revisions: what is kept, what is forgotten, and what was when.
+"""A multi-version (MVCC) key-value store with revisions, compaction and point-in-time captures.
 
-It owns revisions and retention. It never knows the bytes of a command, limits, or who watches. It
-guards four things: every revision from ``oldest`` to ``revision`` can be read exactly; every
-change after ``oldest`` is kept, in order; a key that was deleted at or before ``oldest`` leaves
-nothing; and a ``Capture`` shows the store as it was, whatever is written and forgotten meanwhile.
+``oldest`` is the oldest readable revision. The state at that revision is the *base*, and the
+changes after it are the *log*. Invariants:
 
-``oldest`` is the oldest revision that can be read: the state as it was then is the *base*, and the
-changes after it are the *log*. Moving ``oldest`` over one revision looks only at the keys that this
-revision changed, so retention costs the same per write whatever the number of keys.
+* Every revision from ``oldest`` to ``revision`` can be read exactly.
+* Every change after ``oldest`` is retained, in order.
+* A key that was deleted at or before ``oldest`` leaves no tombstone.
+* A ``Capture`` is unaffected by later writes and compactions.
 
-The log has with each change what was there before it. So a key can be followed back, and what
-nobody can read any more is gone once the log lets go of the change that ended it.
+Compacting one revision visits only the keys that it changed, so the cost of retention per write
+does not depend on the number of keys.
 
-A capture is cheap because versions never change: the state at its ``oldest`` can be read at any
-later time, but for what was forgotten since. So the one thing that a store does for its captures is
-to hand them what it is about to forget.
+Each log entry also holds the previous version of its key. Reads follow this chain backward, and an
+old version is freed when the change that replaced it is compacted.
+
+Captures are cheap because versions are immutable. A capture reads from the live store, and the
+store only has to pass it the changes that are about to be compacted.
 """
 
 from __future__ import annotations
@@ -28,32 +29,32 @@ from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
-"""One key as one change left it, as answers and snapshots have it too. The places are below.
+"""One version of a key, in the layout that responses and snapshots also use. Indexes follow.
 
-A plain tuple, for one is made with every write, and a million may lie here: no other object is made
-as fast, or left alone by the garbage collector.
+It is a plain tuple because every write creates one and a store may hold millions. Tuples are the
+fastest objects to create, and the garbage collector stops tracking them.
 """
 
 KEY: Final = 0
 VALUE: Final = 1
 """None if the change deleted the key."""
 CONTENT_TYPE: Final = 2
-"""Of the value; empty for a deletion."""
+"""The content type of the value; empty for a deletion."""
 CREATED: Final = 3
-"""The revision at which the key last came to be; 0 for a deletion."""
+"""The revision at which the key was last created; 0 for a deletion."""
 REVISION: Final = 4
 """The revision of this change."""
 VERSION: Final = 5
-"""How often the key was written since it came to be, from 1; 0 for a deletion."""
+"""The number of writes since the key was created, starting at 1; 0 for a deletion."""
 TIME: Final = 6
-"""Replicated time of the change, microseconds since the Unix epoch."""
+"""The replicated time of the change, in microseconds since the Unix epoch."""
 
 Change = tuple[Version, Version | None]
-"""What a change made of a key, and what was there before: nothing, or a deletion, if it was new."""
+"""A new version and the previous one, which is None or a deletion if the key was created."""
 
 
 def entry_bytes(key: str, value: bytes | None) -> int:
-    """Return what a key with this value counts for in a quota; 0 for a deletion."""
+    """Return the bytes that a key and value are charged against the quota; 0 for a deletion."""
     return 0 if value is None else ENTRY_BYTES + len(key) + len(value)
 
 
@@ -63,27 +64,27 @@ def version_bytes(version: Version | None) -> int:
 
 
 class MvccStore:
-    """A map with history.
+    """A key-value map with a history of revisions.
+
+    The attributes are plain because every command reads them. Callers may assign only ``keep``.
 
     Args:
-        keep: How many revisions to keep behind the present one, at least 1.
-        oldest: The revision to start from.
-        base: The state at that revision, as ``base()`` of another store returned it.
-        begins: See the attribute.
+        keep: The number of revisions to retain before the current one, at least 1.
+        oldest: The initial revision.
+        base: The state at that revision, as returned by ``Capture.base``.
+        begins: The initial value of the ``begins`` attribute.
 
     Attributes:
-        revision: The present revision; 0 before the first change.
-        oldest: The oldest revision that can be read, at most ``revision``.
-        keep: How many revisions to keep behind the present one. Assign to it, then compact.
-        log: The kept changes by revision, from ``oldest + 1`` to ``revision`` without a gap: none
-            is without changes, but in a copy of a part.
-        latest: The newest version of every key of which anything is kept, a deletion too.
-        begins: The revision with which the cluster began from a backup, or 0. Revisions below it
-            are those of the cluster before.
+        revision: The current revision; 0 before the first change.
+        oldest: The oldest readable revision, at most ``revision``.
+        keep: The number of revisions to retain. Compact after assigning it.
+        log: The retained changes for every revision from ``oldest + 1`` to ``revision``. An entry
+            can be empty only in an edge's partial copy.
+        latest: The newest version of every retained key, including deletions.
+        begins: The first revision after a restore from backup, or 0. Lower revisions belong to the
+            previous cluster.
         state_bytes: The ``version_bytes`` of all current keys.
         history_bytes: The ``version_bytes`` of all overwritten and deleted versions in the log.
-
-    These are read with every command and so are plain attributes; only ``keep`` may be assigned.
     """
 
     def __init__(
@@ -100,30 +101,30 @@ class MvccStore:
         self.log: dict[int, tuple[Change, ...]] = {}
         self._staged: tuple[Change, ...] = ()  # written at revision + 1, not yet committed
         self._deleted = 0  # keys whose newest version is a deletion
-        self._deletions: deque[Version] = deque()  # all that the log has, oldest first
-        self._captures: list[weakref.ref[Capture]] = []  # those that somebody may still read
+        self._deletions: deque[Version] = deque()  # the tombstones in the log, oldest first
+        self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
 
     @property
     def keys_count(self) -> int:
-        """How many keys there are now."""
+        """The number of existing keys."""
         return len(self.latest) - self._deleted
 
     @property
     def versions_count(self) -> int:
-        """How many versions are kept, deletions among them. Looks at every kept change."""
+        """The number of retained versions, including deletions. This scans the whole log."""
         changes = [change for changes in self.log.values() for change in changes]
         came = sum(before is None or before[VALUE] is None for _, before in changes)
         went = sum(version[VALUE] is None for version, _ in changes)
-        # The keys that were there at ``oldest``, and what was written since.
+        # The keys that existed at ``oldest``, plus every change since.
         return self.keys_count - came + went + len(changes)
 
     # --- writing ---------------------------------------------------------------------------------
 
     def stage(self, key: str, value: bytes | None, content_type: str, time: int) -> None:
-        """Write a key at the next revision; None deletes a key that is there.
+        """Write a key at the next revision. A value of None deletes an existing key.
 
-        Reads of the present see it at once. ``commit`` must follow, and a key may be staged once
-        before it.
+        Reads of the current state see the write immediately. ``commit`` must follow, and each key
+        may be staged only once per commit.
         """
         latest = self.latest
         before = latest.get(key)
@@ -140,7 +141,7 @@ class MvccStore:
         self._staged += ((version, before),)
 
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
-        """Write a key at a revision of its own, as ``stage`` and ``commit`` would; return that."""
+        """Write one key at a new revision and return it; a fast ``stage`` plus ``commit``."""
         before = self.latest.get(key)
         if before is None or (replaced := before[VALUE]) is None:
             self.stage(key, value, content_type, time)
@@ -165,16 +166,16 @@ class MvccStore:
             else:
                 self._deleted -= 1
         else:
-            key, _, _, created, _, count, _ = before  # one string per key is shared
+            key, _, _, created, _, count, _ = before  # all versions share one key string
             count += 1
         version = key, value, content_type, created, revision, count, time
         self.latest[key] = version
         return version
 
     def commit(self) -> int:
-        """Give what was staged a revision, if anything was; return the present revision.
+        """Commit any staged changes as one new revision, and return the current revision.
 
-        Forgets nothing: that is ``compact_to``.
+        This does not compact; see ``compact_to``.
         """
         if self._staged:
             self.revision += 1
@@ -182,19 +183,19 @@ class MvccStore:
         return self.revision
 
     def skip_to(self, revision: int) -> None:
-        """Go on to a later revision, with nothing changed on the way; for a copy of a part."""
+        """Advance to a later revision without changes. An edge's partial copy uses this."""
         if revision - self.keep > self.revision:
-            # Nothing from before would be kept: no need to go through all that lies between.
+            # No existing history would be retained, so skip the revisions in between.
             self.compact_to(self.revision)
             self.revision = self.oldest = revision - self.keep
         for quiet in range(self.revision + 1, revision + 1):
             self.log[quiet] = ()
         self.revision = max(self.revision, revision)
 
-    # --- forgetting ------------------------------------------------------------------------------
+    # --- compaction ------------------------------------------------------------------------------
 
     def compact_to(self, oldest: int) -> None:
-        """Forget what only reads before revision ``oldest`` need. Costs the changes passed over."""
+        """Discard history before revision ``oldest``, in time proportional to what is discarded."""
         if oldest <= self.oldest:
             return
         forgotten = range(self.oldest + 1, oldest + 1)
@@ -208,7 +209,7 @@ class MvccStore:
                     self.history_bytes -= ENTRY_BYTES + len(before[KEY]) + len(value)
         self.oldest = oldest
         while self._deletions and self._deletions[0][REVISION] <= oldest:
-            # This is now the base of its key: nothing.
+            # The tombstone has reached the base, so it is no longer needed.
             deletion = self._deletions.popleft()
             if self.latest[deletion[KEY]] is deletion:
                 del self.latest[deletion[KEY]]
@@ -227,7 +228,7 @@ class MvccStore:
         return oldest
 
     def begin_at(self, least: int) -> None:
-        """Forget all history, and go on with a revision that is ``least`` or later, and new."""
+        """Discard all history, and continue at a new revision that is at least ``least``."""
         self.compact_to(self.revision)
         self.revision = self.oldest = self.begins = max(least, self.revision + 1)
 
@@ -240,18 +241,18 @@ class MvccStore:
     # --- reading ---------------------------------------------------------------------------------
 
     def keys_at(self, revision: int) -> list[str]:
-        """Return the keys that a kept revision changed."""
+        """Return the keys that were changed at a retained revision."""
         return [version[KEY] for version, _ in self.log[revision]]
 
     def live(self, key: str) -> Version | None:
-        """Return the key as it is now, or None."""
+        """Return the current version of a key, or None if the key does not exist."""
         latest = self.latest.get(key)
         return None if latest is None or latest[VALUE] is None else latest
 
     def at(self, key: str, revision: int) -> Version | None:
-        """Return the key as it was at a revision from ``oldest`` to ``revision``, or None.
+        """Return the version of a key at a retained revision, or None if the key did not exist.
 
-        Costs the versions of this key that came later.
+        The cost is proportional to the number of later versions of the key.
         """
         version = self.latest.get(key)
         while version is not None and version[REVISION] > revision:
@@ -259,32 +260,32 @@ class MvccStore:
         return None if version is None or version[VALUE] is None else version
 
     def _before(self, version: Version) -> Version | None:
-        """Return what was there before a version, if the log still has that."""
+        """Return the previous version of a key, if the log still has it."""
         changes = self.log.get(version[REVISION], ())
         return next((before for changed, before in changes if changed is version), None)
 
     def scan(self, start: str) -> Iterator[str]:
-        """Yield in order the keys from ``start`` on of which anything is kept."""
+        """Yield the retained keys from ``start`` on, in order, including deleted ones."""
         return self._index.scan(start)
 
     def history(self, key: str, after: int) -> list[Version]:
-        """Return the kept versions of a key later than revision ``after``, oldest first."""
+        """Return the retained versions of a key after revision ``after``, oldest first."""
         versions: list[Version] = []
         version = self.latest.get(key)
         while version is not None and version[REVISION] > after:
-            # A deletion at or before oldest may linger behind a later version; it says nothing.
+            # Skip a compacted tombstone that a later version still refers to.
             if version[VALUE] is not None or version[REVISION] > self.oldest:
                 versions.append(version)
             version = self._before(version)
         versions.reverse()
         return versions
 
-    # --- as a whole ------------------------------------------------------------------------------
+    # --- captures --------------------------------------------------------------------------------
 
     def capture(self) -> Capture:
-        """Return all that is kept, as of this moment. Costs a reference per 512 to 1,024 keys.
+        """Return a point-in-time view of the store. This costs one reference per index block.
 
-        There may be several at a time. What a capture costs the store ends when it is dropped.
+        Several captures may exist at once. A capture stops costing anything when it is dropped.
         """
         capture = Capture(self, self._index.capture())
         self._captures.append(weakref.ref(capture, self._captures.remove))
@@ -292,17 +293,17 @@ class MvccStore:
 
 
 class Capture:
-    """A store as of one moment, while the store goes on. Read ``base``, then ``log``, each once.
+    """A point-in-time view of a store that keeps changing. Read ``base``, then ``log``, once each.
 
     Args:
-        store: Asked for what it still keeps.
-        blocks: The keys of which anything was kept, in order.
+        store: The live store, which supplies everything that has not been compacted since.
+        blocks: The retained keys, in order.
 
     Attributes:
-        revision: The store's, then.
-        oldest: The store's, then.
-        keep_revisions: The store's ``keep``, then.
-        begins: The store's, then.
+        revision: The store's ``revision`` at the time of the capture.
+        oldest: The store's ``oldest`` at that time.
+        keep_revisions: The store's ``keep`` at that time.
+        begins: The store's ``begins`` at that time.
     """
 
     def __init__(self, store: MvccStore, blocks: Sequence[Sequence[str]]) -> None:
@@ -312,21 +313,21 @@ class Capture:
         self.begins = store.begins
         self._store = store
         self._blocks = blocks
-        self._base_through = ""  # the base is read through this key
-        self._log_through = store.oldest  # the log is read through this revision
-        # What the store has forgotten and is not read yet: the base of keys, and changes.
+        self._base_through = ""  # the base has been read up to this key
+        self._log_through = store.oldest  # the log has been read up to this revision
+        # Base versions and changes that the store has compacted but this capture has not read yet.
         self._versions: dict[str, Version | None] = {}
         self._changes: dict[int, Sequence[Change]] = {}
 
     def keep(self, revision: int, changes: Sequence[Change]) -> None:
-        """Keep what is still to be read, before the store forgets what came before ``changes``."""
+        """Save any unread data that the store is about to lose by compacting ``changes``."""
         if self._log_through < revision <= self.revision:
             self._changes[revision] = changes
         if not self._blocks:
             return
         for version, before in changes:
             if version[KEY] > self._base_through:
-                # The first time a key comes up here, what came before is still its base.
+                # For the first compacted change of a key, the previous version is the base.
                 self._versions.setdefault(version[KEY], before)
 
     def base(self) -> Iterator[Version]:

@@ -1,7 +1,8 @@
-"""What commands and queries of the edge configuration touch, for clusters that have rights.
+"""The ACL permissions that each command and query of the configuration store requires.
 
-Paths are the keys themselves. A prefix that ends within a segment touches that segment's siblings
-too: ``site-7`` begins ``site-70/fps``, and needs the right to read all; ``site-7/`` does not.
+ACL paths are the keys themselves. A prefix that ends inside a segment also matches sibling
+segments. For example, ``site-7`` matches ``site-70/fps``, so it requires permission to read all
+keys, whereas ``site-7/`` does not.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from statemachines.edge_config.leases import Leases
 def command_needs(
     command: bytes, leases: Leases, limits: EdgeConfigLimits
 ) -> Iterator[Need | Ownership]:
-    """Yield what a command could touch; ``leases`` are the present ones."""
+    """Yield the permissions that a command requires, given the current ``leases``."""
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
     if kind in (form.PUT, form.DELETE, form.COMPARE_AND_SET, form.ADD):
@@ -66,7 +67,7 @@ def _transaction_needs(
 
 
 def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Iterator[Need]:
-    """Yield what the answer to a query or watch could show."""
+    """Yield the permissions that a query or watch requires."""
     fields = unpack_fields(query, form.FORMAT)
     kind = fields[1]
     if kind in (form.GET, form.HISTORY):
@@ -101,7 +102,7 @@ def _key(fields: Fields, limits: EdgeConfigLimits) -> str:
 
 
 def _lease(fields: Fields) -> int:
-    """Return the number of the lease that a request names."""
+    """Return the lease ID in a request."""
     expect_fields(fields, 3)
     lease: int = fields[2]
     form.check_count(lease, "the lease", least=1)
@@ -109,5 +110,5 @@ def _lease(fields: Fields) -> int:
 
 
 def _whole(prefix: str) -> str:
-    """Return the whole segments of a prefix: the path below which is all that begins so."""
+    """Return the complete segments of a prefix: the deepest path that contains all its matches."""
     return prefix.rpartition("/")[0]

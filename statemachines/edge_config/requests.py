@@ -10,7 +10,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.input.json_document import json_text, parse_json
 from paxos.input.text import InputInvalid
 
-# The errors are this module's to raise, so programs find them here.
+# Re-exported, so that callers can import these errors from this module.
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.common.requests import (
@@ -38,7 +38,7 @@ from statemachines.edge_config.types import (
 )
 
 IMPORT_BYTES_MAX = 512 * 1024
-"""Values in one transaction of an import, unless a single value is longer: half a batch."""
+"""The value bytes in one import transaction: half a batch. A single larger value is sent alone."""
 
 
 # --- commands -------------------------------------------------------------------------------------
@@ -47,19 +47,19 @@ IMPORT_BYTES_MAX = 512 * 1024
 def put_command(
     key: str, value: bytes, content_type: str = BYTES, limits: EdgeConfigLimits = DEFAULT_LIMITS
 ) -> bytes:
-    """Write a value. A value of type application/json must be JSON (RFC 8259, in UTF-8).
+    """Build a put command. A value of type application/json must be valid JSON (RFC 8259, UTF-8).
 
     Raises:
-        RequestInvalid: The key, value or content type is not allowed.
+        RequestInvalid: The key, value or content type is invalid.
     """
     _check_key(key, limits)
     if content_type != BYTES or type(value) is not bytes or len(value) > limits.value_bytes_max:
-        _check_typed_value(value, content_type, limits)  # the usual case is decided above
+        _check_typed_value(value, content_type, limits)  # skipped in the common case
     return request(FORMAT, form.PUT, key, value, content_type)
 
 
 def delete_command(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bytes:
-    """Delete a key; it is no error if it is absent."""
+    """Build a delete command. Deleting an absent key is not an error."""
     _check_key(key, limits)
     return _bytes(form.DELETE, key)
 
@@ -71,18 +71,18 @@ def compare_and_set_command(
     content_type: str = BYTES,
     limits: EdgeConfigLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """Write a value if the key is as expected.
+    """Build a command that writes a value only if the key is in the expected state.
 
     Args:
         key: The key.
-        expected: An integer is the revision of its last change (0: absent), bytes are its value,
-            None means absent.
+        expected: The expected revision of the last modification (an integer, 0 for an absent key),
+            the expected value (bytes), or None for an absent key.
         value: The new value.
-        content_type: Its type.
-        limits: Bounds of the state machine.
+        content_type: The content type of the new value.
+        limits: The state machine's limits.
 
     Raises:
-        RequestInvalid: Something in it is not allowed.
+        RequestInvalid: An argument is invalid.
     """
     _check_key(key, limits)
     field = form.REVISION if type(expected) is int else form.VALUE
@@ -97,10 +97,12 @@ def transaction_command(
     otherwise: Sequence[Operation] = (),
     limits: EdgeConfigLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """Run ``then`` if all conditions hold, else ``otherwise``; in order, at one revision.
+    """Build a transaction that runs ``then`` if all conditions are true, else ``otherwise``.
+
+    The operations run in order and share one revision.
 
     Raises:
-        RequestInvalid: Something in it is not allowed, or a branch changes a key twice.
+        RequestInvalid: A condition or operation is invalid, or a branch changes a key twice.
     """
     packed = tuple(_condition_fields(condition) for condition in conditions)
     branches = [tuple(map(_operation_fields, branch)) for branch in (then, otherwise)]
@@ -117,13 +119,13 @@ def transaction_command(
 
 
 def compact_command(revision: int) -> bytes:
-    """Forget what only reads and watches from before ``revision`` need."""
+    """Build the command that discards history before ``revision``."""
     check(form.check_count, revision, "the revision")
     return _bytes(form.COMPACT, revision)
 
 
 def retain_command(revisions: int) -> bytes:
-    """Keep the last ``revisions`` revisions from now on (and one version per key, always)."""
+    """Build the command that sets how many revisions to retain. Current values are always kept."""
     check(form.check_count, revisions, "the number of revisions", 1)
     return _bytes(form.RETAIN, revisions)
 
@@ -131,10 +133,10 @@ def retain_command(revisions: int) -> bytes:
 def import_parts(
     entries: Iterable[Put], limits: EdgeConfigLimits = DEFAULT_LIMITS
 ) -> Iterator[list[Put]]:
-    """Cut entries into what goes into one transaction each.
+    """Split entries into lists that each fit into one transaction.
 
     Raises:
-        RequestInvalid: A key came before.
+        RequestInvalid: A key occurs twice.
     """
     seen: set[str] = set()
     pending: list[Put] = []
@@ -156,22 +158,22 @@ def import_parts(
 def import_commands(
     entries: Iterable[Put], limits: EdgeConfigLimits = DEFAULT_LIMITS
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield (number of entries, command) for entries cut into transactions of bounded size.
+    """Split entries into transactions, and yield (number of entries, command) for each.
 
     Raises:
-        RequestInvalid: An entry is not allowed or its key came before.
+        RequestInvalid: An entry is invalid, or a key occurs twice.
     """
     for part in import_parts(entries, limits):
         yield len(part), transaction_command((), part, (), limits)
 
 
 def json_value(document: object) -> bytes:
-    """Return a document as JSON in UTF-8: compact, members in order of their names.
+    """Encode a document as compact UTF-8 JSON with sorted keys.
 
-    Numbers of a document that ``paxos.input.json_document.parse_json`` read keep their digits.
+    Numbers that were parsed by ``paxos.input.json_document.parse_json`` keep their exact digits.
 
     Raises:
-        RequestInvalid: It is not JSON (RFC 8259 has no NaN and no infinity).
+        RequestInvalid: The document cannot be encoded. RFC 8259 does not allow NaN or infinity.
     """
     try:
         return json_text(document).encode()
@@ -185,7 +187,7 @@ def json_value(document: object) -> bytes:
 def get_query(
     key: str, revision: int | None = None, limits: EdgeConfigLimits = DEFAULT_LIMITS
 ) -> bytes:
-    """Read one key, now or as it was at a kept revision."""
+    """Build the query for one key, at the current or a retained revision."""
     _check_key(key, limits)
     if revision is not None:
         _check_revision(revision)
@@ -202,19 +204,19 @@ def range_query(
     keys_only: bool = False,
     limits: EdgeConfigLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """Read the keys that begin with ``prefix`` and lie in [start, stop), in order.
+    """Build the query for the keys in [start, stop) that begin with ``prefix``, in order.
 
     Args:
-        prefix: What a key can begin with; end it with a slash to keep to a subtree.
-        start: The first key to look at; a page's ``next_key``.
-        stop: The first key not to look at.
-        limit: At most so many; pages are bounded by the state machine's own limits too.
-        revision: Read as of this revision instead of now.
-        keys_only: Leave out the values; the answer is a ``SummaryPage``.
-        limits: Bounds of the state machine.
+        prefix: The key prefix. End it with a slash to select a subtree.
+        start: The inclusive lower bound, such as the previous page's ``next_key``.
+        stop: The exclusive upper bound.
+        limit: The maximum number of keys. The state machine's page limits also apply.
+        revision: The revision to read at, or None for the current revision.
+        keys_only: Whether to omit the values. The response is then a ``SummaryPage``.
+        limits: The state machine's limits.
 
     Raises:
-        RequestInvalid: Something in it is not allowed.
+        RequestInvalid: An argument is invalid.
     """
     _check_prefix(prefix, limits)
     for bound in (start, "" if stop is None else stop):
@@ -232,7 +234,7 @@ def history_query(
     limit: int | None = None,
     limits: EdgeConfigLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """Read the kept changes of one key after a revision, oldest first."""
+    """Build the query for a key's retained changes after a revision, oldest first."""
     _check_key(key, limits)
     check(form.check_count, after, "the revision")
     if limit is None:
@@ -242,14 +244,14 @@ def history_query(
 
 
 def stats_query() -> bytes:
-    """Ask for the configuration in numbers."""
+    """Build the query for the store's statistics."""
     return _bytes(form.STATS)
 
 
 def watch_query(
     pattern: str, after: int, exact: bool = False, limits: EdgeConfigLimits = DEFAULT_LIMITS
 ) -> bytes:
-    """Wait for changes after a revision, of a prefix or (``exact``) of one key."""
+    """Build a watch for changes after a revision, to a prefix or (if ``exact``) to one key."""
     if exact:
         _check_key(pattern, limits)
     else:
@@ -258,7 +260,7 @@ def watch_query(
     return _bytes(form.WATCH, pattern, exact, after)
 
 
-# --- how the above is written and checked ---------------------------------------------------------
+# --- validation and encoding ----------------------------------------------------------------------
 
 
 def _check_key(key: str, limits: EdgeConfigLimits) -> None:
@@ -280,7 +282,7 @@ def _check_each(
     key_at: int,
     limits: EdgeConfigLimits,
 ) -> None:
-    """Check a list; what is wrong with one item of it is told with the item's key."""
+    """Validate a list. If a single item is invalid, the error names that item's key."""
     try:
         check(items, limits)
     except CommandFailed as failure:
@@ -299,7 +301,7 @@ def _check_revision(revision: int | None) -> None:
 
 
 def _check_typed_value(value: bytes, content_type: str, limits: EdgeConfigLimits) -> None:
-    """Check a value and its type; only here is JSON parsed, once, instead of on every replica."""
+    """Validate a value and its content type. JSON is parsed once here, not on every replica."""
     check(form.check_value, value, limits)
     check(form.check_content_type, content_type, limits)
     if content_type != JSON:
@@ -323,7 +325,7 @@ def _refuse_constant(name: str) -> NoReturn:
 
 
 _JSON_DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
-"""Made once: ``json.loads`` would make one for each value."""
+"""A shared decoder, because ``json.loads`` would create a new one for each value."""
 
 
 def _condition_fields(condition: Condition) -> tuple[object, ...]:

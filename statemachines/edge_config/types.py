@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from paxos.core.state_machine import CommandFailed
 
-# The errors are this module's to raise, so programs find them here.
+# Re-exported, so that callers can import these errors from this module.
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.edge_config import format as form
@@ -19,13 +19,13 @@ from statemachines.edge_config.lease_requests import LeaseEnded as LeaseEnded
 
 
 class RevisionCompacted(CommandFailed):
-    """The revision asked for is no longer kept. Read the present state and go on from there.
+    """The requested revision has been compacted. Read the current state and continue from there.
 
     Attributes:
-        revision: The revision that is gone.
+        revision: The requested revision.
         oldest: The oldest revision that can be read or watched from.
-        restored: Whether it is from before the cluster was restored from a backup. Changes that
-            came after the backup are not in it: read everything anew.
+        restored: Whether the revision predates a restore from backup. Changes made after the backup
+            was taken are lost, so read everything again.
     """
 
     def __init__(self, revision: int, oldest: int, begins: int = 0) -> None:
@@ -36,11 +36,11 @@ class RevisionCompacted(CommandFailed):
 
 
 class RevisionInFuture(CommandFailed):
-    """The revision asked for has not come yet, or not to the node that answered.
+    """The requested revision does not exist yet, at least on the node that responded.
 
     Attributes:
-        revision: The revision asked for.
-        present: The present revision of the node that answered.
+        revision: The requested revision.
+        present: The current revision of the node that responded.
     """
 
     def __init__(self, revision: int, present: int) -> None:
@@ -49,14 +49,14 @@ class RevisionInFuture(CommandFailed):
         self.present = present
 
 
-# --- what requests are made of --------------------------------------------------------------------
+# --- request types --------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Write a value. In a transaction, and an entry of an import.
+    """A write, used as a transaction operation or as an import entry.
 
-    With a ``lease`` the key is deleted when that ends; without one, 0, it stays.
+    If ``lease`` is not 0, the key is deleted when that lease ends.
     """
 
     key: str
@@ -67,14 +67,14 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete a key, if it is there."""
+    """A transaction operation that deletes a key, if it exists."""
 
     key: str
 
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read a key as the operations before it in the transaction left it."""
+    """A transaction operation that reads a key. It sees earlier writes of the same transaction."""
 
     key: str
 
@@ -94,15 +94,15 @@ COMPARISONS = {"==": form.EQUAL, "!=": form.NOT_EQUAL, "<": form.LESS, ">": form
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """What must hold of a key before a transaction changes anything.
+    """A condition on a key, which a transaction evaluates before it changes anything.
 
     Attributes:
         key: The key.
-        field: "value" (bytes, None for an absent key), "revision" (of its last change), "created"
-            (the revision at which it came to be) or "version" (how often it was written since);
-            the last three are 0 for an absent key.
-        comparison: "==", "!=", "<" or ">". The last two never hold for an absent value.
-        operand: What the field is compared with.
+        field: "value" (bytes, or None for an absent key), "revision" (of the last modification),
+            "created" (the revision at which the key was created) or "version" (the number of writes
+            since then). The last three are 0 for an absent key.
+        comparison: "==", "!=", "<" or ">". The last two are always false for an absent value.
+        operand: The value to compare the field with.
     """
 
     key: str
@@ -111,21 +111,21 @@ class Condition:
     operand: bytes | int | None
 
 
-# --- what answers are made of ---------------------------------------------------------------------
+# --- response types -------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class KeyValue:
-    """A key that is there.
+    """An existing key with its value and metadata.
 
     Attributes:
         key: The key.
-        value: Its value.
-        content_type: Its value's content type.
-        create_revision: The revision at which it came to be.
-        mod_revision: The revision of its last change.
-        version: How often it was written since it came to be, from 1.
-        time: Replicated time of its last change, microseconds since the Unix epoch.
+        value: The value.
+        content_type: The content type of the value.
+        create_revision: The revision at which the key was created.
+        mod_revision: The revision of the last modification.
+        version: The number of writes since the key was created, starting at 1.
+        time: The replicated time of the last modification, in microseconds since the Unix epoch.
     """
 
     key: str
@@ -137,13 +137,13 @@ class KeyValue:
     time: int
 
     def json(self) -> Any:
-        """Return the value read as JSON; raises ValueError if it is none."""
+        """Parse the value as JSON. Raise ValueError if it is not valid JSON."""
         return json.loads(self.value)
 
 
 @dataclass(frozen=True, slots=True)
 class KeySummary:
-    """A key that is there, without its value; ``size`` is the value's length in bytes."""
+    """An existing key without its value. ``size`` is the length of the value in bytes."""
 
     key: str
     size: int
@@ -156,7 +156,7 @@ class KeySummary:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One change of one key. The value of a "delete" is None; several may share a revision."""
+    """A change to one key. ``value`` is None for a "delete". Events may share a revision."""
 
     type: Literal["put", "delete"]
     key: str
@@ -168,12 +168,12 @@ class Event:
     time: int
 
 
-# ``slot`` in all of these is the log slot the answer reflects (reads) or was decided in (commands).
+# In all results, ``slot`` is the log slot that a read reflects, or in which a command was decided.
 
 
 @dataclass(frozen=True, slots=True)
 class PutResult:
-    """The revision the put made."""
+    """The result of a put, with the revision that it created."""
 
     revision: int
     slot: int = 0
@@ -181,7 +181,7 @@ class PutResult:
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """Whether the key was there, and the revision the deletion made (or the present one)."""
+    """Whether the key existed, and the revision of the deletion (else the current revision)."""
 
     revision: int
     deleted: bool
@@ -194,7 +194,7 @@ class DeleteResult:
 
 @dataclass(frozen=True, slots=True)
 class CompareAndSetResult:
-    """Whether the value was set; if not, ``current`` is the key as it is, None if absent."""
+    """Whether the value was set. If not, ``current`` is the current key, or None if absent."""
 
     succeeded: bool
     revision: int
@@ -208,11 +208,11 @@ class CompareAndSetResult:
 
 @dataclass(frozen=True, slots=True)
 class TransactionResult:
-    """Whether the conditions held, and what the operations of the branch that ran gave.
+    """Whether the conditions were true, and the results of the branch that ran.
 
-    ``results`` has one entry per operation: True for a Put, whether the key was there for a
-    Delete, a KeyValue or None for a Get. ``revision`` is the one the transaction made, or the
-    present one if it changed nothing.
+    ``results`` has one entry per operation: True for a ``Put``, whether the key existed for a
+    ``Delete``, and a ``KeyValue`` or None for a ``Get``. ``revision`` is the revision that the
+    transaction created, or the current revision if it changed nothing.
     """
 
     succeeded: bool
@@ -227,7 +227,7 @@ class TransactionResult:
 
 @dataclass(frozen=True, slots=True)
 class RetentionResult:
-    """The oldest revision that can be read after a compaction or a change of policy."""
+    """The oldest readable revision after a compaction or a change of the retention policy."""
 
     oldest_revision: int
     slot: int = 0
@@ -235,9 +235,9 @@ class RetentionResult:
 
 @dataclass(frozen=True, slots=True)
 class GetResult:
-    """The key at ``revision``, or None if it was not there.
+    """The result of a read. ``item`` is None if the key did not exist at ``revision``.
 
-    ``age`` is that of a read with ``max_age``, in seconds and at most.
+    For a read with ``max_age``, ``age`` is the maximum staleness in seconds.
     """
 
     item: KeyValue | None
@@ -252,10 +252,10 @@ class GetResult:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Keys in order, as they were at ``revision``.
+    """One page of keys at ``revision``, sorted.
 
-    More may follow if ``next_key`` is not None, even when this page is empty: ask again with
-    ``start=next_key`` and ``revision=revision``. ``age`` is as in ``GetResult``.
+    If ``next_key`` is not None, more keys may follow, even if this page is empty. Request the next
+    page with ``start=next_key`` and ``revision=revision``. ``age`` is as in ``GetResult``.
     """
 
     items: tuple[KeyValue, ...]
@@ -267,7 +267,7 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class SummaryPage:
-    """As ``Page``, without the values."""
+    """Like ``Page``, without the values."""
 
     items: tuple[KeySummary, ...]
     revision: int
@@ -278,7 +278,10 @@ class SummaryPage:
 
 @dataclass(frozen=True, slots=True)
 class HistoryPage:
-    """Kept changes of one key, oldest first; ask again with ``after=next_after`` unless None."""
+    """One page of a key's retained changes, oldest first.
+
+    If ``next_after`` is not None, request the next page with ``after=next_after``.
+    """
 
     events: tuple[Event, ...]
     revision: int
@@ -288,15 +291,15 @@ class HistoryPage:
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """The configuration in numbers.
+    """Statistics of the configuration store.
 
     Attributes:
-        revision: The present revision.
-        oldest_revision: The oldest that can be read, and watched from.
-        keys: Keys that are there.
-        versions: Versions kept, deletions among them.
-        keep_revisions: The retention policy.
-        slot: The log slot this reflects.
+        revision: The current revision.
+        oldest_revision: The oldest revision that can be read or watched from.
+        keys: The number of existing keys.
+        versions: The number of retained versions, including deletions.
+        keep_revisions: The number of revisions to retain.
+        slot: The log slot that these statistics reflect.
     """
 
     revision: int
@@ -309,9 +312,10 @@ class Stats:
 
 @dataclass(frozen=True, slots=True)
 class WatchBatch:
-    """All events after the revision asked from, up to and including ``revision``.
+    """All matching events after the requested revision, up to and including ``revision``.
 
-    Empty if none of them matched. Going on with ``after=revision`` misses and repeats nothing.
+    ``events`` is empty if no change matched. Resuming with ``after=revision`` neither skips nor
+    repeats an event.
     """
 
     events: tuple[Event, ...]
@@ -321,7 +325,7 @@ class WatchBatch:
 
 @dataclass(frozen=True, slots=True)
 class ImportResult:
-    """How much an import wrote; ``revision`` and ``slot`` are those of its last transaction."""
+    """The totals of an import. ``revision`` and ``slot`` are those of its last transaction."""
 
     entries: int
     transactions: int
