@@ -120,7 +120,7 @@ class EdgeConfig:
         return self._pack(handler(fields, at))
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> list[bytes | Exception]:
-        """Do as ``apply`` does, for half of what puts cost one by one; see ``Batched``."""
+        """Apply a batch of commands, with a fast path for puts; see ``Batched``."""
         given: list[bytes | Exception] = []
         pack, store, calendar = self._pack, self._store, at.calendar
         self._enforces_quota = at.feature >= FEATURE_QUOTAS

@@ -1,16 +1,16 @@
-"""Placement: which node a task goes to, and why.
+"""Task placement: the cost model that chooses a node for each task.
 
-It owns what a node costs a task (``terms``), which nodes are out of the question (``obstacle``),
-and the choice for one task (``place_one``) with its reasons (``explain``). Many tasks at once are
-the business of ``placement_batch``, divisible loads that of ``placement_shares``. It knows no task
-log, no clock and no chance.
+``obstacle`` checks the hard constraints, ``terms`` estimates the cost of a task on a node,
+``place_one`` chooses the node, and ``explain`` reports the reasons.
+``statemachines.placement.batch`` places many tasks together, and
+``statemachines.placement.load_split`` splits a divisible load.
 
-It guards: a choice follows from its arguments alone, in integers, and not from the order in which
-nodes are given, so that every replica makes the same one. What cannot be exact is rounded up, in
-one place (``terms``): nothing is promised cheaper or sooner than it is.
+Placement is deterministic, so every replica makes the same choice. It uses only integer arithmetic
+on its arguments, and does not depend on the order of the nodes. ``terms`` rounds up, so rounding
+never makes an estimate too cheap or too early.
 
-Times are microseconds. Sizes, capacities, loads, prices, speeds and weights are micro-units: a
-million stands for one.
+Times are in microseconds. Sizes, capacities, loads, prices, speeds and weights are in micro-units
+(1.0 is 1,000,000).
 """
 
 from __future__ import annotations
@@ -20,32 +20,32 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple, assert_never
 
 UNIT: Final = 1_000_000
-"""One, in micro-units; a second, in microseconds."""
+"""1.0 in micro-units, and one second in microseconds."""
 
 CLOUD: Final = "cloud"
 EDGE: Final = "edge"
 ANY: Final = "any"
-"""Kinds of nodes; a task may also ask for any."""
+"""Node kinds. ``ANY`` is valid only as a task's requirement."""
 
 COST: Final = "cost"
 LATENCY: Final = "latency"
 ENERGY: Final = "energy"
 BALANCED: Final = "balanced"
 POLICIES: Final = (BALANCED, COST, LATENCY, ENERGY)
-"""What a task wants little of. ``balanced`` is a weighted sum of time, delay and price."""
+"""The quantity to minimize. ``balanced`` is a weighted sum of time, delay and price."""
 
 Kind = Literal["cloud", "edge", "any"]
 Policy = Literal["balanced", "cost", "latency", "energy"]
 
 _PICO: Final = UNIT * UNIT
 _REASONS_MAX: Final = 3
-"""As many nodes are named where a task is refused: a refusal stays short with any fleet."""
+"""The number of nodes that a rejection lists, which keeps it short in a large fleet."""
 
 _NO_LABELS: Final[Mapping[str, str]] = {}
 
 
 class Weights(NamedTuple):
-    """What a second of time, a second of delay and a unit of money count in ``balanced``."""
+    """The ``balanced`` policy's weights per second of time, second of delay and unit of money."""
 
     time_weight: int = UNIT
     delay_weight: int = UNIT
@@ -56,7 +56,7 @@ EQUAL_WEIGHTS: Final = Weights()
 
 
 class Curve(NamedTuple):
-    """Energy per second at load l: ``square``·l² + ``slope``·l + ``idle``, micro-units."""
+    """Energy per second at load l: ``square``·l² + ``slope``·l + ``idle``, in micro-units."""
 
     square: int = 0
     slope: int = 0
@@ -64,27 +64,27 @@ class Curve(NamedTuple):
 
 
 FLAT: Final = Curve()
-"""A node whose energy nobody knows."""
+"""The curve of a node whose energy use is unknown."""
 
 
 @dataclass(slots=True)
 class Node:
-    """A node that may be given work: what it registered, and what it has to do by now.
+    """A worker node: its registered properties and its current load.
 
     Attributes:
-        id: Its name; among equals the lexicographically first is taken.
+        id: The node's name. Ties go to the lexicographically first name.
         kind: ``cloud`` or ``edge``.
-        labels: What it says of itself.
-        capacity: The demand of the tasks that it can run at once, micro-units, at least 1.
-        speed: Size that one task gets done per second, micro-units, at least 1.
-        price: Money per second and unit of demand, micro-units.
-        curve: The energy it takes.
-        delay: One way over its link, microseconds.
-        bandwidth: Of its link, bytes per second, at least 1.
-        closed: Why nothing may be placed on it now (``draining``), or nothing.
-        placed: The demand of the tasks placed on it and not finished, claimed ones included.
-        backlog: Their ``Job.work``.
-        reported: The load that the node itself reports, micro-units of its capacity.
+        labels: The labels that the node registered.
+        capacity: The total demand that it can run concurrently, in micro-units, at least 1.
+        speed: The task size that it processes per second and task, in micro-units, at least 1.
+        price: The price per second and unit of demand, in micro-units.
+        curve: Its energy use as a function of load.
+        delay: The one-way latency of its network link, in microseconds.
+        bandwidth: The bandwidth of its link, in bytes per second, at least 1.
+        closed: The reason why it accepts no new tasks (such as draining), or an empty string.
+        placed: The total demand of the unfinished tasks placed on it, including claimed ones.
+        backlog: The total ``Job.work`` of those tasks.
+        reported: The load that the node itself reports, in the same unit as ``capacity``.
     """
 
     id: str
@@ -103,33 +103,33 @@ class Node:
 
     @property
     def room(self) -> int:
-        """The demand that could begin now; negative where tasks that are placed have to wait."""
+        """The free capacity. It is negative if placed tasks are queuing."""
         return self.capacity - max(self.placed, self.reported)
 
     def take(self, job: Job) -> None:
-        """Note that a task was placed here."""
+        """Add a placed task to this node's load."""
         self.placed += job.demand
         self.backlog += job.work
 
     def release(self, job: Job) -> None:
-        """Note that a task that was placed here is finished, or was taken away."""
+        """Remove a finished or moved task from this node's load."""
         self.placed -= job.demand
         self.backlog -= job.work
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """What placement asks of a task.
+    """The placement requirements of a task.
 
     Attributes:
-        size: Work, micro-units: a node of speed 1.0 does 1.0 in a second.
-        demand: The part of a node's capacity it takes while it runs, micro-units, at least 1.
-        kind: The kind of node it must run on, or ``any``.
-        labels: Labels that its node must have, with these values.
-        deadline: When it must be done, microseconds of replicated time; 0 is no deadline.
-        data: The node that holds its input, or nothing: then every node gets it over its link.
-        transfer: Bytes of input that a node which does not hold it must be sent.
-        policy: What it wants little of.
+        size: The amount of work, in micro-units. A node of speed 1.0 processes 1.0 per second.
+        demand: The node capacity that the task uses while it runs, in micro-units, at least 1.
+        kind: The required node kind, or ``any``.
+        labels: The labels that the node must have, with these values.
+        deadline: The deadline in microseconds of replicated time, or 0 for none.
+        data: The node that holds the input. If empty, every node receives the input over its link.
+        transfer: The bytes of input to send to a node that does not hold it.
+        policy: The quantity to minimize.
     """
 
     size: int = UNIT
@@ -143,19 +143,19 @@ class Job:
 
     @property
     def work(self) -> int:
-        """Size times demand, micro-units: how much of a node's time it takes."""
+        """Size times demand, in micro-units: the amount of node time that the task uses."""
         return -(-self.size * self.demand // UNIT)
 
 
 class Terms(NamedTuple):
-    """What a node would cost a task.
+    """The estimated cost of running a task on a node.
 
     Attributes:
-        wait: Until the work that is there before it leaves room, microseconds.
-        delay: Transfer of its input, microseconds.
-        compute: Of the task itself, microseconds.
-        price: Money, micro-units.
-        energy: What it adds to the node's energy, micro-units.
+        wait: The queuing time until capacity is free, in microseconds.
+        delay: The time to transfer the input, in microseconds.
+        compute: The run time, in microseconds.
+        price: The price, in micro-units.
+        energy: The additional energy that the node uses, in micro-units.
     """
 
     wait: int
@@ -166,7 +166,7 @@ class Terms(NamedTuple):
 
 
 def obstacle(job: Job, node: Node) -> str:
-    """Return why a node could never run a task, whatever its load; nothing if it could."""
+    """Return why a node can never run a task, regardless of load, or "" if it can."""
     if job.kind not in (ANY, node.kind):
         return f"it is a node of kind {node.kind}, not {job.kind}"
     if job.demand > node.capacity:
@@ -179,19 +179,19 @@ def obstacle(job: Job, node: Node) -> str:
 
 
 def terms(job: Job, node: Node, holder: Node | None) -> Terms:
-    """Return what a node would cost a task, each term rounded up.
+    """Estimate the cost of a task on a node. Each term is rounded up.
+
+    The delay is zero on the node that holds the input. Elsewhere it is the link latency plus the
+    transfer time. The wait is zero if the node has enough free capacity, and otherwise the time to
+    finish its whole backlog. Reported load beyond the placed tasks counts as work of this task's
+    size. The energy is the difference in the node's curve with and without the task, over the run
+    time, so it excludes the idle term.
 
     Args:
-        job: The task. It is not among what is placed on the node.
-        node: Where it would run.
-        holder: The node that holds the task's input, if that is registered: the input passes the
-            links of both.
-
-    Where its input is, a task has no delay; elsewhere the links' own, and the transfer. It waits
-    only where there is no room for it now; then for all the work that is there. What a node reports
-    beyond what was placed on it counts as work of this task's size. The energy is that of the
-    node's curve between its load without the task and with it, for as long as the task computes;
-    the idle part is there anyway.
+        job: The task, which must not be included in the node's load.
+        node: The node that would run it.
+        holder: The node that holds the task's input, if it is registered. The input then crosses
+            both nodes' links.
     """
     return Terms(*_terms(job, node, holder))
 
@@ -209,7 +209,7 @@ def _terms(job: Job, node: Node, holder: Node | None) -> tuple[int, int, int, in
         if foreign > 0:
             backlog += foreign * size // UNIT
         wait = -(-backlog * UNIT * UNIT // (capacity * speed))
-        load = capacity - demand  # it runs in the room that others leave
+        load = capacity - demand  # the task runs when the node is otherwise full
     delay = 0
     if job.data != node.id:
         delay, bandwidth = node.delay, node.bandwidth
@@ -230,22 +230,22 @@ Rank = tuple[bool, bool, int, int, str]
 
 
 class Candidate(NamedTuple):
-    """A node that could run a task, and what it would cost there.
+    """A node that can run a task, with the estimated cost.
 
     Attributes:
-        id: The node.
-        terms: Of the cost.
-        cost: What the task's policy wants little of: money (``cost``), energy, microseconds
-            (``latency``), or their weighted sum (``balanced``); micro-units.
-        finish: When the result would be there, microseconds of replicated time.
-        late: That is after the task's deadline.
-        preferred: The policy takes such a node before any other, whatever the cost: under ``cost``
-            and ``energy`` one that has room now, under ``latency`` the edge that holds the data for
-            a task with a deadline and the cloud for one without.
-        rank: Its place among the candidates, the least first. Of equal costs the first id, but
-            under ``cost`` and ``energy``, where equals are many, first who finishes first. Who
-            comes too late comes last, in the order of finishing: a deadline that the estimate says
-            is lost is still tried for.
+        id: The node's name.
+        terms: The components of the cost.
+        cost: The quantity that the task's policy minimizes, in micro-units: money (``cost``),
+            energy (``energy``), microseconds (``latency``), or the weighted sum (``balanced``).
+        finish: The estimated completion time, in microseconds of replicated time.
+        late: Whether ``finish`` is after the task's deadline.
+        preferred: Whether the policy ranks this node before non-preferred ones, regardless of cost.
+            ``cost`` and ``energy`` prefer nodes with free capacity. ``latency`` prefers the edge
+            that holds the data if the task has a deadline, and cloud nodes otherwise.
+        rank: The sort key; the smallest wins. Ties in cost go to the first ID, except that ``cost``
+            and ``energy``, where ties are common, compare ``finish`` first. Late nodes rank last,
+            ordered by ``finish``, so a task is still attempted if every estimate misses its
+            deadline.
     """
 
     id: str
@@ -259,12 +259,12 @@ class Candidate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """Why a task goes where it goes.
+    """The reasons for a placement decision.
 
     Attributes:
-        chosen: The node; None if there is none that could run it now.
-        candidates: Nodes that could, the chosen first, each better than the next.
-        refused: The other nodes by id, each with its reason.
+        chosen: The chosen node, or None if no node can run the task now.
+        candidates: The nodes that can run it, best first.
+        refused: ``(node, reason)`` for every other node, sorted by ID.
     """
 
     chosen: str | None
@@ -275,7 +275,7 @@ class Explanation:
 def candidate(
     job: Job, node: Node, holder: Node | None, now: int, weights: Weights = EQUAL_WEIGHTS
 ) -> Candidate:
-    """Weigh a node that is open and has no ``obstacle``; see ``terms`` for the arguments."""
+    """Evaluate an open node that has no ``obstacle``. See ``terms`` for the arguments."""
     found = _terms(job, node, holder)
     finish = now + found[0] + found[1] + found[2]
     cost, preferred = _weigh(job, node, found, weights)
@@ -312,7 +312,7 @@ def _rank(job: Job, node: Node, cost: int, preferred: bool, finish: int) -> Rank
 
 
 def at_best(job: Job, node: Node) -> bool:
-    """Tell whether ``latency`` takes such a node before any other: see ``Candidate.preferred``."""
+    """Return whether the ``latency`` policy prefers this node; see ``Candidate.preferred``."""
     if job.deadline:
         return node.kind == EDGE and node.id == job.data
     return node.kind == CLOUD
@@ -321,19 +321,18 @@ def at_best(job: Job, node: Node) -> bool:
 def place_one(
     job: Job, nodes: Mapping[str, Node], now: int, weights: Weights = EQUAL_WEIGHTS
 ) -> str | None:
-    """Choose the node for one task.
+    """Choose the node for one task, in time proportional to the number of nodes.
 
     Args:
-        job: The task, not placed anywhere now.
-        nodes: All that are registered, by id, closed ones too; their order means nothing.
-        now: Replicated time, microseconds.
-        weights: Of the policy ``balanced``.
+        job: The task, which must not be included in any node's load.
+        nodes: All registered nodes by ID, including closed ones. The order does not matter.
+        now: The replicated time, in microseconds.
+        weights: The weights of the ``balanced`` policy.
 
     Returns:
-        The id of an open node that can run the task; None if there is none. Takes time in
-        proportion to the number of nodes.
+        The ID of the best open node that can run the task, or None if there is none.
     """
-    # The one loop that every task goes through: nothing is made here that is not asked for.
+    # Hot path for every task: avoid building ``Candidate`` objects here.
     holder = nodes.get(job.data)
     best: Rank | None = None
     for node in nodes.values():
@@ -350,9 +349,9 @@ def place_one(
 def explain(
     job: Job, nodes: Mapping[str, Node], now: int, weights: Weights = EQUAL_WEIGHTS
 ) -> Explanation:
-    """Return what ``place_one`` would choose, and why each other node comes after it or not at all.
+    """Return the choice that ``place_one`` would make, with each node's rank or rejection.
 
-    For a task that is placed already, ask without what it takes itself: ``Node.release`` on a copy.
+    For a task that is already placed, first call ``Node.release`` on a copy of its node.
     """
     holder = nodes.get(job.data)
     candidates = []
@@ -369,9 +368,9 @@ def explain(
 
 
 def impossible(job: Job, nodes: Mapping[str, Node]) -> str:
-    """Return why no registered node could ever run a task; nothing if one could, or none is there.
+    """Return why no registered node can ever run a task, or "" if one can or none is registered.
 
-    Whether a node is open, and what it has to do by now, does not matter here.
+    Current load and closed nodes are not obstacles here.
     """
     reasons = []
     for id_ in sorted(nodes):
@@ -387,7 +386,7 @@ def impossible(job: Job, nodes: Mapping[str, Node]) -> str:
 
 
 def decimal(number: int) -> str:
-    """Return micro-units as people write them: 1500000 is 1.5."""
+    """Format micro-units as a decimal number. For example, 1500000 becomes "1.5"."""
     sign = "-" if number < 0 else ""
     whole, rest = divmod(abs(number), UNIT)
     return f"{sign}{whole}.{rest:06}".rstrip("0").rstrip(".")

@@ -1,13 +1,13 @@
-"""The assignment problem: each task to one node, within capacities, at the least total cost.
+"""A solver for the generalized assignment problem: tasks to nodes at minimum total cost.
 
-It owns the search. It sees numbers only: what each task would cost on each node, what it demands
-there and what each node has. Where all demands are equal it is a flow, and is solved exactly;
-otherwise it is hard (knapsacks are inside it), so that small problems are solved exactly and large
-ones well. The answer says which.
+The inputs are a cost matrix, the tasks' demands and the nodes' capacities. With equal demands this
+is a minimum-cost flow problem, which is solved exactly. Otherwise it is NP-hard (it contains the
+knapsack problem), so small instances are solved exactly and large ones heuristically.
+``Assignment.exact`` reports which.
 
-It guards: no node is given more than it has; as many tasks as the search finds room for are
-assigned; work is bounded by ``steps_max``, counted in steps and never by a clock. Of assignments
-that cost the same, an exact answer is the lexicographically first, task by task.
+No node's capacity is exceeded, and assigning more tasks takes precedence over cost. The work is
+limited by ``steps_max``, never by a clock, so the result is deterministic. Among assignments of
+equal cost, an exact result is the lexicographically first.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from typing import Final, NamedTuple
 from statemachines.placement import EQUAL_WEIGHTS, UNIT, Weights
 
 EXACT_TASKS_MAX: Final = 12
-"""With more tasks of unequal demands an exact search would not end, and is not begun."""
+"""With unequal demands and more tasks than this, the exact search is too slow and is skipped."""
 
 STEPS_MAX: Final = 200_000
-"""Pairs of a task and a node that a search tries: at most some 50 milliseconds."""
+"""The default number of (task, node) pairs that a search may try."""
 
 
 class UnitCosts(NamedTuple):
-    """What one unit of a task's size costs on a node: seconds, seconds and money; micro-units."""
+    """A node's compute time, transfer time and price per unit of task size, in micro-units."""
 
     compute: int
     transfer: int
@@ -35,12 +35,13 @@ class UnitCosts(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """Which node each task goes to.
+    """An assignment of tasks to nodes.
 
     Attributes:
-        choice: A node's number for each task, None where there is no room for it.
-        total: What the assigned ones cost.
-        exact: More tasks cannot be assigned, and as many not at a lower cost.
+        choice: The node index for each task, or None if the task does not fit.
+        total: The total cost of the assigned tasks.
+        exact: Whether the result is optimal: no assignment places more tasks, or as many at a lower
+            cost.
     """
 
     choice: tuple[int | None, ...]
@@ -51,7 +52,7 @@ class Assignment:
 def weighted_costs(
     sizes: Sequence[int], nodes: Sequence[UnitCosts], weights: Weights = EQUAL_WEIGHTS
 ) -> list[list[int]]:
-    """Return what tasks of these sizes cost on each node, weighted: micro-units, rounded up."""
+    """Return the weighted cost of each task size on each node, in micro-units, rounded up."""
     per_unit = [
         weights.time_weight * node.compute
         + weights.delay_weight * node.transfer
@@ -68,14 +69,15 @@ def assign(
     steps_max: int = STEPS_MAX,
     start: Sequence[int | None] | None = None,
 ) -> Assignment:
-    """Assign as many tasks as there is room for, at the least total cost.
+    """Assign as many tasks as fit, at the minimum total cost.
 
     Args:
-        costs: Of each task (row) on each node (column), not negative; None where it may not go.
-        demands: Of each task.
-        capacities: Of each node.
-        steps_max: How much work may be put into it.
-        start: An assignment within the capacities; the answer is not worse.
+        costs: The non-negative cost of each task (row) on each node (column). None forbids the
+            pair.
+        demands: The demand of each task.
+        capacities: The capacity of each node.
+        steps_max: The work limit of the search.
+        start: A feasible initial assignment. The result is at least as good.
     """
     if any(demand < 1 for demand in demands):
         raise ValueError("a task demands nothing")
@@ -93,10 +95,10 @@ def assign(
 
 
 class _Search:
-    """One problem, and the best answer to it so far.
+    """One problem instance and the best solution found so far.
 
-    To be left out is one more node, the last, with room for all, at a cost above any total: so the
-    least total leaves out the fewest.
+    Unassigned tasks go to an extra last node, which has unlimited capacity and costs more than any
+    real total. Minimizing the total therefore minimizes the number of unassigned tasks first.
     """
 
     def __init__(
@@ -127,19 +129,20 @@ class _Search:
         return Assignment(choice, total, exact)
 
     def is_flow(self) -> bool:
-        """Tell whether all demands are equal, and a flow may be looked for within the steps."""
+        """Return whether all demands are equal and the flow algorithm fits the step limit."""
         tasks, nodes = len(self._choice), len(self._room)
         return len(set(self._demands)) <= 1 and tasks * (2 * nodes**2 + tasks) <= self._steps
 
     def flow(self) -> None:
-        """Place task by task along the cheapest chain of moves that makes room for it.
+        """Solve as a minimum-cost flow, by successive shortest paths.
 
-        Each task comes to a node, from there another goes on to the next, until there is room: the
-        shortest path in the graph of nodes, whose arc from one to another is the cheapest move of a
-        task between them. After each the tasks placed so far cost the least possible.
+        Each new task may displace another task to a different node, and so on, until a node has
+        free capacity. The cheapest such chain is a shortest path in the graph of nodes, where an
+        arc's length is the cheapest move of a task between two nodes. After each step, the tasks
+        placed so far have the minimum total cost.
         """
         count, nodes = len(self._choice), len(self._room)
-        # Below the costs, each choice as a digit: the least is the lexicographically first.
+        # Append each choice to the cost as a low-order digit, to break ties lexicographically.
         rows = [
             [cost * nodes**count + at * nodes ** (count - 1 - task) for at, cost in enumerate(row)]
             for task, row in enumerate(self._costs)
@@ -169,14 +172,14 @@ class _Search:
                 self._choice[task] = at
 
     def place_as(self, start: Sequence[int | None]) -> None:
-        """Begin with a choice that is known."""
+        """Start from a known assignment."""
         for task, at in enumerate(start):
             if at is not None:
                 self._choice[task] = at
                 self._room[at] -= self._demands[task]
 
     def place_by_regret(self) -> None:
-        """Put each task where it is cheapest, those first that lose most by going elsewhere."""
+        """Place tasks greedily, ordered by regret (second-best cost minus best cost)."""
 
         def regret(row: list[int]) -> int:
             first, second = sorted(row)[:2]
@@ -184,7 +187,7 @@ class _Search:
 
         rows = self._costs
         regrets = [regret(row) if len(row) > 1 else 0 for row in rows]
-        # Sorted is stable: equal regrets in the order of the tasks.
+        # The sort is stable, so tasks with equal regret keep their order.
         for task in sorted(range(len(rows)), key=lambda task: -regrets[task]):
             row, demand = rows[task], self._demands[task]
             _, node = min(
@@ -196,7 +199,7 @@ class _Search:
             self._room[node] -= demand
 
     def improve(self) -> None:
-        """Move one task, or exchange two, as long as that helps and steps are left."""
+        """Local search: move one task or swap two, while the cost falls and steps remain."""
         tasks = range(len(self._choice))
         helped = True
         while helped and self._steps > 0:
@@ -228,7 +231,7 @@ class _Search:
             others = self._costs[other]
             if row[there] + others[here] >= row[here] + others[there]:
                 continue
-            more = demand - self._demands[other]  # goes from here to there
+            more = demand - self._demands[other]  # the net demand that moves from here to there
             if -self._room[here] <= more <= self._room[there]:
                 self._room[here] += more
                 self._room[there] -= more
@@ -237,10 +240,11 @@ class _Search:
         return False
 
     def prove(self) -> bool:
-        """Look for the lexicographically first answer that nothing beats; True if it was found.
+        """Find the lexicographically first optimum. Return False if the steps run out first.
 
-        Depth first, nodes in order; a branch ends where even the cheapest rest would cost more
-        than the best that is known, or, once that was met in this order, as much.
+        This is a depth-first branch and bound over the nodes in order. A branch is pruned if its
+        lower bound exceeds the best known cost, or equals it once this search has reached that
+        cost.
         """
         rows, demands = self._costs, self._demands
         count = len(rows)
@@ -288,7 +292,7 @@ def _room_of_all(room: list[int], choice: Sequence[int], demands: Sequence[int])
 def _shortest(
     start: list[int], moves: list[list[tuple[int, int]]]
 ) -> tuple[list[int], list[int | None]]:
-    """Return the length of the shortest path to each node, and the node before it on the path."""
+    """Return the shortest path length to each node, and its predecessor (Bellman-Ford)."""
     lengths = start.copy()
     before: list[int | None] = [None] * len(start)
     ahead = list(range(len(start)))

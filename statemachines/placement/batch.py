@@ -1,15 +1,13 @@
-"""Many tasks at once: to which nodes they go, so that they cost little together.
+"""Batch placement: choosing nodes for many tasks at a low total cost.
 
-It owns ``place_many``, which decides as ``place_one`` does for each task (same policies, same
-constraints), one by one in the order given, each seeing what those before it take. A few tasks, if
-all of them can run at once, it then rearranges at the least cost together (the assignment problem).
-Where tasks must wait the order given is the order of the queue, and no rearrangement that we tried
-was better than keeping it.
+``place_many`` first places the tasks greedily in the given order, with the policies and constraints
+of ``place_one``. Each task sees the load of those before it. If the batch is small and all its
+tasks can run without queuing, it is then optimized as an assignment problem. If tasks must queue,
+the given order is the queue order and is kept.
 
-It guards: nothing depends on a clock, on chance or on the order of the nodes; work is in proportion
-to tasks times nodes. Costs are linear in a task's size, with coefficients of 1e-15, and differ from
-those of ``place_one`` by its rounding; that is what makes a thousand tasks on a hundred nodes a
-matter of milliseconds.
+The result is deterministic and independent of the order of the nodes. The work is proportional to
+tasks times nodes. For speed, costs are precomputed as linear functions of a task's size, in units
+of 1e-15, so they differ from those of ``place_one`` by rounding.
 """
 
 from __future__ import annotations
@@ -35,34 +33,34 @@ from statemachines.placement.assignment import assign
 
 _ASSIGN_CELLS_MAX: Final = 1_000
 _ASSIGN_STEPS_MAX: Final = 4_000
-"""Up to so many tasks times nodes ``assign`` is asked, and so much work it may do: a millisecond or
-two."""
+"""``assign`` runs only up to this many (task, node) pairs, and for this many steps."""
 
-# Costs are in 1e-15. Above any of them stand nodes that a policy takes only after others, those
-# where a task would come too late, and those where it cannot run.
+# Costs are in units of 1e-15. These penalties exceed any real cost. In increasing order, they mark
+# nodes that the policy does not prefer, that would miss the deadline, and that cannot run the task.
 _FINE: Final = 10**9
 _NOT_PREFERRED: Final = 1 << 300
 _LATE: Final = 1 << 310
 _NEVER: Final = 1 << 320
 
 _DURATION: Final = "duration"
-"""What costs are of a class of tasks that are asked for how long they take."""
+"""A pseudo-policy whose cost is the task's duration. It is used for deadline checks."""
 
 
 def place_many(
     jobs: Sequence[Job], nodes: Mapping[str, Node], now: int, weights: Weights = EQUAL_WEIGHTS
 ) -> list[str | None]:
-    """Choose nodes for many tasks, together.
+    """Choose nodes for many tasks together.
+
+    The work is proportional to tasks times nodes, so the caller must limit that product.
 
     Args:
-        jobs: The tasks. None of them is among what is placed on the nodes (``Node.release``).
-        nodes: All that are registered, by id, closed ones too. They are not changed.
-        now: Replicated time, microseconds.
-        weights: Of the policy ``balanced``.
+        jobs: The tasks. They must not be included in the nodes' load; see ``Node.release``.
+        nodes: All registered nodes by ID, including closed ones. They are not modified.
+        now: The replicated time, in microseconds.
+        weights: The weights of the ``balanced`` policy.
 
     Returns:
-        For each task an open node that can run it; None if there is none. Five tasks on a
-        hundred nodes take some 2 ms, a hundred some 8: whoever asks bounds tasks times nodes.
+        For each task, an open node that can run it, or None if there is none.
     """
     plan = _Plan(nodes, now, weights)
     choice: list[int | None] = []
@@ -80,9 +78,9 @@ def place_many(
 def _rearrange(
     plan: _Plan, jobs: Sequence[Job], choice: list[int | None], spent: Sequence[int]
 ) -> None:
-    """Take the optimum without waiting instead of ``choice``, if there is one and it costs less."""
+    """Replace ``choice`` with an assignment without queuing, if one exists that costs no more."""
     waited = plan.is_waited_at(choice)
-    # What energy costs depends on what else is placed, so that no such table tells it.
+    # Energy cost depends on the other tasks on a node, so a cost matrix cannot express it.
     free = [number for number, job in enumerate(jobs) if job.policy != ENERGY]
     for number in free:
         plan.take(jobs[number], choice[number], -1)
@@ -105,12 +103,12 @@ def _rearrange(
 
 
 class _Curves(NamedTuple):
-    """The energy per unit of size of tasks of one demand, for each node.
+    """The energy per unit of size on each node, for tasks of one demand.
 
     Attributes:
-        empty: With all of its capacity used.
-        by_room: What is saved per unit of room there is.
-        full: Where there is no room now.
+        empty: The energy extrapolated to zero free capacity.
+        by_room: The energy saved per unit of free capacity.
+        full: The energy, plus a penalty, if the task does not fit now.
     """
 
     empty: list[int]
@@ -119,9 +117,9 @@ class _Curves(NamedTuple):
 
 
 class _Plan:
-    """The open nodes by id, with what is placed on them so far, as columns.
+    """The open nodes and their planned load, as parallel lists sorted by node ID.
 
-    What a node reports beyond what is placed on it stays there, as work of size 1.
+    Reported load beyond the placed tasks is treated as constant work of size 1.
     """
 
     def __init__(self, nodes: Mapping[str, Node], now: int, weights: Weights) -> None:
@@ -136,13 +134,13 @@ class _Plan:
             foreign = max(0, node.reported - node.placed)
             self._room.append(node.capacity - node.placed - foreign)
             self._backlog.append(node.backlog + foreign)
-        # How long a task waits on each node if it has to, and what that counts in ``balanced``.
+        # The queuing time on each node if it is full, raw and weighted for ``balanced``.
         self._queue = [self._wait(at) for at in range(len(self._nodes))]
         self._weighted_queue = [self._weigh(wait) for wait in self._queue]
         self._capacity_min = min((node.capacity for node in self._nodes), default=0)
         self._at = {id_: at for at, id_ in enumerate(self.ids)}
         self._beyond_cloud = [_NOT_PREFERRED * (node.kind != CLOUD) for node in self._nodes]
-        # What was worked out once, by the part of a task that it depends on.
+        # Caches, keyed by the task fields that each result depends on.
         self._slopes: dict[tuple[str, int], list[int]] = {}
         self._links: dict[tuple[str, str], tuple[list[int], list[int]]] = {}
         self._unfit: dict[tuple[object, ...], list[int]] = {}
@@ -150,15 +148,15 @@ class _Plan:
 
     @property
     def room(self) -> list[int]:
-        """The demand that each node has room for now."""
+        """The free capacity of each node."""
         return [max(0, room) for room in self._room]
 
     def is_waited_at(self, choice: Sequence[int | None]) -> bool:
-        """Tell whether more is placed on one of these nodes than has room there."""
+        """Return whether any of the chosen nodes is over capacity."""
         return any(at is not None and self._room[at] < 0 for at in choice)
 
     def take(self, job: Job, at: int | None, sign: int = 1) -> None:
-        """Place a task on a node, or take it away again."""
+        """Add a task to a node's load, or remove it if ``sign`` is -1."""
         if at is not None:
             self._room[at] -= sign * job.demand
             self._backlog[at] += sign * job.work
@@ -166,7 +164,7 @@ class _Plan:
             self._weighted_queue[at] = self._weigh(self._queue[at])
 
     def row(self, job: Job) -> list[int]:
-        """Return what each node costs a task that need not wait there; nothing of its energy."""
+        """Return the task's cost on each node, excluding queuing time and energy."""
         row = self._linear(job, job.policy)
         if job.policy == LATENCY:
             if job.deadline:
@@ -182,14 +180,14 @@ class _Plan:
         return row
 
     def best(self, job: Job) -> tuple[int | None, int]:
-        """Return the node that is best now, with all that waits there, and what it costs."""
+        """Return the best node and its cost, including queuing time."""
         row = self.row(job)
         if job.policy in (BALANCED, LATENCY):
             least = min(row, default=_NEVER)
             if least >= _NEVER:
                 return None, 0
             at = row.index(least)
-            # Where it is cheapest anyway it need not wait: nothing is better.
+            # The cheapest node needs no queuing, so no other node can be better.
             if job.demand <= self._room[at] and not self._is_late(job, at):
                 return at, least
         live = self._live(job, row)
@@ -207,7 +205,7 @@ class _Plan:
         return at, least
 
     def in_time(self, job: Job, row: list[int]) -> list[int]:
-        """Return ``row`` with those nodes last where a task would come after its deadline."""
+        """Return ``row`` with a penalty for the nodes where the task would miss its deadline."""
         if not job.deadline:
             return row
         left = self._left(job)
@@ -274,7 +272,7 @@ class _Plan:
         ]
 
     def _slopes_of(self, policy: str, demand: int) -> list[int]:
-        """Return what a unit of size costs on each node."""
+        """Return the cost per unit of size on each node."""
         weights = _WEIGHTS.get(policy, self._weights)
         if not weights.price_weight:
             demand = 0
@@ -287,7 +285,7 @@ class _Plan:
         return slopes
 
     def _links_of(self, policy: str, data: str) -> tuple[list[int], list[int]]:
-        """Return what a byte costs on each node, and the way there."""
+        """Return each node's transfer cost per byte, and its fixed latency cost."""
         links = self._links.get((policy, data))
         if links is None:
             weight = _WEIGHTS.get(policy, self._weights).delay_weight
@@ -313,7 +311,7 @@ class _Plan:
     def _unfit_for(self, job: Job) -> list[int]:
         """Return the nodes that can never run a task."""
         labels = tuple(sorted(job.labels.items())) if job.labels else ()
-        # Most demands fit everywhere; then it does not matter which one it is.
+        # Most demands fit on every node, and those can share one cache entry.
         key = job.kind, labels, job.demand if job.demand > self._capacity_min else 0
         unfit = self._unfit.get(key)
         if unfit is None:
@@ -342,4 +340,4 @@ _WEIGHTS: Final = {
     ENERGY: Weights(0, 0, 0),
     _DURATION: Weights(UNIT, UNIT, 0),
 }
-"""What counts under each policy but ``balanced``."""
+"""The fixed weights of each policy other than ``balanced``."""

@@ -1,11 +1,10 @@
-"""Shares: how a load that can be divided at will is split over nodes, at the least money or energy.
+"""Splitting of a divisible load across nodes, at minimum price or energy.
 
-It owns two optimisation problems and solves them in integers. It looks at what nodes registered
-(capacity, price, curve), never at what is placed on them, and knows no tasks.
+Both problems are solved in integers, from each node's registered capacity, price and energy curve.
+Tasks that are already placed are ignored.
 
-It guards: shares are whole micro-units, none negative or above its node's capacity, and their sum
-is the load; no other such shares cost less, unless the answer says that it is not ``exact``. Among
-equals the lexicographically first nodes get more.
+Shares are whole micro-units between 0 and the node's capacity, and they sum to the load. The split
+is optimal unless ``Split.exact`` is false. Ties favor the lexicographically first nodes.
 """
 
 from __future__ import annotations
@@ -18,22 +17,24 @@ from typing import Final
 from statemachines.placement import UNIT, Node, decimal
 
 STEPS_MAX: Final = 2_000
-"""Partial choices that ``split_by_energy`` looks at before it takes the best it knows. Up to ten
-nodes that all differ never need more; nodes that are alike count once."""
+"""The number of partial solutions that ``split_by_energy`` tries before it returns the best.
+
+This is always enough for ten distinct nodes. Identical nodes count as one.
+"""
 
 
 class LoadTooLarge(ValueError):
-    """The nodes cannot carry a load together."""
+    """The load exceeds the total capacity of the nodes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    """A load over nodes.
+    """A load split across nodes.
 
     Attributes:
-        shares: Of each listed node by id, micro-units; their sum is the load.
-        total: Money or energy, per second, micro-units, rounded up.
-        exact: Nothing else costs less. False where the search for it was cut short.
+        shares: Each node's share by ID, in micro-units. The shares sum to the load.
+        total: The price or energy per second, in micro-units, rounded up.
+        exact: Whether the split is optimal. False if the search reached its step limit.
     """
 
     shares: dict[str, int]
@@ -42,14 +43,14 @@ class Split:
 
 
 def split_by_cost(load: int, nodes: Iterable[Node]) -> Split:
-    """Split a load so that its price is the least: the linear programme's optimum.
+    """Split a load at the minimum price. The result is the optimum of the linear program.
 
     Args:
-        load: Micro-units of capacity.
-        nodes: Whose ``capacity`` may be used, at their ``price`` per unit of it.
+        load: The load, in micro-units of capacity.
+        nodes: The available nodes, each with its ``capacity`` and ``price`` per unit.
 
     Raises:
-        LoadTooLarge: Their capacities together are below it.
+        LoadTooLarge: The load exceeds the total capacity.
     """
     listed = _listed(load, nodes)
     shares = {node.id: 0 for node in listed}
@@ -64,19 +65,20 @@ def split_by_cost(load: int, nodes: Iterable[Node]) -> Split:
 def split_by_energy(
     load: int, nodes: Iterable[Node], *, idle_is_free: bool = False, steps_max: int = STEPS_MAX
 ) -> Split:
-    """Split a load so that the energy of all nodes is the least.
+    """Split a load at the minimum total energy.
 
-    A node at load l takes square·l² + slope·l + idle.
+    A node at load l uses square·l² + slope·l + idle.
 
     Args:
-        load: Micro-units of capacity.
-        nodes: Whose ``capacity`` may be used, along their ``curve``.
-        idle_is_free: A node without a share is switched off and takes nothing. Otherwise each
-            listed node takes its idle part, used or not.
-        steps_max: How much work may be put into it. Only which nodes to switch off is a search.
+        load: The load, in micro-units of capacity.
+        nodes: The available nodes, each with its ``capacity`` and energy ``curve``.
+        idle_is_free: Whether a node without a share is switched off and uses no energy. Otherwise
+            every node uses at least its idle energy.
+        steps_max: The work limit of the search for nodes to switch off. It applies only with
+            ``idle_is_free``.
 
     Raises:
-        LoadTooLarge: Their capacities together are below it.
+        LoadTooLarge: The load exceeds the total capacity.
     """
     listed = _listed(load, nodes)
     if idle_is_free:
@@ -100,7 +102,8 @@ def _listed(load: int, nodes: Iterable[Node]) -> list[Node]:
     return listed
 
 
-# Energies here are exact, in units of 1e-18: a curve's micro-units by load's micro-units squared.
+# Energies below are exact, in units of 1e-18: a micro-unit coefficient times a squared micro-unit
+# load.
 
 
 def _energy(node: Node, share: int) -> int:
@@ -126,7 +129,7 @@ def _total(nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool) 
 
 @dataclass(frozen=True, slots=True)
 class _Line:
-    """What the k-th micro-unit of load costs on a node: square·(2k - 1) + base, rising with k."""
+    """A node's marginal cost: the k-th micro-unit of load costs square·(2k - 1) + base."""
 
     square: int
     base: int
@@ -146,19 +149,19 @@ class _Line:
 
     @property
     def last(self) -> int:
-        """What the last micro-unit costs."""
+        """The marginal cost at full capacity."""
         return self.square * (2 * self.capacity - 1) + self.base
 
 
 def _fill(load: int, lines: Sequence[_Line]) -> list[int] | None:
-    """Take the cheapest micro-units until they are the load; None if there are not enough.
+    """Allocate the load to the cheapest micro-units. Return None if it exceeds the capacity.
 
-    Costs rise on each node, so that the cheapest ones of all are a beginning on each: an optimum,
-    in whole micro-units.
+    This is water-filling. It is optimal in whole micro-units because marginal costs never decrease
+    on a node.
     """
     if sum(line.capacity for line in lines) < load:
         return None
-    # The lowest level at or below which there are enough, by bisection.
+    # Bisect for the lowest marginal cost at which the load fits.
     low, high = -1, max((line.last for line in lines), default=0)
     while high - low > 1:
         middle = (low + high) // 2
@@ -166,7 +169,7 @@ def _fill(load: int, lines: Sequence[_Line]) -> list[int] | None:
             high = middle
         else:
             low = middle
-    # All that cost less are taken; of those that cost just this, the first nodes' until it is full.
+    # Take every cheaper unit, then units at exactly that cost from the first nodes.
     shares = [line.count(high - 1) for line in lines]
     rest = load - sum(shares)
     for at, line in enumerate(lines):
@@ -177,15 +180,15 @@ def _fill(load: int, lines: Sequence[_Line]) -> list[int] | None:
 
 
 class _Search:
-    """Which nodes to switch on: branch and bound over them, those that are alike in order.
+    """A branch-and-bound search for the nodes to switch on. Identical nodes are used in order.
 
-    The bound of a partial choice lets each undecided node pay its idle part bit by bit, as if a
-    full node: what it then pays is never more than it would.
+    The lower bound spreads each undecided node's idle energy evenly over its capacity, which never
+    overestimates what the node would use.
     """
 
     def __init__(self, load: int, nodes: Sequence[Node], steps_max: int) -> None:
         self._load = load
-        # Alike ones stand together, so that a choice among them is a count.
+        # Sort identical nodes together, so that choosing among them is only choosing a count.
         self._nodes = sorted(nodes, key=lambda node: (node.curve, node.capacity, node.id))
         self._lines = [_Line.of(node) for node in self._nodes]
         self._relaxed = [
@@ -201,7 +204,7 @@ class _Search:
         self._exact = True
 
     def run(self) -> Split:
-        # Depth first, with a stack: there may be more nodes than a recursion may go deep.
+        # Depth first with an explicit stack, because the node count may exceed the recursion limit.
         stack: list[tuple[bool, ...]] = [()]
         while stack:
             chosen = stack.pop()
@@ -228,9 +231,9 @@ class _Search:
         return (one.curve, one.capacity) == (other.curve, other.capacity)
 
     def _bound(self, chosen: tuple[bool, ...]) -> int | None:
-        """Return the bound of a partial choice, and keep its shares if they are the best so far.
+        """Return the lower bound of a partial solution, or None if it cannot beat the best.
 
-        None says that nothing better comes of it.
+        Its shares are saved if they are the best so far.
         """
         lines = [
             *(line for line, on in zip(self._lines, chosen, strict=False) if on),

@@ -1,10 +1,11 @@
-"""The client of the task log: ``task_log_requests`` and ``task_log_answers`` over a connection.
+"""The typed client of the task log.
 
-It knows no event loop, no connection and no node: any object with three async methods will do. It
-guards that refusals which a caller must tell apart arrive with types of their own, and that a watch
-hands on every change once and in order, or ends with an error that says why it cannot.
+``TaskLogClient`` combines ``statemachines.task_log.requests`` and
+``statemachines.task_log.responses`` over any ``MachineClient``, and does not depend on an event
+loop or transport. Failures that callers need to handle have their own exception types. A watch
+delivers every change once and in order, or raises an error.
 
-All amounts are integers in micro-units; all times and durations are integers in microseconds.
+Amounts are integers in micro-units. Times and durations are integers in microseconds.
 """
 
 from __future__ import annotations
@@ -50,19 +51,21 @@ from statemachines.task_log.responses import (
 
 
 class TaskLogClient:
-    """The task log over a cluster. Every method is one request.
+    """An async client for the task log. Each method makes one request.
 
-    Each raises RequestInvalid before anything is sent if the request could never be taken,
-    CommandFailed (TaskUnknown, TokenInvalid and RegistrationInvalid among them) if it was refused,
-    and whatever the connection has for requests that ended refused or unknown. All commands but
-    ``claim`` and ``register`` may be repeated after an unknown outcome: they change nothing twice.
+    Methods raise ``RequestInvalid`` before sending a request that can never succeed, and
+    ``CommandFailed`` if the state machine rejects it. ``TaskUnknown``, ``TokenInvalid`` and
+    ``RegistrationInvalid`` are subclasses of the latter. The connection raises its own errors if
+    the cluster refuses a request or the outcome is unknown. All commands except ``claim`` and
+    ``register`` are safe to retry after an unknown outcome.
 
     Args:
-        client: The connection.
+        client: The connection to the cluster.
         machine: The name under which the cluster hosts the state machine.
-        limits: Bounds, as the cluster has them.
-        now_us: Returns this machine's time of day, microseconds since 1970. By it durations become
-            dates in a cluster in which an older release may still run; if None, that refuses them.
+        limits: The task log's limits, which should match the cluster's.
+        now_us: Returns the local wall-clock time in microseconds since the Unix epoch. It is used
+            to convert durations to dates if the cluster's feature level does not support durations
+            yet. If None, such a cluster rejects them.
     """
 
     def __init__(
@@ -73,16 +76,17 @@ class TaskLogClient:
         now_us: Callable[[], int] | None = None,
     ) -> None:
         self.limits = limits
-        """Bounds, as the cluster has them."""
+        """The task log's limits, which should match the cluster's."""
         self._calls = Calls(client, machine, decode_failure)
         self._now_us = now_us
 
     # --- tasks -----------------------------------------------------------------------------------
 
     async def submit(self, tasks: Iterable[TaskSpec]) -> Submitted:
-        """Submit tasks, all or none; see ``task_spec`` and ``submit_command``.
+        """Submit tasks atomically; see ``task_spec`` and ``submit_command``.
 
-        Where ``now_us`` is needed, tasks with durations are other ones when submitted again.
+        If durations have to be converted with ``now_us``, resubmitting is not idempotent, because
+        the dates differ each time.
         """
         specs = tuple(tasks)
         command = requests.submit_command(specs, self.limits)
@@ -97,12 +101,12 @@ class TaskLogClient:
         return responses.decode_submit(data, slot)
 
     async def cancel(self, task_id: str) -> Changed:
-        """Cancel a task that is not finished. A claim of it is lost."""
+        """Cancel an unfinished task. Any claim on it becomes invalid."""
         slot, data = await self._calls.execute(requests.cancel_command(task_id))
         return responses.decode_changed(data, slot)
 
     async def retry(self, task_id: str) -> Changed:
-        """Begin anew with a task that is dead or cancelled, all its attempts before it."""
+        """Restart a dead or cancelled task, and reset its attempt count."""
         slot, data = await self._calls.execute(requests.retry_command(task_id))
         return responses.decode_changed(data, slot)
 
@@ -113,45 +117,45 @@ class TaskLogClient:
         return responses.decode_replan(data, slot)
 
     async def tick(self) -> Ticked:
-        """Let happen what is due by replicated time, a bounded number of things."""
+        """Process a limited number of timers that are due in replicated time."""
         slot, data = await self._calls.execute(requests.tick_command())
         return responses.decode_tick(data, slot)
 
     async def retain(self, count: int, age: int = 0) -> Retention:
-        """Keep at most ``count`` finished tasks, for at most ``age`` unless that is 0."""
+        """Retain at most ``count`` finished tasks, for at most ``age`` (0 for no age limit)."""
         slot, data = await self._calls.execute(requests.retain_command(count, age))
         return responses.decode_retain(data, slot)
 
     # --- nodes -----------------------------------------------------------------------------------
 
     async def register(self, node: NodeSpec, registration: int = 0) -> Registered:
-        """Register a node, or with its present registration change what it said of itself."""
+        """Register a node, or update its properties if its current ``registration`` is given."""
         command = requests.register_command(node, registration, self.limits)
         slot, data = await self._calls.execute(command)
         return responses.decode_register(data, slot)
 
     async def report(self, node: str, registration: int, load: int) -> Reported:
-        """Tell that a node is there, and its load (micro-units of its capacity)."""
+        """Send a node's heartbeat, with its load in micro-units of capacity."""
         slot, data = await self._calls.execute(requests.report_command(node, registration, load))
         return responses.decode_report(data, slot)
 
     async def leave(self, node: str, registration: int) -> Changed:
-        """End a registration: what the node claimed, and what waits for it, goes to others."""
+        """End a node's registration. Its claimed and queued tasks are reassigned."""
         slot, data = await self._calls.execute(requests.leave_command(node, registration))
         return responses.decode_changed(data, slot)
 
     async def drain(self, node: str, drained: bool = True) -> Changed:
-        """Keep new work from a node, or let it in again; what it has claimed it may finish."""
+        """Stop (or resume) placing new tasks on a node. It may finish its claimed tasks."""
         slot, data = await self._calls.execute(requests.drain_command(node, drained))
         return responses.decode_changed(data, slot)
 
     # --- claims ----------------------------------------------------------------------------------
 
     async def claim(self, node: str, registration: int, count: int, lease: int) -> Claimed:
-        """Claim at most ``count`` tasks that are placed on a node, for ``lease``.
+        """Claim at most ``count`` tasks that are placed on a node, for the duration ``lease``.
 
-        After an unknown outcome, claims may have been made that nobody knows of; they lapse.
-        A cancelled call gives its tasks back if the answer arrives within a second.
+        After an unknown outcome, tasks may have been claimed without the caller's knowledge; those
+        claims expire. A canceled call gives its tasks back if the response arrives within a second.
         """
 
         def give_back(answer: bytes) -> list[bytes]:
@@ -167,7 +171,7 @@ class TaskLogClient:
     async def extend(
         self, node: str, registration: int, claims: Sequence[tuple[str, int]], lease: int
     ) -> Extended:
-        """Let claims, given as (id, token), end ``lease`` from now."""
+        """Extend claims, given as (ID, token) pairs, to expire ``lease`` from now."""
         command = requests.extend_command(node, registration, claims, lease, self.limits)
         slot, data = await self._calls.execute(command)
         extended = responses.decode_extend(data, slot)
@@ -176,28 +180,28 @@ class TaskLogClient:
         return extended
 
     async def progress(self, task_id: str, token: int, progress: bytes) -> Changed:
-        """Tell whoever watches how far a claimed task is."""
+        """Publish the progress of a claimed task to watchers."""
         command = requests.progress_command(task_id, token, progress, self.limits)
         slot, data = await self._calls.execute(command)
         return responses.decode_changed(data, slot)
 
     async def complete(self, task_id: str, token: int, result: bytes) -> Changed:
-        """Complete a claimed task. To say it again with the same result gives the same answer."""
+        """Complete a claimed task. Repeating the call with the same result is idempotent."""
         command = requests.complete_command(task_id, token, result, self.limits)
         slot, data = await self._calls.execute(command)
         return responses.decode_changed(data, slot)
 
     async def fail(self, task_id: str, token: int, reason: str, retry: bool = True) -> Failed:
-        """End an attempt without a result; without ``retry`` the task is dead."""
+        """Record a failed attempt. If ``retry`` is false, the task becomes dead."""
         command = requests.fail_command(task_id, token, reason, retry, self.limits)
         slot, data = await self._calls.execute(command)
         return responses.decode_fail(data, slot)
 
     async def give_back(self, task_id: str, token: int, reason: str) -> Failed:
-        """Give a claimed task back: this node cannot run it, and another one may.
+        """Release a claimed task that this node cannot run, so that another node can try.
 
-        No attempt is used up, unless the cluster has not raised its feature to 3 yet: until then it
-        is a failed attempt.
+        This does not use up an attempt. Below feature level 3, it falls back to ``fail``, which
+        does.
         """
         command = requests.give_back_command(task_id, token, reason, self.limits)
         try:
@@ -232,7 +236,7 @@ class TaskLogClient:
     def tasks(
         self, state: str = "", kind: str = "", node: str = "", level: Level = "linearizable"
     ) -> Tasks:
-        """Iterate over every task of one state, kind and node, each unless empty."""
+        """Iterate over all tasks, filtered by state, kind and node. Empty filters match all."""
         return Tasks(self, state, kind, node, level)
 
     async def nodes(self, level: Level = "linearizable") -> NodeList:
@@ -241,29 +245,29 @@ class TaskLogClient:
         return responses.decode_nodes(data, slot)
 
     async def stats(self, level: Level = "linearizable") -> Stats:
-        """Read the task log in numbers."""
+        """Return the task log's statistics."""
         _, data = await self._calls.query(requests.stats_query(), level)
         return responses.decode_stats(data)
 
     async def explain(self, task_id: str, level: Level = "linearizable") -> TaskExplanation:
-        """Ask why a task is where it is, and where it would go now."""
+        """Explain a task's current placement, and where it would be placed now."""
         slot, data = await self._calls.query(requests.explain_query(task_id), level)
         return responses.decode_explain(data, slot)
 
     # --- watches ---------------------------------------------------------------------------------
 
     async def wait_work(self, node: str, registration: int) -> None:
-        """Wait until a claim by a node would return a task, or be refused, however long it takes.
+        """Wait indefinitely until a claim by this node would return a task or be rejected.
 
-        It asks one replica, which may be behind: a claim may come back empty all the same.
+        The watch runs on one replica, which may lag, so the next claim can still be empty.
         """
         await self._calls.watch(requests.work_query(node, registration))
 
     async def watch_once(self, scope: Scope, name: str, after: int) -> ChangeBatch:
-        """Wait for the next changes after a revision; ``watch`` does it again and again.
+        """Wait for the next changes after a revision. ``watch`` calls this in a loop.
 
         Raises:
-            ChangesCompacted: Changes after ``after`` are no longer kept.
+            ChangesCompacted: Changes after ``after`` have been compacted.
         """
         slot, data = await self._calls.watch(requests.watch_query(scope, name, after))
         batch = responses.decode_watch(data, slot)
@@ -274,30 +278,32 @@ class TaskLogClient:
     def watch(
         self, scope: Scope = "everything", name: str = "", *, after: int | None = None
     ) -> Changes:
-        """Iterate over changes one by one, for ever.
+        """Iterate indefinitely over individual changes.
 
         Args:
-            scope: "everything", one "task", or one "node" and what is placed on it and done there.
-            name: Of the task or the node.
-            after: The revision that is already known; None begins with the next change.
+            scope: "everything", one "task", or one "node" with the tasks placed on or finished by
+                it.
+            name: The task ID or node name.
+            after: The last revision already seen. None starts with the next change.
         """
         return Changes(self, scope, name, after)
 
 
-# Iterators, not generators: whoever leaves an ``async for`` early need not close them.
+# These are iterators, not generators, so that leaving an ``async for`` early needs no cleanup.
 
 
 class Tasks:
-    """Tasks in the order of submission, however many pages, each page as it is when it is read.
+    """An iterator over tasks in submission order, which fetches pages as needed.
 
-    A task that changes meanwhile is told once or not at all, as it then is.
+    Each page reflects the state when it was read. A task that changes during the iteration is
+    yielded at most once.
     """
 
     def __init__(self, log: TaskLogClient, state: str, kind: str, node: str, level: Level) -> None:
         self._log = log
         self._filter = (state, kind, node)
         self._level: Level = level
-        self._after: int | None = 0  # where the next page begins; None: there is none
+        self._after: int | None = 0  # the start of the next page; None after the last page
         self._tasks: deque[Task] = deque()
 
     def __aiter__(self) -> Tasks:
@@ -314,11 +320,11 @@ class Tasks:
 
 
 class Changes:
-    """Changes of tasks and nodes after a revision, one by one, for ever.
+    """An endless iterator over changes to tasks and nodes.
 
-    Every change has a revision of its own: to resume without gap or repeat, begin a new watch
-    with that of the last change dealt with as ``after``. Iterating raises ChangesCompacted if
-    changes were forgotten before they could be told.
+    Every change has its own revision. To resume without gaps or duplicates, pass the revision of
+    the last processed change as ``after``. Iteration raises ``ChangesCompacted`` if changes were
+    compacted before they could be delivered.
     """
 
     def __init__(self, log: TaskLogClient, scope: Scope, name: str, after: int | None) -> None:

@@ -1,10 +1,11 @@
-"""The two clocks of the task log: elapsed time, and the calendar.
+"""The task log's two replicated clocks: elapsed time and calendar (wall-clock) time.
 
-It owns which of a task's times runs on which clock. Leases, backoffs, and times that were given as
-durations from the submission run on elapsed time: nothing that is done to anybody's clock ends one
-early or late. Dates run on the calendar, and count from the first command that finds them reached.
-What is kept of a task's past is elapsed time as well; whoever asks is told what the calendar showed
-then (``tell``), for which the few moments are kept at which the calendar jumped.
+Leases, backoffs and times given as durations from the submission use elapsed time, so changing a
+wall clock cannot make them expire early or late. Dates use calendar time, and take effect at the
+first command that finds them reached.
+
+A task's past timestamps are stored as elapsed time too. ``TaskClock.tell`` converts them to
+calendar time for clients, using a short history of the calendar's jumps.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ from paxos.core.state_machine import Stamp
 from statemachines.task_log.format import COUNT_MAX, DONE, WAITING, Task, TaskSpec, tellable
 
 JUMPS_MAX = 1000
-"""Jumps of the calendar that are kept; before the oldest, it is taken for what it was then."""
+"""The number of calendar jumps to retain. Earlier times use the oldest retained offset."""
 
 
 class Reading(NamedTuple):
-    """What the clocks show during one command, microseconds.
+    """The time during one command, in microseconds.
 
     Attributes:
-        now: Elapsed time.
-        lead: What the calendar shows beyond that.
-        dated: Whether the log has a calendar of its own; else both are one clock.
+        now: The elapsed time.
+        lead: Calendar time minus elapsed time.
+        dated: Whether the log has a separate calendar time. If not, the two clocks are equal.
     """
 
     now: int
@@ -34,13 +35,13 @@ class Reading(NamedTuple):
 
 
 class TaskClock:
-    """The clocks of one task log. Replicated.
+    """The clocks of one task log. This is replicated state.
 
     Attributes:
-        now: Elapsed time of the present command.
-        today: What the calendar shows during it.
+        now: The elapsed time of the current command.
+        today: The calendar time of the current command.
         dated: See ``Reading``.
-        jumps: From which elapsed time on the calendar led by how much, in order; the first from 0.
+        jumps: The history of ``lead`` as sorted (elapsed time, lead) pairs. The first starts at 0.
     """
 
     def __init__(self) -> None:
@@ -49,26 +50,26 @@ class TaskClock:
         self.dated = False
         self.jumps: list[tuple[int, int]] = [(0, 0)]
 
-    # --- reading and keeping ----------------------------------------------------------------------
+    # --- setting the time -------------------------------------------------------------------------
 
     @property
     def lead(self) -> int:
-        """What the calendar shows beyond elapsed time."""
+        """Calendar time minus elapsed time."""
         return self.today - self.now
 
     def read(self, at: Stamp) -> Reading:
-        """Show the time of a command; return what was shown before."""
+        """Set the clocks to a command's timestamp, and return the previous reading."""
         before = Reading(self.now, self.lead, self.dated)
         self.show(Reading(at.time, at.calendar - at.time, self.dated or at.has_calendar))
         return before
 
     def show(self, reading: Reading) -> None:
-        """Show a time: after a command that failed, the one before it."""
+        """Set the clocks to a reading. This also rolls them back after a failed command."""
         self.now, lead, self.dated = reading
         self.today = self.now + lead
 
     def keep(self) -> None:
-        """Remember the present command's time: it changes something."""
+        """Record any calendar jump, once the current command has succeeded."""
         since, lead = self.jumps[-1]
         if lead == self.lead:
             return
@@ -79,17 +80,17 @@ class TaskClock:
             del self.jumps[0]
         self.jumps[0] = (0, self.jumps[0][1])
 
-    # --- when -------------------------------------------------------------------------------------
+    # --- deadlines and start times ----------------------------------------------------------------
 
     def is_late(self, task: Task) -> bool:
-        """Whether a task's deadline has passed, whatever became of it."""
+        """Return whether a task's deadline has passed, regardless of its state."""
         deadline = task.spec.deadline
         if deadline < 0:
             return task.submitted - deadline <= self.now
         return 0 < deadline <= self.today
 
     def begins(self, task: Task) -> int:
-        """Return until when a task must wait before it is ready for the first time; 0: it is."""
+        """Return the time at which a task may first become ready, or 0 if it already may."""
         begin = task.spec.not_before
         if begin < 0:
             begin = task.submitted - begin
@@ -97,23 +98,23 @@ class TaskClock:
         return begin if begin > self.today else 0
 
     def has_waited(self, task: Task) -> bool:
-        """Whether what a WAITING task waits for has come."""
+        """Return whether a WAITING task's wait is over."""
         return task.until <= (self.today if waits_for_date(task) else self.now)
 
-    # --- what is told -----------------------------------------------------------------------------
+    # --- conversion to calendar time --------------------------------------------------------------
 
     def shown(self, time: int) -> int:
-        """Return what the calendar showed at an elapsed time, or will show as far as is known."""
+        """Convert an elapsed time to calendar time. Future times use the current offset."""
         if time >= self.now:
             return time + self.lead
         return time + self.jumps[bisect_right(self.jumps, (time, COUNT_MAX)) - 1][1]
 
     def date(self, moment: int, submitted: int) -> int:
-        """Return the date of a ``not_before`` or ``deadline``; 0 stays 0."""
+        """Convert a ``not_before`` or ``deadline`` to a date. 0 stays 0."""
         return moment if moment >= 0 else tellable(self.shown(submitted) - moment)
 
     def spec(self, task: Task) -> TaskSpec:
-        """Return a task as submitted, with dates in place of durations."""
+        """Return a task's spec with its durations converted to dates."""
         spec, submitted = task.spec, task.submitted
         if spec.not_before >= 0 and spec.deadline >= 0:
             return spec
@@ -123,7 +124,7 @@ class TaskClock:
         )
 
     def tell(self, task: Task) -> Task:
-        """Return a task as clients are told of it: with all its times by the calendar."""
+        """Return a task as clients see it, with all times converted to calendar time."""
         if not self.dated:
             return task
         until = task.until
@@ -136,12 +137,12 @@ class TaskClock:
 
 
 def waits_for_date(task: Task) -> bool:
-    """Whether a task waits for a date, and not for the end of a backoff or another duration."""
+    """Return whether a task is waiting for a date, as opposed to a backoff or other duration."""
     return task.state == WAITING and task.attempt == 0 and task.spec.not_before > 0
 
 
 def timer_of(task: Task) -> int:
-    """Return the elapsed time at which time alone will change a task; 0: never."""
+    """Return the elapsed time at which a task's next timer fires, or 0 if it has none."""
     until = 0 if waits_for_date(task) else task.until
     if task.state < DONE and task.spec.deadline < 0:
         deadline = task.submitted - task.spec.deadline
@@ -150,7 +151,7 @@ def timer_of(task: Task) -> int:
 
 
 def date_of(task: Task) -> int:
-    """Return the date at which time alone will change a task; 0: never."""
+    """Return the next date at which a task changes state, or 0 if there is none."""
     until = task.until if waits_for_date(task) else 0
     deadline = max(0, task.spec.deadline) if task.state < DONE else 0
     return min(until, deadline) if until and deadline else until or deadline

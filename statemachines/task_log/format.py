@@ -1,10 +1,10 @@
-"""The bytes of the task log: what commands, queries and their answers look like.
+"""The wire format of the task log: constants, record types and error messages.
 
-It owns the numbers, the layouts and the texts of refusals that the state machine and its client
-share, so that both mean the same; it knows no state. What may stand in a field is checked by
-``task_log_checks``.
+The state machine and its client share these definitions. ``statemachines.task_log.validation``
+validates the fields.
 
-Everything is one msgpack array that begins with FORMAT. A command or query names its kind next:
+Every message is one msgpack array that starts with FORMAT. In a command or query, the kind
+follows::
 
     SUBMIT, [TaskSpec, ...]                   -> revision, [(id, created), ...]
     REGISTER, NodeSpec, registration          -> registration, until, drained
@@ -22,7 +22,6 @@ Everything is one msgpack array that begins with FORMAT. A command or query name
     REPLAN, after, limit                      -> revision, looked at, moved, next after or nil
     TICK                                      -> revision, more, next due or nil
     RETAIN, count, age                        -> revision, count, age
-
     GET, id                                   -> revision, Task or nil
     LIST, state, kind, node, after, limit     -> revision, [Task, ...], next after or nil
     NODES                                     -> revision, [Node, ...]
@@ -30,22 +29,23 @@ Everything is one msgpack array that begins with FORMAT. A command or query name
     EXPLAIN, id                               -> revision, Task, chosen, candidates, refused
     WATCH, scope, name, after                 -> next after, [TaskChange or NodeChange, ...]
 
-A state of 0, and an empty kind or node, ask a LIST for any. To REGISTER with 0 begins a new
-registration, and whatever was claimed under an older one is lost to the node; with the present
-registration it stays, and may change price, speed, energy, link and lease. A Claim is (TaskSpec,
-attempt, token, until); queued is how many tasks are still placed on the node. In an EXPLAIN, chosen
-may be nil; a candidate is (node, wait, delay, compute, price, energy, cost, finish, late,
-preferred), the best first; what is refused is (node, reason).
+* LIST: a state of 0, an empty kind and an empty node match any task.
+* REGISTER: a registration of 0 starts a new registration, and the node loses all claims made under
+  an older one. With its current registration, the node keeps its claims and may change its price,
+  speed, energy curve, link properties and lease.
+* CLAIM: a Claim is (TaskSpec, attempt, token, until). ``queued`` is the number of tasks still
+  waiting on the node.
+* EXPLAIN: ``chosen`` may be nil. Candidates are (node, wait, delay, compute, price, energy, cost,
+  finish, late, preferred), best first. Refused nodes are (node, reason).
 
-There is one counter, the revision: every change of a task or of a node takes the next one. A
-claim's fencing token is the revision of that claim, a registration's token that of the
-registration, and a task's place in the order of submission is the revision that created it.
+The revision is the only counter, and every change to a task or node increments it. A claim's
+fencing token is the revision of the claim, and a registration's token is the revision of the
+registration. Tasks are ordered by the revision that created them.
 
-Times and durations are microseconds; 0 says "none". ``until`` and what is due next in the answer to
-a command are replicated time, which measures durations and may be far from any calendar. All that
-queries and watches tell are dates: what the calendar showed when it happened, since the Unix epoch.
-Sizes, demands, capacities, loads, prices and speeds are integers in micro-units
-(1.0 is 1,000,000).
+Times and durations are in microseconds, and 0 means none. In responses to commands, ``until`` and
+"next due" are elapsed replicated time, which is meant for measuring durations and may be far from
+calendar time. Queries and watches return calendar time since the Unix epoch. Sizes, demands,
+capacities, loads, prices and speeds are integers in micro-units (1.0 is 1,000,000).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields
 
 FORMAT: Final = 1
-"""The first field of every command, query and answer."""
+"""The first field of every command, query and response."""
 
 SUBMIT: Final = 1
 REGISTER: Final = 2
@@ -76,7 +76,7 @@ REPLAN: Final = 13
 TICK: Final = 14
 RETAIN: Final = 15
 GIVE_BACK: Final = 16
-"""Known only where the log has a calendar: by then every replica is of a release that knows it."""
+"""Accepted only once the log has calendar time, which implies that every replica supports it."""
 
 GET: Final = 32
 LIST: Final = 33
@@ -86,7 +86,7 @@ EXPLAIN: Final = 36
 WATCH: Final = 37
 
 UNKNOWN_COMMAND: Final = "malformed: unknown command"
-"""What a task log answers to a command that it does not know, or not yet."""
+"""The error for a command kind that is unknown, or not enabled at the current feature level."""
 
 BLOCKED: Final = 1
 WAITING: Final = 2
@@ -104,72 +104,75 @@ STATES: Final = {
     DEAD: "dead",
     CANCELLED: "cancelled",
 }
-"""States of a task. From DONE on it is finished; only ``RETRY`` brings DEAD and CANCELLED back."""
+"""Task states. DONE and above are finished. Only ``RETRY`` restarts a DEAD or CANCELLED task."""
 
 ANY: Final = 0
 CLOUD: Final = 1
 EDGE: Final = 2
 NODE_KINDS: Final = {ANY: "any", CLOUD: "cloud", EDGE: "edge"}
-"""Kinds of nodes that a task may ask for; a node itself is CLOUD or EDGE."""
+"""The node kinds that a task can require. A node itself is CLOUD or EDGE."""
 
 BALANCED: Final = 0
 COST: Final = 1
 LATENCY: Final = 2
 ENERGY: Final = 3
 POLICIES: Final = {BALANCED: "balanced", COST: "cost", LATENCY: "latency", ENERGY: "energy"}
-"""By what a task is placed."""
+"""Placement policies."""
 
 LIVE: Final = 1
 LAPSED: Final = 2
 NODE_STATES: Final = {LIVE: "live", LAPSED: "lapsed"}
-"""A node is lapsed when its lease ran out, or when it left."""
+"""Node states. A node is lapsed after its lease has expired or it has left."""
 
 EVERYTHING: Final = 0
 ONE_TASK: Final = 1
 ONE_NODE: Final = 2
 WORK: Final = 3
-"""What a watch is about. ONE_NODE: changes of the node, and of tasks that are placed on it or were
-done by it. WORK: its ``after`` is the node's registration, and it is answered, with no changes, as
-soon as a claim would return a task or be refused.
+"""Watch scopes.
+
+ONE_NODE matches changes to the node and to tasks placed on or finished by it. For WORK, ``after``
+is the node's registration, and the watch returns an empty batch as soon as a claim would return a
+task or be rejected.
 """
 
 TASK: Final = 1
 NODE: Final = 2
-"""The third field of a change says of what."""
+"""The third field of a change, which marks it as a task change or a node change."""
 
 MICRO: Final = 1_000_000
-"""One unit, and one second."""
+"""1.0 in micro-units, and one second in microseconds."""
 
 NUMBER_MAX: Final = 10**15
 """The largest size, demand, capacity, price, speed, delay or number of bytes."""
 
 COUNT_MAX: Final = 2**63 - 1
-"""The largest revision, token, time or limit that a field may hold, and estimate that is told."""
+"""The largest revision, token, time, limit or reported estimate."""
 
 BACKOFF_MAX: Final = 3600 * MICRO
 """The longest wait before another attempt."""
 
 
 class TaskSpec(NamedTuple):
-    """A task as it is submitted; never changes.
+    """A task as submitted. It never changes.
 
     Attributes:
-        id: Names the task, 1 to 128 printable ASCII characters without spaces.
-        kind: Which handler runs it; as an id, at most 64 characters.
-        payload: What the handler is given.
-        priority: -100 to 100; higher goes first.
-        not_before: Not to be claimed before this date. A negative number is a duration: so many
-            microseconds after the submission. Answers hold dates only.
-        deadline: Dead if not done by then; as ``not_before``.
-        attempts: How often it may be claimed, 1 to 100.
-        backoff: Wait after the first failed attempt; doubles with each, up to BACKOFF_MAX.
-        depends_on: Ids of the tasks that must be done before.
+        id: The task ID: 1 to 128 printable ASCII characters without spaces.
+        kind: The name of the handler that runs it. Like an ID, but at most 64 characters.
+        payload: The handler's input.
+        priority: From -100 to 100. Higher priorities run first.
+        not_before: The earliest date at which the task can be claimed. A negative number is a
+            duration in microseconds from the submission. Responses contain only dates.
+        deadline: The date at which an unfinished task becomes dead. Encoded like ``not_before``.
+        attempts: The maximum number of attempts, from 1 to 100.
+        backoff: The wait after the first failed attempt. It doubles each time, up to
+            ``BACKOFF_MAX``.
+        depends_on: The IDs of the tasks that must be done first.
         node_kind: ANY, CLOUD or EDGE.
-        labels: (name, value) pairs that the node must have, in ascending order of names.
-        demand: Share of a node's capacity it takes while it is claimed.
-        size: Work, in units of which a node's speed does so many per second.
-        data_node: The node that holds the input; empty for none.
-        data_bytes: What must be brought to any other node.
+        labels: The (name, value) pairs that the node must have, sorted by name.
+        demand: The node capacity that the task uses while it is claimed.
+        size: The amount of work. The estimated run time in seconds is size divided by node speed.
+        data_node: The node that holds the input, or an empty string.
+        data_bytes: The size of the input, which must be transferred to any other node.
         policy: BALANCED, COST, LATENCY or ENERGY.
     """
 
@@ -192,19 +195,19 @@ class TaskSpec(NamedTuple):
 
 
 class NodeSpec(NamedTuple):
-    """A node as it registers.
+    """The properties that a worker node registers.
 
     Attributes:
-        name: Names the node, as a kind.
+        name: The node's name: 1 to 64 printable ASCII characters without spaces.
         kind: CLOUD or EDGE.
-        capacity: How much demand it can take at a time.
-        labels: (name, value) pairs in ascending order of names.
-        price: Per second of compute.
-        speed: Work per second.
-        energy: (a, b, c) of its energy curve e(l) = a*l^2 + b*l + c.
-        delay: Of its link, a duration.
-        bandwidth: Of its link, bytes per second.
-        lease: How long the registration lasts without a report, a duration.
+        capacity: The total demand that it can run concurrently.
+        labels: (name, value) pairs, sorted by name.
+        price: The price per second of compute time.
+        speed: The work that it processes per second.
+        energy: The coefficients (a, b, c) of its energy curve ``e(l) = a*l^2 + b*l + c``.
+        delay: The latency of its network link.
+        bandwidth: The bandwidth of its link, in bytes per second.
+        lease: How long the registration lasts without a report.
     """
 
     name: str
@@ -220,28 +223,28 @@ class NodeSpec(NamedTuple):
 
 
 class Task(NamedTuple):
-    """A task as it is now. Immutable: a change replaces it.
+    """The current state of a task. It is immutable; a change replaces it.
 
-    In a LIST and in other places without the bytes, ``payload`` and ``result`` are their lengths.
+    In summaries, such as a LIST response, ``payload`` and ``result`` are replaced by their lengths.
 
     Attributes:
-        spec: As submitted.
-        created: The revision that created it; its place in the order of submission.
-        revision: Of its last change.
-        submitted: Time of its submission.
-        changed: Time of its last change.
-        state: One of STATES.
-        node: Where it is placed, is claimed, or was finished; else empty.
-        registration: The registration of ``node`` while it is placed or claimed; else 0.
-        attempt: How often it was claimed since it was submitted or retried.
-        token: Of its last claim; 0 before the first.
-        until: CLAIMED: when the lease ends. WAITING: when it becomes ready. Else 0.
-        missing: Dependencies that were not yet done when it was last looked at.
-        reason: Why it is DEAD, or why its last attempt failed; else empty.
-        result: What its completion brought; None before.
-        progress: The last that its present claim told; else empty.
-        why: When it was placed on ``node``, and what it was to cost there, as in an EXPLAIN: (time,
-            wait, delay, compute, price, energy, cost); empty if it is not placed.
+        spec: The task as submitted.
+        created: The revision that created it, which defines the submission order.
+        revision: The revision of its last change.
+        submitted: The time of its submission.
+        changed: The time of its last change.
+        state: One of ``STATES``.
+        node: The node on which it is placed, is claimed or finished; otherwise empty.
+        registration: The registration of ``node`` while the task is placed or claimed; otherwise 0.
+        attempt: The number of attempts since it was submitted or retried.
+        token: The fencing token of its last claim; 0 before the first.
+        until: The lease expiry if CLAIMED, or the time it becomes ready if WAITING; otherwise 0.
+        missing: The dependencies that were not done when they were last checked.
+        reason: Why it is DEAD, or why its last attempt failed; otherwise empty.
+        result: The result, or None until the task is done.
+        progress: The latest progress reported by the current claim; otherwise empty.
+        why: The time and cost estimate of its placement on ``node``, as in EXPLAIN: (time, wait,
+            delay, compute, price, energy, cost). Empty if it is not placed.
     """
 
     spec: TaskSpec
@@ -263,19 +266,19 @@ class Task(NamedTuple):
 
 
 class Node(NamedTuple):
-    """A node as it is now. In snapshots without the last four, which follow from the tasks.
+    """The current state of a node. Snapshots omit the last four fields, which derive from tasks.
 
     Attributes:
-        spec: As it registered last.
+        spec: The properties that it last registered.
         registration: The token of its last registration.
         state: LIVE or LAPSED.
-        drained: Whether new work is kept from it.
-        until: When its registration ends without a report.
-        load: As it reported last.
-        queued: Tasks placed on it and not claimed.
-        claimed: Tasks claimed by it.
-        committed: Demand of the claimed ones.
-        backlog: Size of the queued and the claimed ones.
+        drained: Whether it is excluded from new placements.
+        until: When its registration expires unless it reports again.
+        load: The load that it last reported.
+        queued: The number of tasks placed on it and not claimed.
+        claimed: The number of tasks that it has claimed.
+        committed: The total demand of the claimed tasks.
+        backlog: The total work (size times demand) of the queued and claimed tasks.
     """
 
     spec: NodeSpec
@@ -291,7 +294,7 @@ class Node(NamedTuple):
 
 
 class TaskChange(NamedTuple):
-    """One change of a task, as a watch tells it; fields as in ``Task`` and ``TaskSpec``."""
+    """A watch event for a task. The fields are as in ``Task`` and ``TaskSpec``."""
 
     revision: int
     time: int
@@ -307,7 +310,7 @@ class TaskChange(NamedTuple):
 
 
 class NodeChange(NamedTuple):
-    """One change of a node, as a watch tells it; fields as in ``Node`` and ``NodeSpec``."""
+    """A watch event for a node. The fields are as in ``Node`` and ``NodeSpec``."""
 
     revision: int
     time: int
@@ -319,18 +322,18 @@ class NodeChange(NamedTuple):
 
 
 class Stats(NamedTuple):
-    """The task log in numbers.
+    """Statistics of the task log.
 
     Attributes:
-        revision: The present one.
-        oldest: Watches can go on from here.
-        states: How many tasks are in each of STATES, in their order.
-        unplaced: How many READY tasks no node takes now.
-        live_nodes: Nodes with a registration.
-        lapsed_nodes: Nodes without.
-        keep_finished: How many finished tasks are kept.
-        keep_age: For how long, a duration; 0: no limit.
-        time: Replicated time of the last command.
+        revision: The current revision.
+        oldest: The oldest revision that a watch can resume from.
+        states: The number of tasks in each state, in the order of ``STATES``.
+        unplaced: The number of READY tasks that are not placed on any node.
+        live_nodes: The number of nodes with a valid registration.
+        lapsed_nodes: The number of nodes without one.
+        keep_finished: The number of finished tasks to retain.
+        keep_age: How long to retain a finished task; 0 for no limit.
+        time: The replicated time of the last command.
     """
 
     revision: int
@@ -346,31 +349,37 @@ class Stats(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TaskLogLimits:
-    """Bounds of a task log. Replicated: equal on every node of a cluster.
+    """Limits of the task log. They must be identical on every node of a cluster.
 
     Attributes:
-        payload_bytes_max: A payload, and a result.
-        progress_bytes_max: What one progress tells.
-        reason_chars_max: Why an attempt failed. Longer ones are refused; clients cut them.
-        submit_tasks_max: Tasks of one submission.
-        depends_on_max: Dependencies of one task, at most 64.
-        submit_depends_on_max: Dependencies of all tasks of one submission together.
-        labels_max: Labels of a task or a node, at most 64.
-        claim_tasks_max: Tasks of one claim, and of one extension.
-        replan_tasks_max: Tasks of one replan.
-        lease_max: A lease, a duration.
-        nodes_max: Nodes that are known. A new one takes the place of the one lapsed for longest.
-        tasks_max: Tasks that are known, finished ones among them.
-        answer_bytes_max: Payloads, names and texts in one answer. It ends before, unless its first
-            item exceeds it.
-        answer_items_max: Items in one page or batch.
-        scan_max: Tasks or changes one query looks at before it answers with what it has.
-        keep_changes: How many revisions are kept for watches.
-        keep_finished: How many finished tasks are kept until a command says otherwise.
-        steps_max: Due timers and other follow-ups of one command; a tick does half as many more.
-        evaluations_max: Nodes that placement looks at in one command, for all tasks together.
+        payload_bytes_max: The size of a payload or result.
+        progress_bytes_max: The size of a progress report.
+        reason_chars_max: The length of a failure reason. Longer ones are rejected, so clients
+            truncate them.
+        submit_tasks_max: The number of tasks in one submission.
+        depends_on_max: The number of dependencies of one task, at most 64.
+        submit_depends_on_max: The total number of dependencies in one submission.
+        labels_max: The number of labels of a task or node, at most 64.
+        claim_tasks_max: The number of tasks in one claim or extend command.
+        replan_tasks_max: The number of tasks in one replan command.
+        lease_max: The duration of a lease.
+        nodes_max: The number of known nodes. At the limit, a new node replaces the lapsed node with
+            the oldest registration.
+        tasks_max: The number of stored tasks, including finished ones.
+        answer_bytes_max: The total size of payloads, names and texts in one response. A response
+            always includes its first item.
+        answer_items_max: The number of items in one page or batch.
+        scan_max: The number of tasks or changes that a query scans before it returns a partial
+            result.
+        keep_changes: The number of revisions retained for watches.
+        keep_finished: The number of finished tasks to retain, until a command changes it.
+        steps_max: The number of due timers and other follow-ups that one command processes. A tick
+            processes 1.5 times as many.
+        evaluations_max: The number of nodes that placement evaluates in one command, across all
+            tasks.
         state_bytes_max: The quota for unfinished tasks, until a command changes it.
-        history_bytes_max: The quota for finished tasks with their results, likewise.
+        history_bytes_max: The quota for finished tasks and their results, until a command changes
+            it.
     """
 
     payload_bytes_max: int = 64 * 1024
@@ -400,38 +409,38 @@ DEFAULT_LIMITS: Final = TaskLogLimits()
 
 
 def tellable(estimate: int) -> int:
-    """Return an estimate as it is told and kept.
+    """Clamp an estimate to ``COUNT_MAX`` before it is stored or returned.
 
-    What follows from several fields may be more than any field holds, and cannot be written.
+    A value computed from several fields can be too large to encode.
     """
     return min(estimate, COUNT_MAX)
 
 
-# --- refusals that clients tell apart -------------------------------------------------------------
+# --- errors that clients parse --------------------------------------------------------------------
 
 
 def unknown_task(task_id: str) -> CommandFailed:
-    """Return the error for a task that is not there: never submitted, or forgotten since."""
+    """Return the error for a task that was never submitted, or is no longer retained."""
     return CommandFailed(f"unknown task: {task_id}")
 
 
 def token_invalid(token: int, why: str) -> CommandFailed:
-    """Return the error for a claim's token that is not the present one."""
+    """Return the error for a stale fencing token."""
     return CommandFailed(f"token {token} is no longer valid: {why}")
 
 
 def registration_invalid(node: str, registration: int, why: str) -> CommandFailed:
-    """Return the error for a registration that is not the present one of its node."""
+    """Return the error for a stale registration."""
     return CommandFailed(f"registration {registration} of node {node} is no longer valid: {why}")
 
 
 def compacted(revision: int, oldest: int, begins: int = 0) -> CommandFailed:
-    """Return the error for a watch whose next changes are no longer kept.
+    """Return the error for a watch whose next changes have been compacted.
 
     Args:
-        revision: Changes after this one were asked for.
-        oldest: The oldest revision to watch from.
-        begins: The revision with which the cluster began from a backup, or 0.
+        revision: The watch requested changes after this revision.
+        oldest: The oldest revision that a watch can resume from.
+        begins: The first revision after a restore from backup, or 0.
     """
     why = (
         f"are from before the cluster was restored, at revision {begins}"
@@ -445,25 +454,25 @@ def compacted(revision: int, oldest: int, begins: int = 0) -> CommandFailed:
 
 
 def parse_unknown_task(text: str) -> str | None:
-    """Return the task's id if ``text`` is that of ``unknown_task``."""
+    """Return the task ID in an ``unknown_task`` message, or None for any other text."""
     found = re.fullmatch(r"unknown task: (\S+)", text)
     return None if found is None else found[1]
 
 
 def parse_token_invalid(text: str) -> tuple[int, str] | None:
-    """Return (token, why) if ``text`` is that of ``token_invalid``."""
+    """Return (token, why) from a ``token_invalid`` message, or None for any other text."""
     found = re.fullmatch(r"token (\d+) is no longer valid: (.*)", text, re.DOTALL)
     return None if found is None else (int(found[1]), found[2])
 
 
 def parse_registration_invalid(text: str) -> tuple[str, int, str] | None:
-    """Return (node, registration, why) if ``text`` is that of ``registration_invalid``."""
+    """Return (node, registration, why) from a ``registration_invalid`` message, or None."""
     found = re.fullmatch(r"registration (\d+) of node (\S+) is no longer valid: (.*)", text)
     return None if found is None else (found[2], int(found[1]), found[3])
 
 
 def parse_compacted(text: str) -> tuple[int, int, int] | None:
-    """Return the arguments of ``compacted`` if ``text`` is its text."""
+    """Return the arguments of a ``compacted`` message, or None for any other text."""
     restored = r"are from before the cluster was restored, at revision (\d+)"
     found = re.fullmatch(
         rf"compacted: changes after revision (\d+) (?:{restored}|.*); .* from is (\d+)", text

@@ -1,13 +1,15 @@
-"""The task log: a replicated state machine that says what is to be done, where, and by whom.
+"""The task log's state machine: a replicated queue that assigns tasks to worker nodes.
 
-It owns what commands mean, and what each refuses. Which change follows on which is the business of
-``task_rules``, the tasks are kept by ``TaskStore``, the nodes by ``NodeTable``; queries and watches
-are answered by ``TaskQueries``, and the bytes are laid down in ``task_log_format``. It never knows
-who asks, or anything of the log beyond the ``Stamp``.
+This module validates and dispatches commands. ``TaskRules`` implements the state transitions,
+``TaskStore`` holds the tasks, ``NodeTable`` holds the nodes, and ``TaskQueries`` serves queries and
+watches. ``statemachines.task_log.format`` defines the wire format.
 
-It guards: equal commands give equal states and results on every replica; a command that fails
-changes nothing, not even what time alone would have (everything is checked before the first
-change); a task has at most one result, and only the present claim's token brings it.
+Invariants:
+
+* The same commands produce the same state and results on every replica.
+* A failed command changes nothing, and does not fire due timers. All validation precedes the first
+  write.
+* A task has at most one result, and only the current claim's fencing token can set it.
 """
 
 from __future__ import annotations
@@ -46,17 +48,17 @@ from statemachines.task_log.snapshot import load_state, snapshot_records
 from statemachines.task_log.store import TaskStore
 from statemachines.task_log.transitions import TaskRules
 
-_RECORD_ITEMS_MAX = 64  # what a snapshot's record can hold in one list
+_RECORD_ITEMS_MAX = 64  # the longest list that a snapshot record can hold
 
 
 class TaskLog:
-    """The state machine. Its client is ``statemachines.task_log.client``.
+    """The task log's state machine. See ``statemachines.task_log.client``.
 
     Args:
-        limits: Bounds; must be equal on every node of a cluster.
+        limits: The task log's limits, which must be identical on every node of a cluster.
 
     Raises:
-        ValueError: A limit is more than a snapshot can hold.
+        ValueError: A limit exceeds what a snapshot record can hold.
     """
 
     is_task_log = True
@@ -97,12 +99,12 @@ class TaskLog:
         self._rules = TaskRules(self._store, self._nodes, self._clock, limits)
         self._queries = TaskQueries(self._store, self._nodes, self._rules, self._clock, limits)
 
-    # --- the port --------------------------------------------------------------------------------
+    # --- the StateMachine interface --------------------------------------------------------------
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Run a command of ``task_log_format``; see ``StateMachine.apply``.
+        """Apply a command; see ``StateMachine.apply`` and ``statemachines.task_log.format``.
 
-        After the command, some of what is due by now happens, and of what follows.
+        After the command, a limited number of due timers and other follow-ups are processed.
         """
         fields = unpack_fields(command, FORMAT)
         kind = fields[1]
@@ -124,33 +126,33 @@ class TaskLog:
         self._clock.keep()
         self._rules.follow_up()
         if self._store.overfull:
-            # Waiting watches must see a change before it is forgotten.
+            # Match changes against pending watches before compacting them.
             self._queries.look_at_changes()
             self._store.forget_changes()
         return self._pack(answer)
 
     def query(self, query: bytes) -> bytes:
-        """Answer a query of ``task_log_format``; see ``StateMachine.query``."""
+        """Run a query; see ``StateMachine.query`` and ``statemachines.task_log.format``."""
         fields = unpack_fields(query, FORMAT)
         if fields[1] == QUOTA:
             return self._pack((FORMAT, *self.quota_usage()))
         return self._pack(self._queries.answer(fields))
 
     def watch(self, query: bytes) -> bytes | None:
-        """Return the changes after the query's revision, or None while there are none.
+        """Return the changes after the query's revision, or None if there are none yet.
 
-        Also answers, without changes, when the query's revision would soon be forgotten: whoever
-        watches something quiet goes on from a newer revision.
+        If the query's revision will soon be compacted, this returns an empty batch as a progress
+        notification, so that an idle watch resumes from a newer revision.
         """
         answer = self._queries.watch(query)
         return None if answer is None else self._pack(answer)
 
     def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
-        """Return what a command could touch; see ``Guarded``."""
+        """Return the permissions that a command requires; see ``Guarded``."""
         return permissions.command_needs(command, self._store, self._limits)
 
     def query_needs(self, query: bytes) -> Iterator[Need]:
-        """Return what the answer to a query or watch could show; see ``Guarded``."""
+        """Return the permissions that a query or watch requires; see ``Guarded``."""
         return permissions.query_needs(query, self._store)
 
     def quota_usage(self) -> Usage:
@@ -159,18 +161,18 @@ class TaskLog:
         return Usage(store.state_bytes, store.history_bytes, *store.quota)
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the state as chunks: nodes, changes, then tasks in the order of submission.
+        """Return the state as chunks: nodes, changes, then tasks in submission order.
 
-        What is in it is settled when this is called; chunks are encoded as they are taken, and
-        later commands do not show in them. Several may be read at a time.
+        The call captures the current state. Chunks are encoded lazily, and later commands do not
+        affect them. Several snapshots may be read concurrently.
         """
         return cut_records(snapshot_records(self._store, self._nodes, self._rules, self._clock))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state.
+        """Replace the state with a snapshot.
 
         Raises:
-            SnapshotDamaged: The chunks are not a snapshot; the state is as it was.
+            SnapshotDamaged: The chunks are not a valid snapshot. The state is unchanged.
         """
         before = self._clock, self._nodes, self._store, self._rules, self._queries
         self._begin_anew()
@@ -181,16 +183,16 @@ class TaskLog:
             raise
 
     def skip_numbers(self, least: int) -> None:
-        """Begin the revisions, and with them all tokens, anew at a later one; see ``Numbered``.
+        """Continue revisions, and therefore tokens, from a later number; see ``Numbered``.
 
-        Claims and registrations keep their tokens.
+        Existing claims and registrations keep their tokens.
         """
         self._store.begin_at(least)
         self._queries = TaskQueries(
             self._store, self._nodes, self._rules, self._clock, self._limits
         )
 
-    # --- tasks: check everything, then change -----------------------------------------------------
+    # --- tasks: validate everything, then write ---------------------------------------------------
 
     def _submit(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
@@ -222,7 +224,7 @@ class TaskLog:
     def _check_new(
         self, spec: TaskSpec, new: dict[str, TaskSpec], able: dict[str, placement.Node]
     ) -> None:
-        """Refuse a task that could never be done. ``able``: see ``NodeTable.could_run``."""
+        """Reject a task that can never complete. For ``able``, see ``NodeTable.could_run``."""
         if 0 < spec.deadline <= self._clock.today:
             raise CommandFailed(f"the deadline of task {spec.id} is in the past")
         now = self._clock.now
@@ -302,10 +304,10 @@ class TaskLog:
         if record.drained:
             return FORMAT, store.revision, (), len(seat.queue)
         if not seat.queue:
-            rules.follow_up()  # unplaced tasks may be about to come here
+            rules.follow_up()  # this may place unplaced tasks on the node
         claims: list[Fields] = []
         room = limits.answer_bytes_max
-        # Those whose deadline has passed end here, a bounded number of them.
+        # Allow a limited number of extra iterations for tasks that have missed their deadline.
         for _ in range(count + limits.steps_max):
             first = seat.queue.first()
             if first is None or len(claims) == count:
@@ -315,7 +317,7 @@ class TaskLog:
                 continue
             spec = task.spec
             if seat.committed + spec.demand > record.spec.capacity:
-                break  # the first must not be overtaken for ever by smaller ones
+                break  # smaller tasks must not starve the head of the queue
             room -= len(spec.payload)
             if claims and room < 0:
                 break
@@ -376,7 +378,7 @@ class TaskLog:
         return FORMAT, task.revision, task.state
 
     def _held(self, task_id: object, token: object) -> Task:
-        """Return a task that is claimed with this token now; refuse any other token."""
+        """Return the task if ``token`` is its current, unexpired claim; otherwise raise."""
         validation.check_count(token, "the token", 1)
         assert isinstance(token, int)
         task = self._find(task_id)
@@ -426,7 +428,7 @@ class TaskLog:
         record = self._check_registration(name, registration)
         until = self._clock.now + record.spec.lease
         self._rules.put_node(record._replace(load=load, until=until), told=False)
-        # Where nobody else has anything to say, those who report are asked to do what is left.
+        # If follow-ups remain, ask the node to report again now, since no other command may come.
         due = self._rules.next_due() if self._rules.follow_up() else self._clock.now
         return FORMAT, self._store.revision, until, record.drained, due
 
@@ -452,7 +454,7 @@ class TaskLog:
         return FORMAT, self._store.revision
 
     def _check_registration(self, name: object, registration: object) -> NodeRecord:
-        """Return a node whose registration this is, and is not over."""
+        """Return the node's record if this is its current, unexpired registration; else raise."""
         validation.check_name(name, "the name of the node")
         validation.check_count(registration, "the registration", 1)
         assert isinstance(name, str)
@@ -466,7 +468,7 @@ class TaskLog:
             raise form.registration_invalid(name, registration, "its lease has lapsed")
         return record
 
-    # --- the log as a whole -----------------------------------------------------------------------
+    # --- maintenance ------------------------------------------------------------------------------
 
     def _replan(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
@@ -476,7 +478,7 @@ class TaskLog:
         validation.check_count(limit, "the limit", 1, limits.replan_tasks_max)
         limit = min(limit, max(1, limits.evaluations_max // max(1, len(self._nodes))))
         tasks: list[Task] = []
-        looks = 2 * limits.replan_tasks_max  # unplaced ones are passed over
+        looks = 2 * limits.replan_tasks_max  # limits how many unplaced tasks are skipped
         next_after: int | None = None
         for task in store.scan(READY, "", "", after):
             if len(tasks) == limit or looks == 0:

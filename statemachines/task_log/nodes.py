@@ -1,13 +1,15 @@
-"""The nodes of the task log: who is registered, with what, and which tasks each one holds.
+"""The task log's table of worker nodes, with their registrations and assigned tasks.
 
-It owns registrations, and what is placed on and claimed under each of them. It knows neither
-commands nor when a task changes, only what that means for a node. It guards three things: a node
-has at most one registration that is not over; the demand of a registration's claimed tasks is what
-its claims add up to; and whatever must still be taken from a node is found in ``vacating``.
+A ``Seat`` holds the tasks that are placed on or claimed under one registration. When a node lapses
+or registers again, its old seat becomes void immediately, however many tasks it holds. Those tasks
+are then reassigned in order, a few per command. Only node records are stored in snapshots;
+everything else is derived from the tasks.
 
-A registration's tasks are its *seat*. When a node lapses, or registers anew, its old seat is void
-at once, whatever number of tasks is still on it: they are taken off a few per command, in order.
-Everything but the records of the nodes follows from the tasks, and is no part of a snapshot.
+Invariants:
+
+* A node has at most one live registration.
+* A seat's ``committed`` is the total demand of its claimed tasks.
+* Every seat with tasks to reassign is listed in ``vacating``.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ DRAINED = "it is drained"
 LAPSED = "its lease has lapsed"
 
 _JOBS_MAX = 4096
-"""Requirements that are remembered as placement reads them; making one costs more than a look."""
+"""The size of the cache of ``placement.Job`` objects, which cost more to build than to look up."""
 
 _KINDS: dict[int, placement.Kind] = {form.ANY: "any", form.CLOUD: "cloud", form.EDGE: "edge"}
 _POLICIES: dict[int, placement.Policy] = {
@@ -36,7 +38,7 @@ _POLICIES: dict[int, placement.Policy] = {
 
 
 class NodeRecord(NamedTuple):
-    """What is known of a node beside its tasks; fields as in ``Node``. Immutable."""
+    """A node's immutable state, excluding its tasks. The fields are as in ``Node``."""
 
     spec: NodeSpec
     registration: int
@@ -47,15 +49,15 @@ class NodeRecord(NamedTuple):
 
 
 class Seat:
-    """The tasks of one registration.
+    """The tasks that are assigned to one registration.
 
     Attributes:
-        registration: Its token.
-        void: It is over: everything on it is to be taken off.
-        queue: Tasks placed and not claimed, by ``queue_key``.
-        claims: Claimed tasks, by their ``created``.
-        committed: Demand of the claimed ones.
-        place: How placement sees the node, with the load of all these tasks; nowhere if void.
+        registration: The registration's token.
+        void: Whether the registration has ended, so that all its tasks must be reassigned.
+        queue: The placed, unclaimed tasks, by ``queue_key``.
+        claims: The claimed tasks, by their ``created`` revision.
+        committed: The total demand of the claimed tasks.
+        place: The node's placement view, including these tasks' load. ``_NOWHERE`` if void.
     """
 
     __slots__ = ("claims", "committed", "place", "queue", "registration", "void")
@@ -70,13 +72,13 @@ class Seat:
 
 
 class NodeTable:
-    """All known nodes, and the seats.
+    """All known nodes and their seats.
 
     Attributes:
-        places: How placement sees each known node, by name. Only to read.
-        vacating: Registrations of seats from which tasks must be taken: void ones that hold any,
-            and drained ones where any wait.
-        timers: When the registrations end, by (time, name).
+        places: The placement view of each known node, by name. Read-only.
+        vacating: The registrations with tasks to reassign: non-empty void seats, and drained seats
+            with queued tasks.
+        timers: The expiry of each live registration, as (time, name).
     """
 
     def __init__(self) -> None:
@@ -87,32 +89,32 @@ class NodeTable:
         self._labelled: dict[tuple[str, str], dict[str, placement.Node]] = {}
         self.vacating: KeyIndex[int] = KeyIndex()
         self.timers: KeyIndex[tuple[int, str]] = KeyIndex()
-        self._open = 0  # how many places are open
+        self._open = 0  # the number of nodes that accept new tasks
 
     def __len__(self) -> int:
         return len(self._records)
 
     @property
     def open_count(self) -> int:
-        """How many nodes may be given new work."""
+        """The number of nodes that accept new tasks."""
         return self._open
 
     def record(self, name: str) -> NodeRecord | None:
-        """Return what is known of a node."""
+        """Return a node's record, or None if the node is unknown."""
         return self._records.get(name)
 
     def seat(self, registration: int) -> Seat:
-        """Return the seat of a registration that is not over, or that still holds tasks."""
+        """Return the seat of a registration that is live or still holds tasks."""
         return self._seats[registration]
 
     def records(self) -> list[NodeRecord]:
-        """Return the records in the order of their nodes' names."""
+        """Return all node records, sorted by name."""
         return [self._records[name] for name in sorted(self._records)]
 
     # --- nodes ------------------------------------------------------------------------------------
 
     def put(self, record: NodeRecord) -> None:
-        """Set what is known of a node. A new registration, or a lapse, makes its old seat void."""
+        """Store a node's record. A new registration or a lapse voids the node's old seat."""
         name = record.spec.name
         before = self._records.get(name)
         if before is not None:
@@ -141,7 +143,7 @@ class NodeTable:
             self._note_vacating(self._seats[record.registration])
 
     def forget(self, name: str) -> None:
-        """Forget a lapsed node."""
+        """Remove a lapsed node."""
         self._unlabel(self._records[name].spec)
         del self._records[name], self.places[name]
 
@@ -153,10 +155,11 @@ class NodeTable:
                 del self._labelled[label]
 
     def could_run(self, spec: TaskSpec, able: dict[str, placement.Node]) -> bool:
-        """Whether some known node has no ``obstacle`` to a task.
+        """Return whether any known node meets a task's constraints.
 
-        In large fleets this is what a submission costs, so it looks first at ``able``, to which it
-        adds: nodes that could run tasks before; and then only at those with the rarest label.
+        In a large fleet, this check dominates the cost of a submission. It first tries ``able``,
+        the nodes that matched earlier tasks, and then only the nodes with the task's rarest label.
+        A match is added to ``able``.
         """
         job = self.job(spec)
         if any(not placement.obstacle(job, node) for node in able.values()):
@@ -171,7 +174,7 @@ class NodeTable:
         return False
 
     def _place_of(self, record: NodeRecord, before: NodeRecord | None) -> placement.Node:
-        """Return the view for placement, the one that is there while the registration lasts."""
+        """Return the node's placement view, which is reused while the registration lasts."""
         spec = record.spec
         same = before is not None and before.registration == record.registration
         if same and record.state == form.LIVE:
@@ -188,8 +191,8 @@ class NodeTable:
     # --- seats ------------------------------------------------------------------------------------
 
     def job(self, spec: TaskSpec) -> placement.Job:
-        """Return what placement asks of a task. Equal ones are shared."""
-        # Whatever decides the job, from ``node_kind`` on, and the deadline.
+        """Return a task's placement requirements. Equal requirements share one object."""
+        # The job depends on the deadline and on all fields from ``node_kind`` on.
         key = (spec.deadline, *spec[9:])
         job = self._jobs.get(key)
         if job is None:
@@ -208,10 +211,10 @@ class NodeTable:
         return job
 
     def sit(self, task: Task) -> None:
-        """Note a task that is placed on, or claimed under, ``task.registration``."""
+        """Add a placed or claimed task to the seat of ``task.registration``."""
         seat = self._seats.get(task.registration)
         if seat is None:
-            # Only while a snapshot is restored: a registration that was over when it was taken.
+            # Only during a restore, for a registration that had ended before the snapshot.
             seat = self._seats[task.registration] = Seat(task.registration, _NOWHERE, True)
         if task.state == form.CLAIMED:
             seat.claims.add(task.created)
@@ -224,7 +227,7 @@ class NodeTable:
             self._note_vacating(seat)
 
     def rise(self, task: Task) -> None:
-        """Note that a task leaves its seat, or moves on it."""
+        """Remove a task from its seat, before the task is moved or changed."""
         seat = self._seats[task.registration]
         if task.state == form.CLAIMED:
             seat.claims.remove(task.created)
@@ -242,7 +245,7 @@ class NodeTable:
         self._note_vacating(seat)
 
     def _note_vacating(self, seat: Seat) -> None:
-        """Bring ``vacating`` up to date with one seat; a void one that is empty goes."""
+        """Update ``vacating`` for one seat, and delete the seat if it is void and empty."""
         waiting = len(seat.queue) > 0
         if seat.void:
             must = waiting or len(seat.claims) > 0
@@ -259,7 +262,7 @@ class NodeTable:
     # --- reading ----------------------------------------------------------------------------------
 
     def rows(self) -> Iterator[Node]:
-        """Yield all known nodes in the order of their names, with what they hold."""
+        """Yield all known nodes with their task totals, sorted by name."""
         for record in self.records():
             seat = self._seats.get(record.registration)
             if seat is None:
@@ -270,7 +273,7 @@ class NodeTable:
 
 
 def queue_key(task: Task) -> tuple[int, int]:
-    """Return a task's place in a queue: higher priorities first, then the order of submission."""
+    """Return a task's queue sort key: higher priority first, then submission order."""
     return -task.spec.priority, task.created
 
 
@@ -289,4 +292,4 @@ def _view(spec: NodeSpec) -> placement.Node:
 
 
 _NOWHERE = placement.Node(id="", kind="cloud", closed=LAPSED)
-"""What placement sees of a registration that is over. Its load means nothing."""
+"""The placement view of an ended registration. Its load is meaningless."""

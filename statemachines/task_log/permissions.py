@@ -1,7 +1,8 @@
-"""What commands and queries of the task log touch, for clusters that have rights.
+"""The ACL permissions that each command and query of the task log requires.
 
-The path of a task is its kind. Whoever may submit or claim may see. A worker must be allowed to
-claim all: which tasks come to its node is decided by labels, and only once it claims.
+A task's ACL path is its kind. The ``submit`` and ``claim`` permissions include ``read``. A worker
+needs ``claim`` on all paths, because labels determine which tasks it gets, and their kinds are not
+known before it claims them.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _WORK = (
 def command_needs(
     command: bytes, store: TaskStore, limits: TaskLogLimits
 ) -> Iterator[Need | Ownership]:
-    """Yield what a command could touch; ``store`` holds the present tasks."""
+    """Yield the permissions that a command requires, given the current tasks in ``store``."""
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
     if kind == form.SUBMIT:
@@ -56,7 +57,7 @@ def command_needs(
 
 
 def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
-    """Yield what the answer to a query or watch could show."""
+    """Yield the permissions that a query or watch requires."""
     fields = unpack_fields(query, form.FORMAT)
     kind = fields[1]
     if kind in (form.GET, form.EXPLAIN):
@@ -83,7 +84,7 @@ def _id(fields: Fields) -> str:
 
 
 def _kind(store: TaskStore, task_id: str) -> Iterator[str]:
-    """Yield the kind of a task, if it is there."""
+    """Yield the kind of a task, if the task exists."""
     task = store.find(task_id)
     if task is not None:
         yield task.spec.kind

@@ -1,8 +1,7 @@
-"""What may be asked of the task log, and answered without changing it.
+"""The task log's read-only queries and watches.
 
-It owns queries, and watches with what this node remembers about the waiting ones (a cache, no part
-of the replicated state). It guards that an answer is bounded whatever is asked, and that a watch
-tells every change after its revision once, in order, or says that it cannot.
+Every response has a size limit. A watch returns every change after its revision once and in order,
+or fails with an error. The index of pending watches is a node-local cache, not replicated state.
 """
 
 from __future__ import annotations
@@ -39,14 +38,14 @@ from statemachines.task_log.transitions import TaskRules
 
 
 class TaskQueries:
-    """Answers over one store and one table of nodes.
+    """The query and watch handlers of one task log.
 
     Args:
         store: The tasks.
         nodes: The nodes.
-        rules: What placement asks of a task.
-        clock: As of the last command.
-        limits: Bounds.
+        rules: Supplies each task's placement requirements.
+        clock: The time of the last command.
+        limits: The task log's limits.
     """
 
     def __init__(
@@ -72,7 +71,7 @@ class TaskQueries:
         }
 
     def answer(self, fields: Fields) -> Fields:
-        """Answer a query."""
+        """Run a query and return the response fields."""
         query = self._queries.get(fields[1])
         if query is None:
             fail_malformed("unknown query")
@@ -151,7 +150,7 @@ class TaskQueries:
         job, places = self._rules.job(task), self._nodes.places
         record = self._nodes.record(task.node)
         if record is not None and record.registration == task.registration:
-            # As it would be without what the task itself takes.
+            # Exclude the task's own load from its node.
             place = replace(places[task.node])
             place.release(job)
             places = {**places, task.node: place}
@@ -168,7 +167,7 @@ class TaskQueries:
         return FORMAT, revision, self._summary(task), found.chosen, candidates, found.refused
 
     def _summary(self, task: Task) -> Task:
-        """Return a task with the lengths of its payload and result in place of these."""
+        """Return a task with its payload and result replaced by their lengths."""
         told = self._clock.tell(task)
         spec: Any = told.spec._replace(payload=len(task.spec.payload))  # type: ignore[arg-type]
         result: Any = None if task.result is None else len(task.result)
@@ -177,16 +176,16 @@ class TaskQueries:
     # --- watches ----------------------------------------------------------------------------------
 
     def look_at_changes(self) -> None:
-        """Find out which waiting watches the kept changes concern, before some are forgotten."""
+        """Match new changes against pending watches. Call this before compacting changes."""
         self._watches.advance(self._touched, self._store.revision)
 
     def _touched(self, revision: int) -> list[str]:
-        """Return what a change touched, as the index of watches asks for it."""
+        """Return the ``WatchIndex`` keys of the change at a revision."""
         change = self._store.changes[revision]
         return [_key(scope, n) for scope in (ONE_TASK, ONE_NODE) for n in _names(change, scope)]
 
     def watch(self, query: bytes) -> Fields | None:
-        """Answer a watch, if there is something to tell."""
+        """Return the response fields for a watch, or None if it must keep waiting."""
         self.look_at_changes()
         store = self._store
         waiting = self._watches.find(query)
@@ -198,11 +197,11 @@ class TaskQueries:
         if waiting is not None:
             return self._changes(query, scope, name, waiting.touched_at)
         if after > store.revision:
-            return None  # this replica lags behind the one that answered before
+            return None  # this replica lags behind the one that sent the previous response
         return self._changes(query, scope, name, after + 1)
 
     def _work(self, name: str, registration: int) -> Fields | None:
-        """Answer as soon as a claim would return a task, or would be refused."""
+        """Return a response if a claim would return a task or be rejected, else None."""
         record = self._nodes.record(name)
         if record is not None and record.registration == registration and record.state == LIVE:
             seat = self._nodes.seat(registration)
@@ -217,7 +216,7 @@ class TaskQueries:
         return FORMAT, self._store.revision, ()
 
     def _changes(self, query: bytes, scope: int, name: str, first: int) -> Fields | None:
-        """Answer a watch that has seen everything before revision ``first``."""
+        """Return the response for a watch that has seen everything before ``first``, or None."""
         store = self._store
         if first <= store.oldest:
             raise form.compacted(first - 1, store.oldest, store.begins)
@@ -240,7 +239,7 @@ class TaskQueries:
         return self._move_on(first - 1)
 
     def _move_on(self, after: int) -> Fields | None:
-        """Answer a quiet watch when half of what is kept has passed since its revision."""
+        """Return a progress notification once an idle watch lags by half the retained history."""
         store = self._store
         passed = store.revision - after
         if after < store.oldest or passed >= max(1, self._limits.keep_changes // 2):
@@ -249,7 +248,7 @@ class TaskQueries:
 
 
 def _names(change: TaskChange | NodeChange, scope: int) -> tuple[str, ...]:
-    """Return the task, or the node, that a change is about."""
+    """Return the task ID or node name that a change concerns, depending on ``scope``."""
     if isinstance(change, NodeChange):
         return (change.name,) if scope == ONE_NODE else ()
     if scope == ONE_TASK:
@@ -281,14 +280,14 @@ def _decode_watch(query: bytes) -> tuple[int, str, int]:
 
 
 def _change_bytes(change: TaskChange | NodeChange) -> int:
-    """Return about how long a change is in an answer, beside what is short in any."""
+    """Estimate the encoded size of a change, ignoring the fields that are always short."""
     if isinstance(change, NodeChange):
         return 0
     return len(change.id) + len(change.reason) + len(change.progress)
 
 
 def _summary_bytes(task: Task) -> int:
-    """Return about how long a summary is in an answer, beside what is short in any."""
+    """Estimate the encoded size of a task summary, ignoring the fields that are always short."""
     spec = task.spec
     names = sum(map(len, spec.depends_on)) + sum(map(len, task.missing))
     labels = sum(len(name) + len(value) for name, value in spec.labels)

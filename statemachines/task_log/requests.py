@@ -1,10 +1,10 @@
-"""Requests to the task log: what a client asks for, made into bytes.
+"""Builders for the task log's specs, commands and queries.
 
-It is pure and does no I/O: builders make tasks, nodes, commands and queries. It guards that what
-the state machine would refuse without looking at its state is refused here, before it is sent.
+These functions do no I/O. They raise ``RequestInvalid`` for any request that the state machine
+would reject regardless of its state.
 
-All amounts are integers in micro-units and all durations integers in microseconds; ``micro`` makes
-them from decimals, exactly.
+Amounts are integers in micro-units, and durations are integers in microseconds. ``micro`` converts
+decimal numbers exactly.
 """
 
 from __future__ import annotations
@@ -32,14 +32,15 @@ Policy = Literal["balanced", "cost", "latency", "energy"]
 Scope = Literal["everything", "task", "node"]
 
 
-# --- what requests are made of --------------------------------------------------------------------
+# --- task and node specs --------------------------------------------------------------------------
 
 
 def micro(amount: Decimal | int | str) -> int:
-    """Return an amount in micro-units, or seconds in microseconds: exactly, or not at all.
+    """Convert an amount to micro-units, or seconds to microseconds, without rounding.
 
     Raises:
-        RequestInvalid: It is no number, or finer than a millionth. Floats are refused: 0.1 is none.
+        RequestInvalid: The amount is not a number, or has more than six decimal places. Floats are
+            rejected because they cannot represent values such as 0.1 exactly.
     """
     if isinstance(amount, bool) or not isinstance(amount, Decimal | int | str):
         raise RequestInvalid(f"not a decimal number: {amount!r}")
@@ -49,7 +50,7 @@ def micro(amount: Decimal | int | str) -> int:
         raise RequestInvalid(f"not a decimal number: {amount!r}") from None
     if not exact.is_finite() or exact.copy_abs() > form.NUMBER_MAX:
         raise RequestInvalid(f"out of range: {amount}")
-    # By its first digit before anything else: 1E-1000000 as a fraction would take a million digits.
+    # Check the exponent first: as a fraction, 1E-1000000 would need a million digits.
     too_fine = bool(exact) and exact.adjusted() < -6
     numerator, denominator = (0, 1) if too_fine or not exact else exact.as_integer_ratio()
     if too_fine or numerator * MICRO % denominator:
@@ -79,14 +80,14 @@ def task_spec(
     deadline_in: int | None = None,
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> TaskSpec:
-    """Return a task to submit; ``TaskSpec`` says what each field means and its unit.
+    """Build and validate a task. ``TaskSpec`` documents the fields and their units.
 
-    ``not_before_in`` and ``deadline_in`` are durations from the submission, in place of the dates
-    ``not_before`` and ``deadline``: nobody's clock matters then, and the same task can be submitted
-    again.
+    ``not_before_in`` and ``deadline_in`` are durations from the submission, as an alternative to
+    the dates ``not_before`` and ``deadline``. They do not depend on any wall clock, and
+    resubmitting the task stays idempotent.
 
     Raises:
-        RequestInvalid: A field is not allowed.
+        RequestInvalid: A field is invalid.
     """
     spec = TaskSpec(
         task_id,
@@ -124,10 +125,10 @@ def node_spec(
     bandwidth: int = 125_000_000,
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> NodeSpec:
-    """Return a node to register; ``NodeSpec`` says what each field means and its unit.
+    """Build and validate a node's properties. ``NodeSpec`` documents the fields and their units.
 
     Raises:
-        RequestInvalid: A field is not allowed.
+        RequestInvalid: A field is invalid.
     """
     spec = NodeSpec(
         name,
@@ -149,10 +150,10 @@ def node_spec(
 
 
 def submit_command(tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
-    """Submit tasks, all or none. To submit the same again gives the same answer.
+    """Build the command that submits tasks atomically. Resubmitting the same tasks is idempotent.
 
     Raises:
-        RequestInvalid: There are none or too many, one is not allowed or twice there, or one
+        RequestInvalid: There are no tasks or too many, or a task is invalid, is duplicated or
             depends on a later one.
     """
     fields = tuple(tuple(task) for task in tasks)
@@ -172,7 +173,7 @@ def refusal_of_durations(
 
 
 def with_dates(tasks: Iterable[TaskSpec], now: int) -> tuple[TaskSpec, ...]:
-    """Return tasks with dates in place of durations, as if submitted at ``now``."""
+    """Return the tasks with durations converted to dates, as if submitted at ``now``."""
     return tuple(
         task._replace(
             not_before=task.not_before if task.not_before >= 0 else now - task.not_before,
@@ -185,27 +186,27 @@ def with_dates(tasks: Iterable[TaskSpec], now: int) -> tuple[TaskSpec, ...]:
 def register_command(
     node: NodeSpec, registration: int = 0, limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> bytes:
-    """Register a node, or with its present registration change what it said of itself."""
+    """Build the command that registers a node, or updates its current ``registration``."""
     check(validation.check_node, tuple(node), limits)
     check(validation.check_count, registration, "the registration")
     return _bytes(form.REGISTER, node, registration)
 
 
 def report_command(node: str, registration: int, load: int) -> bytes:
-    """Tell that a node is there, and its load (micro-units of its capacity)."""
+    """Build a node's heartbeat, with its load in micro-units of capacity."""
     _check_registration(node, registration)
     check(validation.check_count, load, "the load", 0, form.NUMBER_MAX)
     return _bytes(form.REPORT, node, registration, load)
 
 
 def leave_command(node: str, registration: int) -> bytes:
-    """End a registration: what the node claimed, and what waits for it, goes to others."""
+    """Build the command that ends a registration and reassigns the node's tasks."""
     _check_registration(node, registration)
     return _bytes(form.LEAVE, node, registration)
 
 
 def drain_command(node: str, drained: bool = True) -> bytes:
-    """Keep new work from a node, or let it in again; what it has claimed it may finish."""
+    """Build the command that stops (or resumes) placing new tasks on a node."""
     check(validation.check_name, node, "the name of the node")
     return _bytes(form.DRAIN, node, drained)
 
@@ -231,7 +232,7 @@ def extend_command(
     lease: int,
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """Let claims, given as (id, token), end ``lease`` microseconds from now."""
+    """Build the command that extends (ID, token) claims to ``lease`` microseconds from now."""
     _check_registration(node, registration)
     fields = tuple(map(tuple, claims))
     check(validation.check_claims, fields, limits)
@@ -242,7 +243,7 @@ def extend_command(
 def progress_command(
     task_id: str, token: int, progress: bytes, limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> bytes:
-    """Tell whoever watches how far a claimed task is."""
+    """Build the command that publishes a claimed task's progress to watchers."""
     _check_claim(task_id, token)
     check(validation.check_bytes, progress, "the progress", limits.progress_bytes_max)
     return _bytes(form.PROGRESS, task_id, token, progress)
@@ -251,7 +252,7 @@ def progress_command(
 def complete_command(
     task_id: str, token: int, result: bytes, limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> bytes:
-    """Complete a claimed task. To say it again with the same result gives the same answer."""
+    """Build the command that completes a claimed task. It is idempotent for the same result."""
     _check_claim(task_id, token)
     check(validation.check_bytes, result, "the result", limits.payload_bytes_max)
     return _bytes(form.COMPLETE, task_id, token, result)
@@ -264,7 +265,7 @@ def fail_command(
     retry: bool = True,
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """End an attempt without a result; without ``retry`` the task is dead, whatever is left."""
+    """Build the command that records a failed attempt. Without ``retry``, the task becomes dead."""
     _check_claim(task_id, token)
     check(validation.check_reason, reason, limits)
     return _bytes(form.FAIL, task_id, token, reason, retry)
@@ -273,38 +274,44 @@ def fail_command(
 def give_back_command(
     task_id: str, token: int, reason: str, limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> bytes:
-    """Give a claimed task back, because this node cannot run it: no attempt is used up."""
+    """Build the command that releases a task this node cannot run, without using up an attempt."""
     _check_claim(task_id, token)
     check(validation.check_reason, reason, limits)
     return _bytes(form.GIVE_BACK, task_id, token, reason)
 
 
 def cancel_command(task_id: str) -> bytes:
-    """Cancel a task that is not finished. A claim of it is lost."""
+    """Build the command that cancels an unfinished task and invalidates any claim on it."""
     check(validation.check_id, task_id)
     return _bytes(form.CANCEL, task_id)
 
 
 def retry_command(task_id: str) -> bytes:
-    """Begin anew with a task that is dead or cancelled, all its attempts before it."""
+    """Build the command that restarts a dead or cancelled task and resets its attempt count."""
     check(validation.check_id, task_id)
     return _bytes(form.RETRY, task_id)
 
 
 def replan_command(after: int, limit: int, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
-    """Place anew at most ``limit`` placed and unclaimed tasks that were created after ``after``."""
+    """Build the command that redoes placement for up to ``limit`` placed, unclaimed tasks.
+
+    Only tasks created after revision ``after`` are considered.
+    """
     check(validation.check_count, after, "the revision")
     check(validation.check_count, limit, "the limit", 1, limits.replan_tasks_max)
     return _bytes(form.REPLAN, after, limit)
 
 
 def tick_command() -> bytes:
-    """Let happen what is due by replicated time, a bounded number of things."""
+    """Build the command that processes a limited number of due timers."""
     return _bytes(form.TICK)
 
 
 def retain_command(count: int, age: int = 0) -> bytes:
-    """Keep at most ``count`` finished tasks, for at most ``age`` microseconds unless that is 0."""
+    """Build the command that retains at most ``count`` finished tasks.
+
+    Each is retained for at most ``age`` microseconds, unless ``age`` is 0.
+    """
     check(validation.check_count, count, "the number of finished tasks")
     check(validation.check_count, age, "the age")
     return _bytes(form.RETAIN, count, age)
@@ -314,7 +321,7 @@ def retain_command(count: int, age: int = 0) -> bytes:
 
 
 def get_query(task_id: str) -> bytes:
-    """Read one task, with its payload and result."""
+    """Build the query for one task, with its payload and result."""
     check(validation.check_id, task_id)
     return _bytes(form.GET, task_id)
 
@@ -327,7 +334,7 @@ def list_query(
     limit: int | None = None,
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """Read tasks in the order of submission, of one state, kind and node, each unless empty."""
+    """Build the query for a page of tasks in submission order. Empty filters match all tasks."""
     number = _number_of(form.STATES, state, "state") if state else 0
     for name, what in ((kind, "the kind"), (node, "the node")):
         if name:
@@ -340,23 +347,23 @@ def list_query(
 
 
 def nodes_query() -> bytes:
-    """Read all known nodes."""
+    """Build the query for all known nodes."""
     return _bytes(form.NODES)
 
 
 def stats_query() -> bytes:
-    """Ask for the task log in numbers."""
+    """Build the query for the task log's statistics."""
     return _bytes(form.STATS)
 
 
 def explain_query(task_id: str) -> bytes:
-    """Ask why a task is where it is, and where it would go now."""
+    """Build the query that explains a task's placement, and where it would be placed now."""
     check(validation.check_id, task_id)
     return _bytes(form.EXPLAIN, task_id)
 
 
 def watch_query(scope: Scope, name: str, after: int) -> bytes:
-    """Wait for changes after a revision: of everything (no name), of one task, or of one node."""
+    """Build a watch for changes after a revision: to everything, to one task or to one node."""
     check(validation.check_count, after, "the revision")
     if scope == "everything":
         return _bytes(form.WATCH, form.EVERYTHING, "", after)
@@ -368,12 +375,12 @@ def watch_query(scope: Scope, name: str, after: int) -> bytes:
 
 
 def work_query(node: str, registration: int) -> bytes:
-    """Wait until a claim by a node would return a task, or be refused; read it as a watch."""
+    """Build a watch that returns when a claim by this node would return a task or be rejected."""
     _check_registration(node, registration)
     return _bytes(form.WATCH, form.WORK, node, registration)
 
 
-# --- how the above is written and checked ---------------------------------------------------------
+# --- validation and encoding ----------------------------------------------------------------------
 
 
 def _bytes(kind: int, *fields: object) -> bytes:
@@ -391,7 +398,7 @@ def _check_claim(task_id: str, token: int) -> None:
 
 
 def _moment(date: int, duration: int | None, what: str) -> int:
-    """Return what a ``TaskSpec`` holds for a date, or for a duration from the submission."""
+    """Encode a date, or a duration from the submission, as a ``TaskSpec`` field."""
     check(validation.check_count, date, what)
     if duration is None:
         return date

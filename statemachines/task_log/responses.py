@@ -1,9 +1,9 @@
-"""Answers of the task log: bytes made into what a client can read.
+"""Result types, errors and response decoders of the task log.
 
-It is pure and does no I/O. It guards that an answer is read whole or refused with
-``AnswerInvalid``, and that refusals which a client must tell apart have types of their own.
+These functions do no I/O. A response is either decoded completely or raises ``AnswerInvalid``.
+``decode_failure`` maps the failures that clients need to handle to specific exception types.
 
-Amounts are integers in micro-units; times and durations are integers in microseconds.
+Amounts are integers in micro-units. Times and durations are integers in microseconds.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from statemachines.task_log.format import (
 
 
 class TaskUnknown(CommandFailed):
-    """The task was never submitted, or was finished and forgotten since."""
+    """The task was never submitted, or it finished and is no longer retained."""
 
     def __init__(self, task_id: str) -> None:
         super().__init__(str(form.unknown_task(task_id)))
@@ -36,11 +36,11 @@ class TaskUnknown(CommandFailed):
 
 
 class TokenInvalid(CommandFailed):
-    """The claim is lost: its lease ran out, its node was lost, or the task is finished.
+    """The claim is no longer valid: its lease expired, its node was lost, or the task finished.
 
     Attributes:
-        token: The claim's token.
-        why: What became of the task.
+        token: The claim's fencing token.
+        why: What happened to the task.
     """
 
     def __init__(self, token: int, why: str) -> None:
@@ -50,12 +50,12 @@ class TokenInvalid(CommandFailed):
 
 
 class RegistrationInvalid(CommandFailed):
-    """The node must register again: its lease ran out, or somebody else registered under its name.
+    """The node must register again: its lease expired, or another process registered its name.
 
     Attributes:
-        node: The node.
-        registration: Its registration that is gone.
-        why: How it went.
+        node: The node's name.
+        registration: The registration that is no longer valid.
+        why: The reason.
     """
 
     def __init__(self, node: str, registration: int, why: str) -> None:
@@ -66,12 +66,12 @@ class RegistrationInvalid(CommandFailed):
 
 
 class ChangesCompacted(CommandFailed):
-    """The changes asked for are no longer kept. Read the present state and go on from there.
+    """The requested changes have been compacted. Read the current state and continue from there.
 
     Attributes:
-        revision: What was asked for: changes after it.
-        oldest: The oldest revision to watch from.
-        restored: Whether it is from before the cluster was restored from a backup.
+        revision: The watch requested changes after this revision.
+        oldest: The oldest revision that a watch can resume from.
+        restored: Whether the revision predates a restore from backup.
     """
 
     def __init__(self, revision: int, oldest: int, begins: int = 0) -> None:
@@ -81,14 +81,18 @@ class ChangesCompacted(CommandFailed):
         self.restored = revision < begins
 
 
-# --- what answers are made of ---------------------------------------------------------------------
+# --- result types ---------------------------------------------------------------------------------
 
-# ``slot`` in all of these is the log slot the answer reflects (reads) or was decided in (commands).
+# In all results, ``slot`` is the log slot that a read reflects, or in which a command was decided.
 
 
 @dataclass(frozen=True, slots=True)
 class Submitted:
-    """The revision of each task's submission, in the order given; the first time's, if repeated."""
+    """The result of a submission.
+
+    ``created`` holds (task ID, revision) pairs in the order given. A resubmitted task has the
+    revision of its first submission.
+    """
 
     revision: int
     created: tuple[tuple[str, int], ...]
@@ -97,7 +101,7 @@ class Submitted:
 
 @dataclass(frozen=True, slots=True)
 class Registered:
-    """A registration's token, and when it ends without a report (microseconds)."""
+    """A registration's token, and the time (microseconds) at which it expires without a report."""
 
     registration: int
     until: int
@@ -107,16 +111,16 @@ class Registered:
 
 @dataclass(frozen=True, slots=True)
 class Reported:
-    """When the registration ends now, and whether the node is drained.
+    """The response to a node's heartbeat.
 
     Attributes:
-        revision: The present one.
-        until: When the registration ends; its lease after the time of this command.
-        drained: Whether the node is.
-        next_due: When something in the log is due next by time alone, None if nothing is; the time
-            of this command if it left something to do. It happens with the first command that
-            comes then, for example another report.
-        slot: The log slot this was decided in.
+        revision: The current revision.
+        until: The new expiry time of the registration: this command's time plus the node's lease.
+        drained: Whether the node is drained.
+        next_due: When the log's next timer is due, or None if there is none. It is this command's
+            time if follow-ups remain. A due timer fires with the next command, such as another
+            report.
+        slot: The log slot in which the command was decided.
     """
 
     revision: int
@@ -128,7 +132,7 @@ class Reported:
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """The revision of the change, or of the one before it if there was nothing to change."""
+    """The revision of the change, or of the previous change if the command had no effect."""
 
     revision: int
     slot: int = 0
@@ -139,10 +143,10 @@ class Claim:
     """A task to run, with its fencing token.
 
     Attributes:
-        task: As submitted.
-        attempt: Which attempt this is, from 1.
-        token: Proves that this claim is the present one.
-        until: When the lease ends, replicated time in microseconds.
+        task: The task as submitted.
+        attempt: The attempt number, starting at 1.
+        token: The fencing token, which identifies this claim as the current one.
+        until: When the lease expires, in microseconds of replicated time.
     """
 
     task: TaskSpec
@@ -153,7 +157,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
-    """What was claimed, in the order in which it is due; ``queued`` still wait for the node."""
+    """The claimed tasks in queue order. ``queued`` is the number still waiting on the node."""
 
     revision: int
     claims: tuple[Claim, ...]
@@ -167,7 +171,7 @@ class Claimed:
 
 @dataclass(frozen=True, slots=True)
 class Extended:
-    """When the leases end now, and for each claim whether it is still held."""
+    """The new expiry time of the leases, and whether each claim is still held."""
 
     revision: int
     until: int
@@ -181,7 +185,7 @@ class Extended:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """What became of a task whose attempt failed: "waiting", "ready" or "dead"."""
+    """The state of a task after a failed attempt: "waiting", "ready" or "dead"."""
 
     revision: int
     state: str
@@ -190,7 +194,7 @@ class Failed:
 
 @dataclass(frozen=True, slots=True)
 class Replanned:
-    """How many tasks were looked at and moved; go on with ``next_after`` unless it is None."""
+    """The numbers of tasks examined and moved. If ``next_after`` is not None, continue from it."""
 
     revision: int
     looked_at: int
@@ -201,7 +205,7 @@ class Replanned:
 
 @dataclass(frozen=True, slots=True)
 class Ticked:
-    """Whether more is to be done at once, and when something is due next (None: nothing is)."""
+    """Whether more work is due immediately, and when the next timer is due (None if never)."""
 
     revision: int
     more: bool
@@ -211,7 +215,7 @@ class Ticked:
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """How many finished tasks are kept, and for how long (microseconds; 0: no limit)."""
+    """How many finished tasks are retained, and for how long (microseconds; 0 for no limit)."""
 
     revision: int
     count: int
@@ -221,7 +225,7 @@ class Retention:
 
 @dataclass(frozen=True, slots=True)
 class TaskRead:
-    """A task, or None if there is none of that id."""
+    """The result of reading a task. ``task`` is None if no task has that ID."""
 
     revision: int
     task: Task | None
@@ -234,9 +238,9 @@ class TaskRead:
 
 @dataclass(frozen=True, slots=True)
 class TaskPage:
-    """Tasks in the order of submission, their payloads and results replaced by their lengths.
+    """A page of tasks in submission order, with payloads and results replaced by their lengths.
 
-    More may follow if ``next_after`` is not None, even when this page is empty.
+    If ``next_after`` is not None, more tasks may follow, even if this page is empty.
     """
 
     revision: int
@@ -247,7 +251,7 @@ class TaskPage:
 
 @dataclass(frozen=True, slots=True)
 class NodeList:
-    """All known nodes in the order of their names."""
+    """All known nodes, sorted by name."""
 
     revision: int
     nodes: tuple[Node, ...]
@@ -256,19 +260,19 @@ class NodeList:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A node that could run a task now, and what it would cost there.
+    """A node that can run a task now, with the estimated cost.
 
     Attributes:
-        node: Its name.
-        wait: Until there is room, microseconds.
-        delay: Of the transfer of its input, microseconds.
-        compute: Of the task itself, microseconds.
-        price: Money, micro-units.
-        energy: Micro-units.
-        cost: What the task's policy wants little of, micro-units.
-        finish: When the result would be there, microseconds since the Unix epoch.
-        late: That is after the deadline.
-        preferred: The policy takes such a node before any other.
+        node: The node's name.
+        wait: The queuing time until capacity is free, in microseconds.
+        delay: The time to transfer the input, in microseconds.
+        compute: The run time, in microseconds.
+        price: The price, in micro-units.
+        energy: The energy, in micro-units.
+        cost: The quantity that the task's policy minimizes, in micro-units.
+        finish: The estimated completion time, in microseconds since the Unix epoch.
+        late: Whether ``finish`` is after the deadline.
+        preferred: Whether the policy ranks this node before non-preferred ones, regardless of cost.
     """
 
     node: str
@@ -285,15 +289,16 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True)
 class TaskExplanation:
-    """Where a task is, and where it would go now.
+    """A task's current placement, and where it would be placed now.
 
     Attributes:
-        revision: Of the task log.
-        task: As in a ``TaskPage``; its ``node`` is where it went and ``why`` what that was to cost.
-        chosen: The node it would be placed on now; None if none could take it.
-        candidates: Nodes that could take it now, the best first.
-        refused: (node, reason) of the others.
-        slot: The log slot this reflects.
+        revision: The task log's current revision.
+        task: The task, as in a ``TaskPage``. ``task.node`` is its placement, and ``task.why`` is
+            the cost estimate at that time.
+        chosen: The node that it would be placed on now, or None if no node can take it.
+        candidates: The nodes that can take it now, best first.
+        refused: (node, reason) for every other node.
+        slot: The log slot that this explanation reflects.
     """
 
     revision: int
@@ -306,9 +311,10 @@ class TaskExplanation:
 
 @dataclass(frozen=True, slots=True)
 class ChangeBatch:
-    """All changes after the revision asked from, up to and including ``revision``.
+    """All matching changes after the requested revision, up to and including ``revision``.
 
-    Empty if none of them matched. Going on with ``after=revision`` misses and repeats nothing.
+    ``changes`` is empty if none matched. Resuming with ``after=revision`` neither skips nor repeats
+    a change.
     """
 
     revision: int
@@ -316,35 +322,35 @@ class ChangeBatch:
     slot: int = 0
 
 
-# --- answers --------------------------------------------------------------------------------------
+# --- decoders -------------------------------------------------------------------------------------
 
 
 def decode_submit(data: bytes, slot: int = 0) -> Submitted:
-    """Read the answer to ``submit_command``."""
+    """Decode the response to ``submit_command``."""
     revision, created = _fields(data, 2)
     return Submitted(revision, tuple(answer_row(each, 2) for each in answer_list(created)), slot)
 
 
 def decode_register(data: bytes, slot: int = 0) -> Registered:
-    """Read the answer to ``register_command``."""
+    """Decode the response to ``register_command``."""
     registration, until, drained = _fields(data, 3)
     return Registered(registration, until, drained, slot)
 
 
 def decode_report(data: bytes, slot: int = 0) -> Reported:
-    """Read the answer to ``report_command``."""
+    """Decode the response to ``report_command``."""
     revision, until, drained, next_due = _fields(data, 4)
     return Reported(revision, until, drained, next_due, slot)
 
 
 def decode_changed(data: bytes, slot: int = 0) -> Changed:
-    """Read the answer to a leave, drain, progress, complete, cancel or retry command."""
+    """Decode the response to a leave, drain, progress, complete, cancel or retry command."""
     (revision,) = _fields(data, 1)
     return Changed(revision, slot)
 
 
 def decode_claim(data: bytes, slot: int = 0) -> Claimed:
-    """Read the answer to ``claim_command``."""
+    """Decode the response to ``claim_command``."""
     revision, rows, queued = _fields(data, 3)
     claims = []
     for row in answer_list(rows):
@@ -354,13 +360,13 @@ def decode_claim(data: bytes, slot: int = 0) -> Claimed:
 
 
 def decode_extend(data: bytes, slot: int = 0) -> Extended:
-    """Read the answer to ``extend_command``."""
+    """Decode the response to ``extend_command``."""
     revision, until, held = _fields(data, 3)
     return Extended(revision, until, answer_list(held), slot)
 
 
 def decode_fail(data: bytes, slot: int = 0) -> Failed:
-    """Read the answer to ``fail_command``."""
+    """Decode the response to ``fail_command``."""
     revision, state = _fields(data, 2)
     if type(state) is not int or state not in form.STATES:
         raise AnswerInvalid("an answer names a state that this client does not know")
@@ -368,37 +374,37 @@ def decode_fail(data: bytes, slot: int = 0) -> Failed:
 
 
 def decode_replan(data: bytes, slot: int = 0) -> Replanned:
-    """Read the answer to ``replan_command``."""
+    """Decode the response to ``replan_command``."""
     revision, looked_at, moved, next_after = _fields(data, 4)
     return Replanned(revision, looked_at, moved, next_after, slot)
 
 
 def decode_tick(data: bytes, slot: int = 0) -> Ticked:
-    """Read the answer to ``tick_command``."""
+    """Decode the response to ``tick_command``."""
     revision, more, next_due = _fields(data, 3)
     return Ticked(revision, more, next_due, slot)
 
 
 def decode_retain(data: bytes, slot: int = 0) -> Retention:
-    """Read the answer to ``retain_command``."""
+    """Decode the response to ``retain_command``."""
     revision, count, age = _fields(data, 3)
     return Retention(revision, count, age, slot)
 
 
 def decode_get(data: bytes, slot: int = 0) -> TaskRead:
-    """Read the answer to ``get_query``."""
+    """Decode the response to ``get_query``."""
     revision, task = _fields(data, 2)
     return TaskRead(revision, None if task is None else _task(task), slot)
 
 
 def decode_list(data: bytes, slot: int = 0) -> TaskPage:
-    """Read the answer to ``list_query``."""
+    """Decode the response to ``list_query``."""
     revision, tasks, next_after = _fields(data, 3)
     return TaskPage(revision, tuple(map(_task, answer_list(tasks))), next_after, slot)
 
 
 def decode_nodes(data: bytes, slot: int = 0) -> NodeList:
-    """Read the answer to ``nodes_query``."""
+    """Decode the response to ``nodes_query``."""
     revision, rows = _fields(data, 2)
     nodes = []
     for row in answer_list(rows):
@@ -408,12 +414,12 @@ def decode_nodes(data: bytes, slot: int = 0) -> NodeList:
 
 
 def decode_stats(data: bytes) -> Stats:
-    """Read the answer to ``stats_query``."""
+    """Decode the response to ``stats_query``."""
     return Stats(*_fields(data, len(Stats._fields)))
 
 
 def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
-    """Read the answer to ``explain_query``."""
+    """Decode the response to ``explain_query``."""
     revision, task, chosen, candidates, refused = _fields(data, 5)
     return TaskExplanation(
         revision,
@@ -426,13 +432,13 @@ def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
 
 
 def decode_watch(data: bytes, slot: int = 0) -> ChangeBatch:
-    """Read the answer to ``watch_query`` and, without changes, to ``work_query``."""
+    """Decode the response to ``watch_query``, or the empty response to ``work_query``."""
     revision, changes = _fields(data, 2)
     return ChangeBatch(revision, tuple(map(_change, answer_list(changes))), slot)
 
 
 def decode_failure(failure: CommandFailed) -> CommandFailed:
-    """Return the typed error that a failure's text stands for, or the failure itself."""
+    """Return the typed error that matches a failure's message, or else the failure itself."""
     text = str(failure)
     if (task := form.parse_unknown_task(text)) is not None:
         return TaskUnknown(task)
@@ -445,7 +451,7 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
     return failure
 
 
-# --- how the above is read -----------------------------------------------------------------------
+# --- helpers -------------------------------------------------------------------------------------
 
 
 def _fields(data: bytes, count: int) -> tuple[Any, ...]:

@@ -1,8 +1,8 @@
-"""The task log as records of a snapshot, and back.
+"""Conversion of the task log's state to and from snapshot records.
 
-It owns which records there are and their order; chunks and checksums are those of
-``snapshot_records``. It guards that equal states give equal records: nodes go by name, changes by
-revision, tasks by the order of submission, and nothing that follows from them is written.
+Equal states produce equal records: nodes are sorted by name, changes by revision and tasks by
+submission order, and derived indexes are not stored. ``statemachines.common.snapshot_records`` adds
+chunking and checksums.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from statemachines.task_log.transitions import TaskRules
 _NAME = "task_log"
 _FORMAT = 1
 _FORMAT_DATED = 2
-"""Of a log that has a calendar: its head ends with that, and its jumps stand before the nodes."""
+"""The format with calendar time: a longer header, and the calendar's jumps before the nodes."""
 
 
 def snapshot_records(
     store: TaskStore, nodes: NodeTable, rules: TaskRules, clock: TaskClock
 ) -> Iterator[Fields]:
-    """Return the records of a state as it is at this call; they are made as they are taken."""
+    """Capture the current state, and return an iterator that produces its records lazily."""
     records = nodes.records()
     capture = store.capture()
     jumps = tuple(clock.jumps) if clock.dated else ()
@@ -73,10 +73,10 @@ def load_state(
     rules: TaskRules,
     clock: TaskClock,
 ) -> None:
-    """Fill empty objects with what a snapshot's records say.
+    """Load snapshot records into empty state objects.
 
     Raises:
-        SnapshotDamaged: They are not those of a task log.
+        SnapshotDamaged: The records are not a valid task log snapshot.
     """
     try:
         name, number, *head = next(records, ())

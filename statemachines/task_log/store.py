@@ -1,14 +1,17 @@
-"""Tasks, and every order in which they are looked for.
+"""Storage and indexes for the task log's tasks.
 
-It owns the tasks, the revision, the changes that are kept for watches, and the indexes: by state,
-kind and node, by due time, by who waits for whom, and what may be forgotten. It never knows a rule:
-which change follows on which is the business of ``task_rules``. It guards three things: all indexes
-follow from the tasks alone, so that a restored store behaves as the original; a task is replaced
-and never changed in place; and a ``Capture`` shows the store as it was, whatever happens meanwhile.
+The store holds the tasks, the revision and the changes retained for watches. It indexes tasks by
+state, kind, node, due time, dependency and eligibility for deletion. The state transitions are in
+``statemachines.task_log.transitions``.
 
-An index is exact: what is no longer so is taken out at once. So there is nothing to skip or to
-sweep, which would make the work of a command depend on what happened long before, and differ
-between an original and its copy.
+Invariants:
+
+* All indexes are derived from the tasks alone, so a restored store behaves like the original.
+* A task is replaced, never modified in place.
+* A ``Capture`` is unaffected by later changes.
+
+Index entries are removed eagerly. With lazy deletion, the work of a command would depend on old
+history, and would differ between a store and its restored copy.
 """
 
 from __future__ import annotations
@@ -25,37 +28,36 @@ from statemachines.task_log.nodes import NodeTable, queue_key
 
 
 def task_bytes(task: Task) -> int:
-    """Return what a task counts for in a quota."""
+    """Return the bytes that a task is charged against the quota."""
     return ENTRY_BYTES + len(task.spec.payload) + len(task.result or b"")
 
 
 class TaskStore:
-    """All tasks that are known.
+    """All known tasks. The attributes are plain because every command reads them.
 
     Args:
-        nodes: Told which tasks are on which seat.
-        keep_changes: How many changes are kept.
-        keep_finished: How many finished tasks are kept.
+        nodes: The node table, which is notified when a task enters or leaves a seat.
+        keep_changes: The number of changes to retain for watches.
+        keep_finished: The number of finished tasks to retain.
         quota: The limits for ``state_bytes`` and ``history_bytes``.
 
     Attributes:
-        revision: The present one.
-        oldest: Changes after this one are kept.
-        begins: The revision with which the cluster began from a backup, or 0.
-        changes: The kept changes by revision, from ``oldest + 1`` to ``revision`` without a gap.
-        timers: When elapsed time alone changes which task, by (time, created).
-        dates: When the calendar alone changes which task, by (date, created).
-        unplaced: READY tasks that are on no node, by ``queue_key``.
-        settled: Finished tasks on which others still wait, by (revision, created).
-        forgettable: Finished tasks that no unfinished one depends on, by (revision, created).
-        keep_finished: See above; assigned by commands.
-        keep_age: For how long a finished task is kept, microseconds; 0: no limit. As above.
-        quota: See above; assigned by commands.
-        default_quota: The quota that the store began with.
+        revision: The current revision.
+        oldest: Changes after this revision are retained.
+        begins: The first revision after a restore from backup, or 0.
+        changes: The change for every revision from ``oldest + 1`` to ``revision``.
+        timers: Task timers in elapsed time, as (time, created).
+        dates: Task timers in calendar time, as (date, created).
+        unplaced: The READY tasks that are not placed on a node, by ``queue_key``.
+        settled: The finished tasks that still have BLOCKED dependents, as (revision, created).
+        forgettable: The finished tasks that no unfinished task depends on, as (revision, created).
+        keep_finished: The number of finished tasks to retain. Commands assign it.
+        keep_age: How long to retain a finished task, in microseconds; 0 for no limit. Commands
+            assign it.
+        quota: The current quota. Commands assign it.
+        default_quota: The initial quota.
         state_bytes: The ``task_bytes`` of all unfinished tasks.
         history_bytes: The ``task_bytes`` of all finished tasks.
-
-    These are read with every command and so are plain attributes.
     """
 
     def __init__(
@@ -74,11 +76,12 @@ class TaskStore:
         self.changes: dict[int, TaskChange | NodeChange] = {}
         self._tasks: dict[int, Task] = {}  # by created
         self._created: dict[str, int] = {}  # by id
-        self._order: KeyIndex[int] = KeyIndex()  # created, of all tasks
+        self._order: KeyIndex[int] = KeyIndex()  # ``created`` of all tasks
         self._states: dict[int, KeyIndex[int]] = {state: KeyIndex() for state in form.STATES}
         self._kinds: dict[str, KeyIndex[int]] = {}
         self._places: dict[str, KeyIndex[int]] = {}  # by node
-        # By id: the created of BLOCKED tasks that still miss it; how many unfinished depend on it.
+        # By task ID: the BLOCKED tasks that wait for it, and the number of its unfinished
+        # dependents.
         self._waiting: dict[str, KeyIndex[int]] = {}
         self._needed: dict[str, int] = {}
         self.timers: KeyIndex[tuple[int, int]] = KeyIndex()
@@ -86,7 +89,7 @@ class TaskStore:
         self.unplaced: KeyIndex[tuple[int, int]] = KeyIndex()
         self.settled: KeyIndex[tuple[int, int]] = KeyIndex()
         self.forgettable: KeyIndex[tuple[int, int]] = KeyIndex()
-        self._captures: list[weakref.ref[Capture]] = []  # those that somebody may still read
+        self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
 
     def __len__(self) -> int:
         return len(self._tasks)
@@ -94,32 +97,32 @@ class TaskStore:
     # --- reading ---------------------------------------------------------------------------------
 
     def find(self, task_id: str) -> Task | None:
-        """Return the task of an id."""
+        """Return the task with this ID, or None."""
         created = self._created.get(task_id)
         return None if created is None else self._tasks[created]
 
     def at(self, created: int) -> Task:
-        """Return the task that a revision created, which must be there."""
+        """Return the task created at a revision. The task must exist."""
         return self._tasks[created]
 
     def count(self, state: int) -> int:
-        """How many tasks are in a state."""
+        """Return the number of tasks in a state."""
         return len(self._states[state])
 
     @property
     def finished_count(self) -> int:
-        """How many tasks are DONE, DEAD or CANCELLED."""
+        """The number of DONE, DEAD and CANCELLED tasks."""
         return self.count(form.DONE) + self.count(form.DEAD) + self.count(form.CANCELLED)
 
     def waiting_for(self, task_id: str) -> int | None:
-        """Return the ``created`` of the first BLOCKED task that still misses a task."""
+        """Return ``created`` of the first BLOCKED task that waits for this task, or None."""
         waiting = self._waiting.get(task_id)
         return None if waiting is None else waiting.first()
 
     def scan(self, state: int, kind: str, node: str, after: int) -> Iterator[Task]:
-        """Yield the tasks created later than ``after`` by the narrowest of the indexes asked for.
+        """Yield tasks created after ``after``, using the most selective applicable index.
 
-        What is yielded need not match the other two. 0 and the empty text ask for any.
+        The caller must still apply the other filters. A filter of 0 or "" matches any task.
         """
         indexes = [self._order]
         if state:
@@ -135,28 +138,28 @@ class TaskStore:
     # --- writing ---------------------------------------------------------------------------------
 
     def next_revision(self) -> int:
-        """Begin a change. ``tell`` must follow."""
+        """Allocate the revision for a change. A call to ``tell`` must follow."""
         self.revision += 1
         return self.revision
 
     def tell(self, change: TaskChange | NodeChange) -> None:
-        """Keep a change for watches; it must be that of the present revision."""
+        """Record the change of the current revision for watches."""
         self.changes[self.revision] = change
 
     @property
     def overfull(self) -> bool:
-        """Whether more changes are kept than should be."""
+        """Whether more than ``keep_changes`` changes are retained."""
         return self.revision - self.oldest > self._keep_changes
 
     def forget_changes(self) -> None:
-        """Forget the oldest changes until only as many are kept as should be."""
+        """Discard the oldest changes, down to ``keep_changes``."""
         oldest = self.revision - self._keep_changes
         for revision in range(self.oldest + 1, oldest + 1):
             del self.changes[revision]
         self.oldest = max(self.oldest, oldest)
 
     def begin_at(self, least: int) -> None:
-        """Forget all changes, and go on with a revision that is ``least`` or later, and new."""
+        """Discard all changes, and continue at a new revision that is at least ``least``."""
         self.changes.clear()
         self.revision = self.oldest = self.begins = max(least, self.revision + 1)
 
@@ -176,7 +179,7 @@ class TaskStore:
         self._enter(task)
 
     def replace(self, old: Task, new: Task) -> None:
-        """Put ``new`` in the place of ``old``, the same task as it is."""
+        """Replace ``old``, the current version of a task, with ``new``."""
         created = old.created
         if self._captures:
             self._hand_over(old)
@@ -214,7 +217,7 @@ class TaskStore:
         if task.node:
             _drop(self._places, task.node, created)
 
-    # --- the indexes that follow from one task's state --------------------------------------------
+    # --- indexes derived from a task's state ------------------------------------------------------
 
     def _enter(self, task: Task) -> None:
         created, state = task.created, task.state
@@ -257,7 +260,7 @@ class TaskStore:
                 self.forgettable.remove((task.revision, created))
 
     def _wait(self, created: int, names: Iterable[str]) -> None:
-        """Note what a BLOCKED task misses."""
+        """Index the dependencies that a BLOCKED task waits for."""
         for name in names:
             waiting = self._waiting.get(name)
             if waiting is None:
@@ -274,7 +277,7 @@ class TaskStore:
                 self._note_settled(name, False)
 
     def _note_settled(self, name: str, waited_for: bool) -> None:
-        """Bring ``settled`` up to date when the first begins, or the last ceases, to wait."""
+        """Update ``settled`` when a task gains its first or loses its last waiting dependent."""
         task = self.find(name)
         if task is None or task.state < form.DONE:
             return
@@ -303,10 +306,10 @@ class TaskStore:
             if needed is not None and needed.state >= form.DONE:
                 self.forgettable.add((needed.revision, needed.created))
 
-    # --- as a whole ------------------------------------------------------------------------------
+    # --- captures --------------------------------------------------------------------------------
 
     def capture(self) -> Capture:
-        """Return all tasks and changes as of this moment. What it costs ends when it is dropped."""
+        """Return a point-in-time view of all tasks and changes. Drop it to release its memory."""
         capture = Capture(self, self._order.capture(), self.revision)
         self._captures.append(weakref.ref(capture, self._captures.remove))
         return capture
@@ -319,32 +322,32 @@ class TaskStore:
 
 
 class Capture:
-    """A store as of one moment, while it goes on. Read ``tasks`` once.
+    """A point-in-time view of a store that keeps changing. Read ``tasks`` only once.
 
     Args:
-        store: Asked for what is as it was.
-        blocks: ``created`` of all tasks, in order.
-        revision: The store's, then.
+        store: The live store, which supplies the tasks that have not changed since.
+        blocks: The ``created`` revisions of all tasks, in order.
+        revision: The store's revision at the time of the capture.
 
     Attributes:
-        changes: The kept changes, then.
+        changes: The changes that were retained at that time.
     """
 
     def __init__(self, store: TaskStore, blocks: Sequence[Sequence[int]], revision: int) -> None:
         self._store = store
         self._blocks = blocks
         self._revision = revision
-        self._through = 0  # tasks are read through this ``created``
-        self._replaced: dict[int, Task] = {}  # as they were, while they are still to be read
+        self._through = 0  # tasks have been read up to this ``created``
+        self._replaced: dict[int, Task] = {}  # the captured versions of unread tasks
         self.changes = tuple(store.changes.values())
 
     def keep(self, task: Task) -> None:
-        """Keep a task that is about to be replaced or forgotten."""
+        """Save an unread task that the store is about to replace or delete."""
         if self._through < task.created <= self._revision:
             self._replaced.setdefault(task.created, task)
 
     def tasks(self) -> Iterator[Task]:
-        """Yield every task as it was, in the order of submission."""
+        """Yield every task as it was at the time of the capture, in submission order."""
         replaced = self._replaced
         for block in self._blocks:
             for created in block:

@@ -1,14 +1,19 @@
-"""What becomes of a task: every change of a task or a node that a command, or time alone, brings.
+"""State transitions of tasks and nodes, whether a command or a timer causes them.
 
-It owns the transitions between the states, the placing of what becomes ready, and the follow-ups
-that are too many for one command. It knows no bytes and no query. It guards four things: a claim's
-token is the present one only while its lease, its node's registration and its task's deadline last;
-an attempt ends in one way; what is due for a task or a node counts at once (``overdue``), so that
-no claim's answer depends on how far the follow-ups came; and one command never does more than
-``steps_max`` of them, nor looks at more than ``evaluations_max`` nodes to place tasks.
+This module also places ready tasks and runs *follow-ups*: deferred work that is spread over later
+commands. Follow-ups are found in the indexes, not queued. They reassign tasks on void or drained
+seats, unblock the dependents of finished tasks, retry the placement of unplaced tasks, and delete
+finished tasks beyond the retention limits.
 
-Follow-ups are found, not remembered: tasks on void or drained seats, tasks that wait for finished
-ones, unplaced tasks from where the last sweep got to, finished tasks that are too many or too old.
+Invariants:
+
+* A claim's fencing token is valid only until its lease, its node's registration or its task's
+  deadline expires.
+* Each attempt has exactly one outcome.
+* Expiry takes effect immediately (see ``overdue``), so a claim's validity does not depend on how
+  far the follow-ups have progressed.
+* One command runs a limited number of follow-ups (see ``steps_max``), and stops placing tasks after
+  evaluating ``evaluations_max`` nodes.
 """
 
 from __future__ import annotations
@@ -46,7 +51,7 @@ _FROM_THE_START = (-form.COUNT_MAX, 0)
 
 
 class Choice(NamedTuple):
-    """Where a task goes, and what that is to cost, as in ``Task.why``."""
+    """The node chosen for a task, with the cost estimate as in ``Task.why``."""
 
     node: str
     registration: int
@@ -54,17 +59,18 @@ class Choice(NamedTuple):
 
 
 class TaskRules:
-    """The rules over one store and one table of nodes.
+    """The state transitions of one task log.
 
     Args:
         store: The tasks.
         nodes: The nodes.
-        clock: Shows the time of the present command.
-        limits: Bounds.
+        clock: The time of the current command.
+        limits: The task log's limits.
 
     Attributes:
-        sweep: From where on unplaced tasks may find a node; None: none of them can. Replicated.
-        enforces_quota: Whether the present command's feature level has quotas.
+        sweep: The queue key at which to resume placing unplaced tasks, or None if none can be
+            placed. This is replicated state.
+        enforces_quota: Whether the current command's feature level has quotas.
     """
 
     def __init__(
@@ -74,11 +80,11 @@ class TaskRules:
         self._nodes = nodes
         self._clock = clock
         self._limits = limits
-        self._steps = 0  # follow-ups that the present command may still do
-        self._evaluations = 0  # nodes that it may still look at
+        self._steps = 0  # the follow-ups that the current command may still run
+        self._evaluations = 0  # the nodes that it may still evaluate
         self.sweep: tuple[int, int] | None = None
         self.enforces_quota = False
-        # Each does one follow-up of its kind and says so, or finds none.
+        # Each runs one follow-up and returns True, or returns False if it has none to run.
         self._follow_ups: tuple[Callable[[], bool], ...] = (
             self._vacate_one,
             self._settle_one_dependent,
@@ -89,14 +95,14 @@ class TaskRules:
     # --- time and follow-ups ----------------------------------------------------------------------
 
     def begin(self, steps: int) -> None:
-        """Begin a command that may do so many follow-ups. Changes nothing yet."""
+        """Reset the budgets for a command that may run ``steps`` follow-ups."""
         self._steps = steps
         self._evaluations = self._limits.evaluations_max
 
     def follow_up(self) -> bool:
-        """Let happen what is due and what follows, as far as the command may; return if all did."""
+        """Run due timers and follow-ups within the budget. Return True if none remain."""
         self._let_nodes_lapse()
-        # A quarter is left for what follows, however much is due.
+        # Reserve a quarter of the steps for the other follow-ups, however many timers are due.
         least = self._steps // 4
         while self._steps > least:
             first = self._first_due()
@@ -112,7 +118,7 @@ class TaskRules:
         return not is_due and self._steps > 0 and self.sweep is None
 
     def _first_due(self) -> tuple[int, int] | None:
-        """Return which task time alone changes next, and when, as elapsed time."""
+        """Return the next task timer as (elapsed time, created), or None."""
         timer, date = self._store.timers.first(), self._store.dates.first()
         if date is None:
             return timer
@@ -120,17 +126,17 @@ class TaskRules:
         return date if timer is None else min(timer, date)
 
     def next_due(self) -> int | None:
-        """Return when time alone changes something next, as elapsed time."""
+        """Return the elapsed time of the next task or node timer, or None."""
         node, task = self._nodes.timers.first(), self._first_due()
         times = [first[0] for first in (node, task) if first is not None]
         return min(times, default=None)
 
     def is_late(self, task: Task) -> bool:
-        """Whether a task's deadline has passed before it was finished."""
+        """Return whether a task is unfinished and past its deadline."""
         return task.state < DONE and self._clock.is_late(task)
 
     def overdue(self, task: Task) -> str:
-        """Return why a claim is lost by now, whether or not that has been noted; else nothing."""
+        """Return why a claim is no longer valid, even if its timer has not fired, or ""."""
         if self.is_late(task):
             return "its deadline has passed"
         if task.until <= self._clock.now:
@@ -141,29 +147,29 @@ class TaskRules:
         return ""
 
     def is_lapsed(self, record: NodeRecord) -> bool:
-        """Whether a node's registration is over by now, whether or not that has been noted."""
+        """Return whether a registration has ended, even if its timer has not fired."""
         return record.state == LAPSED or record.until <= self._clock.now
 
     def settle(self, task: Task) -> Task:
-        """Bring a task up to date with what is due for it; return it as it is then."""
+        """Apply any due transition to a task, and return the updated task."""
         if self.is_late(task):
             return self.end(task, DEAD, "its deadline has passed")
         if task.state == CLAIMED:
             reason = self.overdue(task)
-            # No backoff: it is not known to be the task's fault, and it was kept waiting already.
+            # No backoff: the task may not be at fault, and it has already waited.
             return self._try_again(task, reason, 0) if reason else task
         if task.state == WAITING and self._clock.has_waited(task):
             return self.make_ready(task)
         return task
 
     def settle_node(self, record: NodeRecord) -> NodeRecord:
-        """Bring a node up to date."""
+        """End a node's registration if it has expired, and return the updated record."""
         if record.state == LIVE and self.is_lapsed(record):
             return self.end_registration(record)
         return record
 
     def _let_nodes_lapse(self) -> None:
-        """Let lapse whoever is due, so that no task is placed there."""
+        """End expired registrations, so that no task is placed on those nodes."""
         while self._steps > 0:
             first = self._nodes.timers.first()
             if first is None or first[0] > self._clock.now:
@@ -174,7 +180,7 @@ class TaskRules:
             self.end_registration(record)
 
     def _vacate_one(self) -> bool:
-        """Take one task off a seat that must be emptied."""
+        """Reassign one task from a void or drained seat."""
         registration = self._nodes.vacating.first()
         if registration is None:
             return False
@@ -189,7 +195,7 @@ class TaskRules:
         return True
 
     def _settle_one_dependent(self) -> bool:
-        """Tell one task that is blocked that one it waits for is finished."""
+        """Update one blocked task that has a finished dependency."""
         first = self._store.settled.first()
         if first is None:
             return False
@@ -199,7 +205,7 @@ class TaskRules:
         return True
 
     def _sweep_one(self) -> bool:
-        """Try to place the next task that no node took when it became ready."""
+        """Try to place the next unplaced task."""
         if self.sweep is None:
             return False
         key = next(self._store.unplaced.scan(self.sweep), None)
@@ -232,18 +238,18 @@ class TaskRules:
     # --- tasks ------------------------------------------------------------------------------------
 
     def create(self, spec: TaskSpec, missing: tuple[str, ...]) -> Task:
-        """Add a task, on its way to wherever it belongs."""
+        """Add a new task as BLOCKED, WAITING or READY."""
         now = self._clock.now
         base = Task(spec, 0, 0, now, now, BLOCKED, "", 0, 0, 0, 0, missing, "", None, b"", ())
         return self._put(None, base) if missing else self._arrive(None, base, 0)
 
     def make_ready(self, task: Task, reason: str = "", backoff: int = 0) -> Task:
-        """Let a task be claimed, once it may begin or after a backoff; place it anew."""
+        """Make a task READY and place it, or WAITING if a start time or backoff applies."""
         base = task._replace(missing=(), reason=reason or task.reason, progress=b"")
         return self._arrive(task, base, backoff)
 
     def claim(self, task: Task, lease: int) -> Task:
-        """Give a task to the node on which it is placed; its token is the claim's revision."""
+        """Claim a task for the node it is placed on. The claim's revision is its fencing token."""
         return self._put(
             task,
             task._replace(
@@ -255,30 +261,30 @@ class TaskRules:
         )
 
     def extend(self, task: Task, until: int) -> None:
-        """Move the end of a claim's lease. Not a change that watches are told."""
+        """Set a claim's expiry time. This creates no revision and no watch event."""
         self._store.replace(task, task._replace(until=until))
 
     def tell_progress(self, task: Task, progress: bytes) -> Task:
-        """Note how far a claimed task is."""
+        """Record the progress of a claimed task."""
         return self._put(task, task._replace(progress=progress))
 
     def fail(self, task: Task, reason: str, retry: bool) -> Task:
-        """End a claim without a result."""
+        """End a claim with a failed attempt."""
         if not retry:
             return self.end(task, DEAD, reason)
         backoff = min(task.spec.backoff << (task.attempt - 1), form.BACKOFF_MAX)
         return self._try_again(task, reason, backoff)
 
     def give_back(self, task: Task, reason: str) -> Task:
-        """End a claim as if it had not been: its node could not run the task.
+        """Release a claim without counting the attempt, because the node cannot run the task.
 
-        Another node gets it where there is one.
+        The task goes to another node if possible.
         """
         base = task._replace(attempt=task.attempt - 1, reason=reason, progress=b"")
         return self._arrive(task, base, 0, unable=task.node)
 
     def end(self, task: Task, state: int, reason: str = "", result: bytes | None = None) -> Task:
-        """Finish a task. Those that wait for it are looked at by follow-ups."""
+        """Finish a task. Its dependents are updated later, by follow-ups."""
         was_claimed = task.state == CLAIMED
         return self._put(
             task,
@@ -295,18 +301,18 @@ class TaskRules:
         )
 
     def revive(self, task: Task, missing: tuple[str, ...]) -> Task:
-        """Begin anew with a task that is dead or cancelled."""
+        """Restart a dead or cancelled task."""
         base = task._replace(
             state=BLOCKED, node="", attempt=0, missing=missing, reason="", progress=b"", why=()
         )
         return self._put(task, base) if missing else self._arrive(task, base, 0)
 
     def look_at_dependencies(self, task: Task) -> Task:
-        """Bring a BLOCKED task up to date with those it waits for."""
+        """Update a BLOCKED task from the current states of its dependencies."""
         missing = []
         for name in task.missing:
             other = self._store.find(name)
-            assert other is not None  # it is kept while a task that is not finished depends on it
+            assert other is not None  # a dependency of an unfinished task is always retained
             if other.state in (DEAD, CANCELLED):
                 state = form.STATES[other.state]
                 return self.end(task, DEAD, f"it depends on {name}, which is {state}")
@@ -324,11 +330,10 @@ class TaskRules:
         return self.make_ready(task, reason, backoff)
 
     def _arrive(self, old: Task | None, base: Task, backoff: int, unable: str = "") -> Task:
-        """Let a task wait until a time, or be ready, on a node if there is one for it.
+        """Make a task WAITING, or READY and placed if a node can take it.
 
-        A node that is ``unable`` gets it only if no other can.
-
-        Once it was ready it may begin, also if the calendar goes back behind its ``not_before``.
+        The node named by ``unable`` is chosen only if no other node can take the task. A task that
+        has been ready stays eligible, even if the calendar jumps back before its ``not_before``.
         """
         has_begun = old is not None and old.state in (WAITING, READY, CLAIMED)
         until = 0 if has_begun else self._clock.begins(base)
@@ -349,7 +354,7 @@ class TaskRules:
         return new
 
     def _put(self, old: Task | None, new: Task) -> Task:
-        """Make a change: at a revision of its own, told to watches."""
+        """Store a task at a new revision, and record the change for watches."""
         revision = self._store.next_revision()
         if old is None:
             new = new._replace(created=revision, revision=revision)
@@ -375,18 +380,18 @@ class TaskRules:
         )
         return new
 
-    # --- placing ----------------------------------------------------------------------------------
+    # --- placement --------------------------------------------------------------------------------
 
     def replan(self, tasks: Sequence[Task]) -> int:
-        """Place READY tasks anew, all together; return how many were moved.
+        """Redo the placement of READY tasks as one batch, and return how many moved.
 
-        The caller sees to it that the tasks times the nodes are not too many.
+        The caller must limit the product of tasks and nodes.
         """
         nodes = self._nodes
         self._let_nodes_lapse()
         if not nodes.open_count:
             return 0
-        tasks = sorted(tasks, key=queue_key)  # who is first here waits least
+        tasks = sorted(tasks, key=queue_key)  # earlier tasks get the shortest waits
         jobs = [self.job(task) for task in tasks]
         for task, job in zip(tasks, jobs, strict=True):
             nodes.seat(task.registration).place.release(job)
@@ -401,19 +406,19 @@ class TaskRules:
         return moved
 
     def sweep_all(self) -> None:
-        """Let all unplaced tasks be tried again: a node has opened."""
+        """Retry the placement of all unplaced tasks, because a node has become available."""
         if self._store.unplaced:
             self.sweep = _FROM_THE_START
 
     def job(self, task: Task) -> placement.Job:
-        """Return what placement asks of a task, its deadline as the calendar would show it."""
+        """Return a task's placement requirements, with its deadline in calendar time."""
         job, deadline = self._nodes.job(task.spec), task.spec.deadline
         if deadline >= 0:
             return job
         return replace(job, deadline=task.submitted - deadline + self._clock.lead)
 
     def _choose(self, task: Task, unable: str = "") -> Choice | None:
-        """Choose the node of a task, if there is one and the command may still look for it."""
+        """Choose a task's node. Return None if none fits or the evaluation budget is spent."""
         nodes = self._nodes
         self._let_nodes_lapse()
         if self._evaluations <= 0 or not nodes.open_count:
@@ -422,7 +427,7 @@ class TaskRules:
         if not task.registration:
             name = placement.place_one(self.job(task), nodes.places, self._clock.today)
             return None if name is None else self._choice(task, name)
-        # What the task itself takes is not in its way.
+        # Exclude the task's own load while choosing.
         place, job = nodes.seat(task.registration).place, self.job(task)
         place.release(job)
         name = None
@@ -445,7 +450,7 @@ class TaskRules:
     # --- nodes ------------------------------------------------------------------------------------
 
     def put_node(self, new: NodeRecord, told: bool) -> None:
-        """Set what is known of a node; ``told``: as a change, at the present revision."""
+        """Store a node's record. If ``told``, record a change at the current revision."""
         self._nodes.put(new)
         if told:
             spec = new.spec
@@ -457,7 +462,7 @@ class TaskRules:
             )  # fmt: skip
 
     def end_registration(self, record: NodeRecord) -> NodeRecord:
-        """Let a node lapse: what it holds is lost to it from now on."""
+        """Mark a node as lapsed, which invalidates its claims and placements."""
         self._store.next_revision()
         lapsed = record._replace(state=LAPSED)
         self.put_node(lapsed, told=True)

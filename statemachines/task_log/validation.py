@@ -1,8 +1,8 @@
-"""What may stand in the commands and queries of the task log: bytes in, checked fields out.
+"""Stateless validation of the task log's commands and queries.
 
-It owns the checks that need no state, for the state machine and for its client, which refuses the
-same before anything is sent. It guards that whatever bytes come in, the only thing that comes out
-beside well-typed fields is ``CommandFailed``, with a text equal on every replica.
+The state machine runs these validators, and the client runs the same ones before it sends a
+request. For any input, a validator either accepts well-typed fields or raises ``CommandFailed``
+with a message that is identical on every replica.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ ATTEMPTS_MAX: Final = 100
 PRIORITY_MAX: Final = 100
 ID_CHARS_MAX: Final = 128
 DURATION_MIN: Final = 1000
-"""Microseconds from a submission to its deadline, at least: -1 is a date gone wrong."""
+"""The shortest duration from a submission, in microseconds. A value such as -1 is a bad date."""
 NAME_CHARS_MAX: Final = 64
 
-# ASCII, since what Unicode calls printable grows from version to version, and so between replicas.
+# ASCII only: Unicode's printable set grows with each version, so it could differ between replicas.
 _NAME = re.compile(r"[\x21-\x7e]+").fullmatch
 _SURROGATE = re.compile(r"[\ud800-\udfff]").search
 
 
-# --- checks of single fields ----------------------------------------------------------------------
+# --- single fields --------------------------------------------------------------------------------
 
 
 def check_count(count: object, what: str, least: int = 0, most: int = COUNT_MAX) -> None:
-    """Refuse what is no integer from ``least`` to ``most``."""
+    """Validate an integer between ``least`` and ``most``."""
     if type(count) is not int:
         fail_malformed(f"{what} is not a whole number")
     if not least <= count <= most:
@@ -51,14 +51,14 @@ def check_count(count: object, what: str, least: int = 0, most: int = COUNT_MAX)
 
 
 def check_moment(moment: object, what: str, durations: bool) -> None:
-    """Refuse what is no date, nor a duration from the submission (negative) where those are let."""
+    """Validate a date or, if ``durations`` is true, a duration encoded as a negative number."""
     if durations and type(moment) is int and -COUNT_MAX <= moment <= -DURATION_MIN:
         return
     check_count(moment, what)
 
 
 def check_name(name: object, what: str, most: int = NAME_CHARS_MAX) -> None:
-    """Refuse what is no id, kind, node or label: printable ASCII without spaces."""
+    """Validate an ID, kind, node name or label: printable ASCII without spaces."""
     if type(name) is not str:
         fail_malformed(f"{what} is not text")
     if not name:
@@ -70,12 +70,12 @@ def check_name(name: object, what: str, most: int = NAME_CHARS_MAX) -> None:
 
 
 def check_id(task_id: object) -> None:
-    """Refuse what is no task id."""
+    """Validate a task ID."""
     check_name(task_id, "the task id", ID_CHARS_MAX)
 
 
 def check_bytes(data: object, what: str, most: int) -> None:
-    """Refuse what is not bytes, or too long."""
+    """Validate a bytes value of at most ``most`` bytes."""
     if type(data) is not bytes:
         fail_malformed(f"{what} is not bytes")
     if len(data) > most:
@@ -83,7 +83,7 @@ def check_bytes(data: object, what: str, most: int) -> None:
 
 
 def check_reason(reason: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
-    """Refuse a reason that is not text in UTF-8, or too long."""
+    """Validate that a failure reason is valid Unicode text within the length limit."""
     if type(reason) is not str or _SURROGATE(reason) is not None:
         fail_malformed("the reason is not text")
     if len(reason) > limits.reason_chars_max:
@@ -93,18 +93,18 @@ def check_reason(reason: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None
 
 
 def check_flag(flag: object, what: str) -> None:
-    """Refuse what is neither true nor false."""
+    """Validate a boolean."""
     if type(flag) is not bool:
         fail_malformed(f"{what} is not true or false")
 
 
 def check_lease(lease: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
-    """Refuse a lease that is not positive, or too long."""
+    """Validate that a lease duration is positive and within the limit."""
     check_count(lease, "the lease in microseconds", 1, limits.lease_max)
 
 
 def check_labels(labels: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
-    """Refuse anything but (name, value) pairs in strictly ascending order of names."""
+    """Validate (name, value) pairs, which must be sorted by name without duplicates."""
     if type(labels) is not tuple:
         fail_malformed("the labels are not a list")
     if len(labels) > limits.labels_max:
@@ -121,19 +121,19 @@ def check_labels(labels: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None
         before = name
 
 
-# --- checks of tasks and nodes --------------------------------------------------------------------
+# --- tasks and nodes ------------------------------------------------------------------------------
 
 
 def check_task(
     fields: object, limits: TaskLogLimits = DEFAULT_LIMITS, durations: bool = True
 ) -> TaskSpec:
-    """Return a submitted task; refuse whatever can be refused without looking at other tasks.
+    """Validate one task on its own, and return its spec.
 
     Args:
-        fields: Of the task.
-        limits: Bounds.
-        durations: Whether ``not_before`` and ``deadline`` may be durations: a log that has no
-            calendar knows only dates.
+        fields: The task's decoded fields.
+        limits: The task log's limits.
+        durations: Whether ``not_before`` and ``deadline`` may be durations. A log without calendar
+            time accepts only dates.
     """
     if type(fields) is not tuple or len(fields) != len(TaskSpec._fields):
         fail_malformed("a task has another number of fields")
@@ -176,17 +176,17 @@ def _check_dependencies(spec: TaskSpec, limits: TaskLogLimits) -> None:
 
 
 def never_begins(spec: TaskSpec) -> CommandFailed:
-    """Return the error for a task whose deadline comes before it may begin."""
+    """Return the error for a task whose deadline is not after its start time."""
     return CommandFailed(f"task {spec.id} must not begin before its deadline has passed")
 
 
 def check_submission(
     tasks: object, limits: TaskLogLimits = DEFAULT_LIMITS, durations: bool = True
 ) -> tuple[TaskSpec, ...]:
-    """Return the tasks of a submission; refuse what is wrong between them.
+    """Validate the tasks of a submission and their dependencies, and return their specs.
 
-    A task may depend on those that stand before it, and on tasks submitted earlier. For
-    ``durations`` see ``check_task``.
+    A task may depend on earlier tasks in the same submission, and on previously submitted tasks.
+    For ``durations``, see ``check_task``.
     """
     if type(tasks) is not tuple:
         fail_malformed("the tasks are not a list")
@@ -216,7 +216,7 @@ def check_submission(
 def _refuse_order(
     specs: Sequence[TaskSpec], places: dict[str, int], spec: TaskSpec, later: str
 ) -> NoReturn:
-    """Say whether ``spec`` waits for a later task in a cycle, or just stands before it."""
+    """Raise the error for a dependency on a later task, naming the cycle if there is one."""
     came_from = {later: spec.id}
     pending = [later]
     while pending:
@@ -234,7 +234,7 @@ def _refuse_order(
 
 
 def check_node(fields: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> NodeSpec:
-    """Return a node that registers."""
+    """Validate a node's properties, and return its spec."""
     if type(fields) is not tuple or len(fields) != len(NodeSpec._fields):
         fail_malformed("a node has another number of fields")
     spec = NodeSpec._make(fields)
@@ -256,7 +256,7 @@ def check_node(fields: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> NodeSp
 
 
 def check_claims(claims: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
-    """Refuse anything but a list of (id, token)."""
+    """Validate a list of (ID, token) pairs."""
     if type(claims) is not tuple:
         fail_malformed("the claims are not a list")
     if len(claims) > limits.claim_tasks_max:
