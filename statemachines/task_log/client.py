@@ -111,7 +111,7 @@ class TaskLogClient:
         return responses.decode_changed(data, slot)
 
     async def replan(self, after: int = 0, limit: int | None = None) -> Replanned:
-        """Place anew a bounded number of placed and unclaimed tasks; see ``replan_command``."""
+        """Redo placement for a batch of placed, unclaimed tasks; see ``replan_command``."""
         most = self.limits.replan_tasks_max if limit is None else limit
         slot, data = await self._calls.execute(requests.replan_command(after, most, self.limits))
         return responses.decode_replan(data, slot)

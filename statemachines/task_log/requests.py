@@ -164,7 +164,7 @@ def submit_command(tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LI
 def refusal_of_durations(
     tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> str | None:
-    """Return how a task log without a calendar refuses these tasks for their durations, if so."""
+    """Return the error message of a log without calendar time for these tasks, or None."""
     try:
         validation.check_submission(tuple(map(tuple, tasks)), limits, durations=False)
     except CommandFailed as failure:
@@ -218,7 +218,7 @@ def claim_command(
     lease: int,
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """Claim at most ``count`` tasks that are placed on a node, for ``lease`` microseconds."""
+    """Build the command that claims up to ``count`` tasks for ``lease`` microseconds."""
     _check_registration(node, registration)
     check(validation.check_count, count, "the number of tasks", 1, limits.claim_tasks_max)
     check(validation.check_lease, lease, limits)

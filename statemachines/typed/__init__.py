@@ -1,17 +1,20 @@
-"""State machines of dataclasses: the state, its commands and its queries. The bytes are made here.
+"""Typed state machines, whose state, commands and queries are dataclasses.
 
-    class Add(typed.Command[Total, int]):  # a frozen dataclass: what it changes, what it returns
+This package implements the interface in ``paxos.core.state_machine``, including serialization and
+snapshots. A command declares the state that it changes and the type that it returns::
+
+    @dataclass(frozen=True)
+    class Add(typed.Command[Total, int]):
         amount: int
 
         def apply(self, total: Total, at: paxos.Stamp) -> int: ...
 
-Stands on the port of ``paxos.core.state_machine``, and is one of its machines. It guards that every
-replica that lacks a request refuses it alike, and that a snapshot is of the moment of its call: the
-values of a state cannot be changed in place, so that a copy of its dictionaries holds it still.
+Every replica that cannot decode a request rejects it with the same error. Values in the state are
+immutable, so a shallow copy of its dictionaries and lists is a point-in-time snapshot.
 
-A request is written as its name and its fields by name, a result as its value. So names of requests
-and fields, types and defaults are a format: once used, they stay. What may be added, and when, is
-in docs/state-machines.md.
+A request is encoded as its class name and named fields, and a result as its value. Class names,
+field names, types and defaults are therefore part of the wire format, and must not change once they
+are in use. docs/state-machines.md describes what can be added, and when.
 """
 
 from __future__ import annotations
@@ -45,41 +48,44 @@ S = TypeVar("S")
 R = TypeVar("R")
 
 NOT_KNOWN = "the replicas do not know this request: they run another release of the state machine"
-"""For everything that cannot be read. Replicas of different releases must give equal results, so it
-does not say what of it they lack."""
+"""The error for every request that cannot be decoded.
+
+It gives no details, because replicas that run different releases must produce the same result.
+"""
 
 
 CHUNK_BYTES_MAX = 16 * 1024
-"""Of a snapshot: made in a millisecond or two, while nothing else runs on the node."""
+"""The size of a snapshot chunk. It is small because encoding a chunk blocks the event loop."""
 
 
 class Command(ABC, Generic[S, R]):
-    """Changes a state ``S`` and returns an ``R``. Make it a frozen dataclass."""
+    """A command that changes a state ``S`` and returns an ``R``. Subclass as a frozen dataclass."""
 
     @abstractmethod
     def apply(self, state: S, at: Stamp) -> R:
-        """Change the state. To refuse, raise ``CommandFailed`` before anything is changed.
+        """Change the state. To reject the command, raise ``CommandFailed`` before any change.
 
-        Use nothing but the state, the fields and ``at``: no clock, no chance, no order of a set.
+        This method must be deterministic. Use only the state, the command's fields and ``at``. Do
+        not depend on a clock, randomness or the iteration order of a set.
         """
 
 
 class Query(ABC, Generic[S, R]):
-    """Reads an ``R`` from a state ``S``. Make it a frozen dataclass."""
+    """A query that reads an ``R`` from a state ``S``. Subclass as a frozen dataclass."""
 
     @abstractmethod
     def answer(self, state: S) -> R:
-        """Read the state, and change nothing. Raise ``CommandFailed`` to refuse."""
+        """Read the state without changing it. To reject the query, raise ``CommandFailed``."""
 
 
-# --- requests and results as bytes ----------------------------------------------------------------
+# --- encoding of requests and results -------------------------------------------------------------
 
 
 def request_bytes(request: Command[Any, Any] | Query[Any, Any]) -> bytes:
-    """Return a command or query as a state machine gets it.
+    """Encode a command or query for the state machine.
 
     Raises:
-        RequestInvalid: A field is not what its annotation says.
+        RequestInvalid: A field does not match its annotation.
     """
     name = type(request).__name__
     try:
@@ -104,7 +110,7 @@ def _request_of(data: bytes, known: Mapping[str, Any]) -> Any:
 
 
 def _find_result_form(request: type) -> Form:
-    """Return the form of the ``R`` in ``Command[S, R]``."""
+    """Return the serializer for the ``R`` in ``Command[S, R]`` or ``Query[S, R]``."""
     for base in getattr(request, "__orig_bases__", ()):
         if get_origin(base) in (Command, Query):
             return form_of(get_args(base)[1])
@@ -118,33 +124,33 @@ _result_form: Callable[[type], Form] = cache(_find_result_form)
 
 
 class _Part(NamedTuple):
-    """A field of the state: a dictionary, a list, or one value."""
+    """How one field of the state (a dictionary, a list or a single value) is snapshotted."""
 
     form: Form
-    """Of the value; of a list's item; of a dictionary's key and value, as a pair."""
+    """The serializer for the value, a list item, or a dictionary's (key, value) pair."""
     items: Callable[[Any], Iterable[Any]]
-    """Gives what is written of it, each with that form."""
+    """Returns the items to serialize for the field."""
     gather: Callable[[list[Any]], Any]
-    """Makes it of those."""
+    """Rebuilds the field from its deserialized items."""
     default_bytes: bytes | None
-    """Of a value, which is not written while it is its default."""
+    """The encoded default of a single value. A value equal to its default is not written."""
 
 
 class Machine(Generic[S]):
-    """A state machine, as every replica runs one.
+    """A state machine built from a state dataclass and its commands and queries.
 
-    The fields of a state are values that cannot be changed in place, or dictionaries and lists of
-    such values. All have defaults, and dictionaries and lists are empty at first.
+    Each field of the state is an immutable value, or a dictionary or list of immutable values.
+    Every field needs a default, and dictionaries and lists must start empty.
 
     Args:
         state: The dataclass of the state.
         requests: The dataclasses of its commands and queries.
 
     Attributes:
-        state: The state.
+        state: The current state.
 
     Raises:
-        TypeError: One of them has a field that cannot be replicated.
+        TypeError: One of the dataclasses has a field that cannot be replicated.
     """
 
     def __init__(
@@ -158,18 +164,18 @@ class Machine(Generic[S]):
         self._queries = {name: each for name, each in named.items() if issubclass(each, Query)}
         if len(self._commands) + len(self._queries) != len(requests):
             raise TypeError("each request is a Command or a Query, and has a name of its own")
-        for each in named.values():  # now, not when the first one comes
+        for each in named.values():  # validate now, not at the first request
             form_of(each)
             _result_form(each)
         self._schema = {name: schema_of(each) for name, each in self._commands.items()}
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Apply a command; return its result as bytes."""
+        """Apply a command and return its encoded result."""
         request = _request_of(command, self._commands)
         return to_bytes(_result_form(type(request)).pack(request.apply(self.state, at)))
 
     def query(self, query: bytes) -> bytes:
-        """Answer a query, as bytes."""
+        """Run a query and return its encoded result."""
         request = _request_of(query, self._queries)
         return to_bytes(_result_form(type(request)).pack(request.answer(self.state)))
 
@@ -178,10 +184,10 @@ class Machine(Generic[S]):
         return self._schema
 
     def replay_error(self, command: bytes, previous: dict[str, Any] | None) -> str:
-        """Return why a logged command would not be replayed as it was applied, or ``""``.
+        """Return why replaying a logged command would differ from its first run, or ``""``.
 
         Args:
-            command: The command, as it is in the log.
+            command: The encoded command from the log.
             previous: The ``command_schema`` of the code that ran last. If it is None, every
                 well-formed request other than a query is assumed to have been applied.
         """
@@ -191,7 +197,7 @@ class Machine(Generic[S]):
                 return ""
             before = {} if previous is None else defaults_used(previous[name], fields, name)
         except (KeyError, TypeError, ValueError):
-            return ""  # the previous code refused it too
+            return ""  # the previous code rejected it too
         if name not in self._schema:
             is_query = previous is None and name in self._queries
             return "" if is_query else f"there is no command named {name!r}"
@@ -203,7 +209,7 @@ class Machine(Generic[S]):
         return f"the default of {changed[0]} has changed" if changed else ""
 
     def snapshot(self) -> Iterable[bytes]:
-        """Return the state as it is now; its chunks may be read later."""
+        """Capture the current state, and return chunks that are encoded lazily."""
         fields = {name: getattr(self.state, name) for name in self._parts}
         copies = {
             name: value.copy() if isinstance(value, dict | list) else value
@@ -220,11 +226,12 @@ class Machine(Generic[S]):
                     yield name, data
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state by that of a snapshot.
+        """Replace the state with a snapshot.
 
         Raises:
-            ConfigurationInvalid: It has a field that this state lacks, or one of another type.
-            SnapshotDamaged: The chunks are not what ``snapshot`` returned.
+            ConfigurationInvalid: The snapshot has a field that this state lacks, or that has a
+                different type.
+            SnapshotDamaged: The chunks are not a valid snapshot.
         """
         found: dict[str, list[Any]] = {name: [] for name in self._parts}
         for name, data in read_records(chunks):
@@ -241,7 +248,7 @@ class Machine(Generic[S]):
 
 
 def _parts_of(state: Any) -> dict[str, _Part]:
-    """Return the fields of a state that was just made."""
+    """Validate a newly constructed state, and return a ``_Part`` for each field."""
     if not dataclasses.is_dataclass(state):
         raise TypeError(f"{type(state).__qualname__} is not a dataclass")
     annotations = annotations_of(type(state))
@@ -269,7 +276,7 @@ def _one(value: Any) -> Iterable[Any]:
     return (value,)
 
 
-# --- its clients ----------------------------------------------------------------------------------
+# --- clients --------------------------------------------------------------------------------------
 
 
 def _result(request: Command[Any, R] | Query[Any, R], data: bytes) -> R:
@@ -282,13 +289,14 @@ def _result(request: Command[Any, R] | Query[Any, R], data: bytes) -> R:
 
 
 class Client:
-    """Sends commands and queries to a state machine, in trio and asyncio.
+    """An async client (trio or asyncio) for a typed state machine.
 
-    Both methods raise ``RequestInvalid`` for fields of other types than their annotations, before
-    anything is sent; ``CommandFailed`` with the state machine's text; and what the client raises.
+    Both methods raise ``RequestInvalid`` before sending if a field does not match its annotation,
+    and ``CommandFailed`` if the state machine rejects the request. Errors of the underlying
+    connection propagate unchanged.
 
     Args:
-        client: The connection.
+        client: The connection to the cluster.
         machine: The name under which the cluster hosts the state machine.
     """
 
@@ -297,36 +305,36 @@ class Client:
         self._machine = machine
 
     async def submit(self, command: Command[Any, R]) -> R:
-        """Have a command applied, exactly once; return its result."""
+        """Apply a command exactly once, and return its result."""
         _, data = await self._client.execute(self._machine, request_bytes(command))
         return _result(command, data)
 
     async def read(self, query: Query[Any, R], *, level: Level = "linearizable") -> R:
-        """Return the answer to a query.
+        """Run a query and return its result.
 
         Args:
             query: The query.
-            level: How fresh it must be, as for ``paxos.Client.read``.
+            level: The read consistency level, as for ``paxos.Client.read``.
         """
         _, data = await self._client.query(self._machine, request_bytes(query), level)
         return _result(query, data)
 
 
 class BlockingMachineClient(Protocol):
-    """What ``BlockingClient`` needs of a connection: that of ``paxos.blocking`` has it."""
+    """The connection interface of ``BlockingClient``, as implemented by ``paxos.blocking``."""
 
     def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
-        """Replicate a command, exactly once; return the slot and what applying it gave."""
+        """Replicate a command exactly once. Return the slot and the result."""
 
     def query(self, machine: str, query: bytes, level: Level = "linearizable") -> tuple[int, bytes]:
-        """Ask the state machine at a read level; return the slot and the answer."""
+        """Run a query at a read consistency level. Return the slot and the response."""
 
 
 class BlockingClient:
-    """``Client`` for plain threads: each method returns when the request has ended.
+    """A synchronous version of ``Client``. Each method blocks until the request finishes.
 
     Args:
-        client: The connection, of ``paxos.blocking``.
+        client: A connection from ``paxos.blocking``.
         machine: The name under which the cluster hosts the state machine.
     """
 
@@ -335,11 +343,11 @@ class BlockingClient:
         self._machine = machine
 
     def submit(self, command: Command[Any, R]) -> R:
-        """Have a command applied, exactly once; return its result."""
+        """Apply a command exactly once, and return its result."""
         _, data = self._client.execute(self._machine, request_bytes(command))
         return _result(command, data)
 
     def read(self, query: Query[Any, R], *, level: Level = "linearizable") -> R:
-        """Return the answer to a query; see ``Client.read``."""
+        """Run a query and return its result; see ``Client.read``."""
         _, data = self._client.query(self._machine, request_bytes(query), level)
         return _result(query, data)

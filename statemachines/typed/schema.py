@@ -1,11 +1,12 @@
-"""JSON descriptions of typed commands, which outlive the code that they describe.
+"""JSON schemas of typed commands, which are used to detect incompatible code changes.
 
 A node stores the schema of its commands. When the code changes, the stored schema shows which
 commands in the log the previous code could decode, and therefore applied.
 
 A schema is the name of a scalar type, or an object with one member: ``optional`` or ``items`` (a
-schema), ``tuple`` (a list of schemas), or ``fields`` (by name, a schema and the encoded default in
-hex, or null). It accepts exactly what ``typed_values.form_of`` decodes.
+schema), ``tuple`` (a list of schemas), or ``fields``. The last maps each field name to its schema
+and its encoded default in hex, or null. A schema accepts exactly the values that
+``statemachines.typed.serialization.form_of`` decodes.
 """
 
 from __future__ import annotations

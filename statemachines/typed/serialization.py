@@ -1,8 +1,8 @@
-"""Typed Python values as msgpack: an annotation says what may be written, and what is read back.
+"""Annotation-driven msgpack serialization for typed state machines.
 
-Owns which types there are. It guards that whatever is read is equal to what was written, of the
-same type, and cannot be changed in place: so a reference to it may be kept while others go on. It
-knows neither commands nor state machines.
+``form_of`` builds a serializer from a type annotation, and defines which types are supported. A
+decoded value equals the original and has the same type. All supported types are immutable, so a
+snapshot can keep references to values while commands continue to run.
 """
 
 from __future__ import annotations
@@ -16,15 +16,18 @@ from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 from msgpack import ExtType, Packer, UnpackException, packb, unpackb
 
 ITEMS_MAX = 10_000
-"""Of a tuple that comes from outside. msgpack reserves memory for a tuple before it has its items,
-and does so again for each of up to 1,024 in each other: 80 MB at worst."""
+"""The maximum length of a tuple in a request.
 
-_BIG_INT = 1  # msgpack's own integers have 64 bits
+msgpack allocates memory for a tuple before reading its items, at each of up to 1,024 nesting
+levels. This limit caps that allocation at about 80 MB.
+"""
+
+_BIG_INT = 1  # extension type for integers beyond msgpack's 64 bits
 
 SCALARS: dict[type, tuple[type, ...]] = {
     NoneType: (NoneType,),
     bool: (bool,),
-    int: (int, bool),  # as type checkers have it: and what was True stays True
+    int: (int, bool),  # as in type checkers; True still decodes as True
     float: (float, int, bool),
     str: (str,),
     bytes: (bytes,),
@@ -34,28 +37,28 @@ _ALLOWED = "None, bool, int, float, str, bytes, tuples, frozen dataclasses of th
 
 
 class Mismatch(TypeError):
-    """A value is not what its annotation says."""
+    """A value does not match its annotation."""
 
 
 class Form(NamedTuple):
-    """How the values of one annotation are written, as something that msgpack knows, and read."""
+    """A serializer that converts values of one annotation to and from msgpack-compatible data."""
 
     pack: Callable[[Any], Any]
-    """Returns what msgpack is given for a value, or raises ``Mismatch``."""
+    """Converts a value to msgpack-compatible data, or raises ``Mismatch``."""
     unpack: Callable[[Any], Any]
-    """Returns the value for what msgpack gave, or raises ``Mismatch``."""
+    """Converts decoded msgpack data to a value, or raises ``Mismatch``."""
 
 
 @cache
 def form_of(annotation: Any, within: tuple[type, ...] = ()) -> Form:
-    """Return the form of an annotation.
+    """Return the serializer for an annotation.
 
     Args:
-        annotation: The annotation itself, not its text.
-        within: The dataclasses that it stands in.
+        annotation: The evaluated annotation, not a string.
+        within: The enclosing dataclasses, which are used to detect recursive types.
 
     Raises:
-        TypeError: It allows values that are not among those of this module.
+        TypeError: The annotation includes an unsupported type.
     """
     if annotation in SCALARS:
         return _scalar(annotation.__name__, SCALARS[annotation])
@@ -71,7 +74,7 @@ def form_of(annotation: Any, within: tuple[type, ...] = ()) -> Form:
     raise TypeError(f"{annotation} cannot be replicated; these can: {_ALLOWED}")
 
 
-# Functions in functions, since these run for every value of a snapshot, and methods take longer.
+# These use closures, which are faster than methods, because they run for every snapshot value.
 
 
 def _scalar(name: str, types: tuple[type, ...]) -> Form:
@@ -91,7 +94,7 @@ def _optional(form: Form) -> Form:
 
 
 def _row(form: Form) -> Form:
-    """Return the form of tuples of any length."""
+    """Return the serializer for ``tuple[X, ...]``."""
 
     def each(convert: Callable[[Any], Any], value: Any) -> Any:
         if type(value) is tuple:
@@ -102,7 +105,7 @@ def _row(form: Form) -> Form:
 
 
 def _tuple(forms: Sequence[Form]) -> Form:
-    """Return the form of tuples that have an item of each form."""
+    """Return the serializer for a fixed-length tuple."""
 
     def each(converts: Sequence[Callable[[Any], Any]], value: Any) -> Any:
         if type(value) is tuple and len(value) == len(converts):
@@ -126,9 +129,10 @@ class _Field(NamedTuple):
 
 
 def _record(made: type, fields: Sequence[_Field]) -> Form:
-    """Return the form of a dataclass: its fields by name, without those equal to their defaults.
+    """Return the serializer for a dataclass: a map of the fields that differ from their defaults.
 
-    So a field that has one may be added: who does not use it writes what was written before.
+    Adding a field with a default is therefore backward compatible: the encoding is unchanged as
+    long as the field is not used.
     """
     packs = [(name, form.pack, default, known) for name, form, default, known in fields]
     unpacks = {field.name: field.form.unpack for field in fields}
@@ -144,7 +148,7 @@ def _record(made: type, fields: Sequence[_Field]) -> Form:
                 plain = pack_field(given)
             except Mismatch as fault:
                 raise Mismatch(f"{made.__name__}.{name}: {fault}") from None
-            # The bytes decide: True is equal to 1 in Python, and is not the same.
+            # Compare the bytes too: True == 1 in Python, but they encode differently.
             if given != default or to_bytes(plain) != default_bytes:
                 packed[name] = plain
         return packed
@@ -168,7 +172,7 @@ def fields_of(made: type, within: tuple[type, ...] = ()) -> list[_Field]:
     fields = []
     for field in dataclasses.fields(made):
         if field.default_factory is not dataclasses.MISSING or not field.init:
-            # A function could give something else on each replica.
+            # A factory could return a different value on each replica.
             raise TypeError(f"{name}.{field.name}: give it a plain default, or none")
         try:
             form = form_of(annotations[field.name], (*within, made))
@@ -183,10 +187,10 @@ def fields_of(made: type, within: tuple[type, ...] = ()) -> list[_Field]:
 
 
 def annotations_of(made: type) -> dict[str, Any]:
-    """Return the annotations of a dataclass's fields, those in quotation marks too.
+    """Return the evaluated annotations of a dataclass's fields, including string annotations.
 
     Raises:
-        TypeError: One names what cannot be found from the top of its module.
+        TypeError: An annotation uses a name that is not defined at module level.
     """
     try:
         return get_type_hints(made)
@@ -198,26 +202,26 @@ def annotations_of(made: type) -> dict[str, Any]:
 
 
 def packer() -> Callable[[Any], bytes]:
-    """Return a ``to_bytes`` for one thread, which takes half as long."""
+    """Return a faster ``to_bytes`` that reuses one packer. It is not thread-safe."""
     pack: Callable[[Any], bytes] = Packer(**_PACKING).pack
     return pack
 
 
 def to_bytes(plain: Any) -> bytes:
-    """Return what a form has packed as bytes."""
+    """Encode the output of ``Form.pack`` as bytes."""
     data: bytes = packb(plain, **_PACKING)
     return data
 
 
 def from_bytes(data: bytes, items_max: int | None = None) -> Any:
-    """Return what ``to_bytes`` was given.
+    """Decode the output of ``to_bytes``.
 
     Args:
-        data: The bytes.
-        items_max: Longer tuples are refused; None allows as many as there is memory for.
+        data: The encoded value.
+        items_max: The maximum length of a tuple, or None for no limit.
 
     Raises:
-        Mismatch: They are something else.
+        Mismatch: The data is malformed, or a tuple is too long.
     """
     most = len(data) if items_max is None else min(len(data), items_max)
     try:

@@ -1,8 +1,7 @@
-"""What a worker tells whoever watches it, and whether it reaches its cluster.
+"""Worker events for observers, and tracking of the worker's connectivity to the cluster.
 
-It owns the one note of whether the cluster answered last. It must never decide anything by it but
-what to tell, and what need not be tried: a cluster that is out of reach may have done all the same
-what it was asked.
+The connectivity flag is used only to emit events and to skip optional requests. Correctness must
+never depend on it, because a request that got no response may still have been applied.
 """
 
 from __future__ import annotations
@@ -17,24 +16,24 @@ from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 
 RETRY_S: Final = 0.5
-"""Seconds before the cluster is asked again after it could not be reached."""
+"""The seconds to wait before retrying a request when the cluster is unreachable."""
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerEvent:
-    """Something that happened to a worker.
+    """An event in a worker's life cycle.
 
     Attributes:
-        what: "registered" (``token`` is the registration); "claimed", "done" and "failed" (the task
-            log has it), "lost" (the claim ended before its result was taken), "refused" (the task
-            log takes no such report; ``detail`` says why), "given back" (this node could not run
-            it); "unable" (the node takes no tasks for a while, because it can run none); "cut off"
-            and "back" (the cluster).
-        task: The task, or nothing.
-        token: The claim's token, or the registration.
-        detail: Why.
+        what: The event type. "registered": the node registered. "claimed", "done" and "failed": the
+            task log recorded that step. "lost": the claim ended before its result was accepted.
+            "refused": the task log rejected the report. "given back": this node could not run the
+            task. "unable": the node is pausing because it cannot run tasks. "cut off" and "back":
+            the cluster became unreachable or reachable.
+        task: The task ID, or an empty string.
+        token: The claim's fencing token, or the registration for a "registered" event.
+        detail: The reason, if there is one.
     """
 
     what: Literal[
@@ -55,14 +54,17 @@ class WorkerEvent:
 
 
 Observer = Callable[[WorkerEvent], None]
-"""Called in the worker's task, between two steps. What it raises ends the worker."""
+"""An event callback.
+
+It runs synchronously in the worker, and an exception from it ends the worker.
+"""
 
 
 class Contact:
-    """Whether the cluster answered last.
+    """A tracker of whether the cluster responded to the most recent request.
 
     Args:
-        observe: Is told when that changes.
+        observe: Called with an event when the connectivity changes.
     """
 
     def __init__(self, observe: Observer) -> None:
@@ -70,22 +72,22 @@ class Contact:
         self._observe = observe
 
     def note_cut(self, error: PaxosError) -> None:
-        """Note that a request ended without an answer."""
+        """Record that a request got no response."""
         if self.connected:
             self.connected = False
             self._observe(WorkerEvent("cut off", detail=str(error)))
 
     def note_back(self) -> None:
-        """Note an answer."""
+        """Record that the cluster responded."""
         if not self.connected:
             self.connected = True
             self._observe(WorkerEvent("back"))
 
     async def reach(self, ask: Callable[..., Awaitable[T]], *arguments: object) -> T:
-        """Ask until there is an answer; only for what may be asked again.
+        """Retry a request until the cluster responds. The request must be idempotent.
 
         Raises:
-            CommandFailed: The answer is that it was refused.
+            CommandFailed: The state machine rejected the request.
         """
         while True:
             try:
@@ -102,16 +104,16 @@ class Contact:
 
 
 class Bell:
-    """Wakes the one task that waits for it; a ring before the wait is not lost."""
+    """An auto-reset event for a single waiter. A notification sent before ``wait`` is not lost."""
 
     def __init__(self) -> None:
         self._rung = trio.Event()
 
     def ring(self) -> None:
-        """Wake it, or let its next wait be none."""
+        """Wake the waiter, or make its next ``wait`` return immediately."""
         self._rung.set()
 
     async def wait(self) -> None:
-        """Wait for a ring since the last wait."""
+        """Wait until ``ring`` has been called since the previous wait."""
         await self._rung.wait()
         self._rung = trio.Event()

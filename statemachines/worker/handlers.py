@@ -1,8 +1,8 @@
-"""What runs a task: async functions, blocking functions in threads, and any executor.
+"""Task handlers, and adapters that run blocking functions in threads or executors.
 
-A handler is an async function from ``Work`` to the result's bytes; ``in_thread`` and
-``in_executor`` make one of other functions. This file knows no task log and no lease: whoever calls
-a handler cancels it when its result would no longer be taken.
+A handler is an async function that takes a ``Work`` and returns the result as bytes. ``in_thread``
+and ``in_executor`` build handlers from ordinary functions. Handlers do not manage leases: the
+worker cancels a handler when its claim is lost.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from typing import Final
 import trio
 
 THREADS_MAX: Final = 64
-"""Threads of one ``in_thread`` handler, those among them whose work was cancelled and goes on."""
+"""The default thread limit of an ``in_thread`` handler, including abandoned, running threads."""
 
 
 class TaskFailed(Exception):
-    """Raised by a handler to say that its task failed, and whether to try it again.
+    """Raised by a handler to fail its task. ``retry`` controls whether the task is retried.
 
-    Any other exception fails the task too, with its text as the reason, and it is tried again.
+    Any other exception also fails the task, with its message as the reason, and the task is
+    retried.
     """
 
     def __init__(self, reason: str, *, retry: bool = True) -> None:
@@ -31,26 +32,27 @@ class TaskFailed(Exception):
 
 
 class NodeUnable(Exception):
-    """Raised by a handler to say that this node cannot run its task now; the task is not to blame.
+    """Raised by a handler if this node cannot run the task now, through no fault of the task.
 
-    No attempt is used up. Another node gets the task where there is one, and the worker waits a
-    while, longer each time, before it takes a task again.
+    This does not use up an attempt, and the task goes to another node if possible. The worker
+    pauses, with exponential backoff, before it claims another task.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """What is to be done; can be pickled, so that it can go to another process or machine.
+    """The inputs of one task attempt. It can be pickled and sent to another process or machine.
 
     Attributes:
-        id: The task.
-        kind: Its kind.
-        payload: What was submitted with it.
-        attempt: How often it has been claimed, this time included.
-        token: The fencing token of this claim: it is higher than that of any claim before. Give it
-            to whatever the work changes elsewhere, and let that refuse a lower one than it knows.
-        inputs: The results of the tasks it depends on, by id, in the order it names them.
-        node: Where it runs.
+        id: The task ID.
+        kind: The task's kind.
+        payload: The submitted payload.
+        attempt: The attempt number, starting at 1.
+        token: The claim's fencing token, which is higher than that of any earlier claim. Pass it to
+            external systems that the task writes to, and have them reject tokens lower than the
+            highest they have seen.
+        inputs: The results of the task's dependencies, by ID, in the order of ``depends_on``.
+        node: The name of the node that runs the task.
     """
 
     id: str
@@ -63,11 +65,11 @@ class Job:
 
 
 class Work:
-    """A job under way. ``job`` says what it is.
+    """The argument of a handler: the running ``job``, and methods to report its progress.
 
     Args:
-        job: What is to be done.
-        tell: Replicates a piece of progress.
+        job: The task's inputs.
+        tell: The callback that replicates a progress update.
     """
 
     def __init__(self, job: Job, tell: Callable[[bytes], Awaitable[bool]]) -> None:
@@ -75,39 +77,39 @@ class Work:
         self._tell = tell
 
     async def progress(self, data: bytes) -> bool:
-        """Tell whoever watches the task how far it is; return once that is replicated.
+        """Publish the task's progress to watchers, and wait until it is replicated.
 
         Returns:
-            False if the cluster could not be reached: the work may go on.
+            False if the cluster was unreachable. The handler may continue in that case.
 
         Raises:
-            TaskFailed: There are more bytes than the task log takes.
+            TaskFailed: ``data`` exceeds the task log's size limit.
         """
         return await self._tell(data)
 
     def progress_from_thread(self, data: bytes) -> bool:
-        """As ``progress``, for a function that runs ``in_thread``.
+        """Like ``progress``, for a function that runs under ``in_thread``.
 
         Raises:
-            trio.Cancelled: The claim was lost; let it pass.
+            trio.Cancelled: The claim was lost. Let this exception propagate.
         """
         return trio.from_thread.run(self._tell, data)
 
 
 Handler = Callable[[Work], Awaitable[bytes]]
-"""Runs one task. It is cancelled as soon as the claim is known to be lost."""
+"""A function that runs one task. It is canceled as soon as the worker learns its claim is lost."""
 
 
 def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> Handler:
-    """Make a handler of a blocking function.
+    """Return a handler that runs a blocking function in a thread.
 
-    A thread cannot be stopped. When the claim is lost the worker goes on without it and takes no
-    result from it; a function that runs for long should call ``trio.from_thread.check_cancelled()``
-    now and then, which ends it then.
+    A thread cannot be interrupted. If the claim is lost, the worker abandons the thread and
+    discards its result. A long-running function should call ``trio.from_thread.check_cancelled()``
+    periodically, so that it stops early.
 
     Args:
-        function: Called in a thread.
-        threads: How many may run at a time; further tasks wait for one.
+        function: The blocking function.
+        threads: The maximum number of concurrent threads. Additional tasks wait for a free one.
     """
     limiter = trio.CapacityLimiter(threads)
 
@@ -120,23 +122,23 @@ def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> 
 
 
 def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler:
-    """Make a handler of a function that an executor runs: a pool of processes, Dask's, any other.
+    """Return a handler that runs a function in an executor, such as a process pool or Dask.
 
-    When the claim is lost, work that has not begun is taken back from the executor. What has begun
-    goes on there, and no result is taken from it.
+    If the claim is lost, work that has not started is canceled. Work that has started keeps
+    running, and its result is discarded.
 
     Args:
-        executor: Any executor of the standard library's kind. It stays the caller's to shut down,
-            once the worker has ended: it ends when its executor takes no more.
-        function: What the executor must be able to run; most have to pickle it.
+        executor: Any ``concurrent.futures.Executor``. The caller must shut it down after the worker
+            has ended. The worker stops if the executor no longer accepts work.
+        function: The function to run. Most executors require it to be picklable.
     """
 
     async def handle(work: Work) -> bytes:
         try:
             future = executor.submit(function, work.job)
         except Exception as error:
-            # Broken, shut down, or cut off from its scheduler, each with an error of its own: it
-            # takes no other task either, and none of them is to blame.
+            # An executor that is broken, shut down or disconnected raises its own error type. It
+            # will reject every other task too, so this is not the task's failure.
             raise BrokenExecutor(f"{type(error).__name__}: {error}") from error
         return await _ended(future)
 
@@ -144,7 +146,7 @@ def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler
 
 
 async def _ended(future: Future[bytes]) -> bytes:
-    """Return what a future brought, without a thread that waits for it."""
+    """Await a ``concurrent.futures.Future`` without blocking a thread."""
     ended = trio.Event()
     loop = trio.lowlevel.current_trio_token()
 
@@ -152,15 +154,15 @@ async def _ended(future: Future[bytes]) -> bytes:
         try:
             loop.run_sync_soon(ended.set)
         except trio.RunFinishedError:
-            pass  # the worker is gone, and with it whoever waited
+            pass  # the worker has exited, so nothing is waiting
 
     future.add_done_callback(note)
     try:
         await ended.wait()
     finally:
-        future.cancel()  # does nothing to one that has ended
+        future.cancel()  # no effect if the future has finished
     try:
         return future.result()
     except CancelledError as error:
-        # Not by us, who would not be here: an executor does so when it is shut down or cut off.
+        # Our own cancellation never gets here, so the executor was shut down or disconnected.
         raise BrokenExecutor("it gave up the work that it had taken") from error

@@ -1,17 +1,17 @@
-"""The worker's outbox: what came of tasks, on disk, until the task log has it.
+"""The worker's outbox: a durable log of task outcomes that the task log has not acknowledged.
 
-Owns one small file in a directory of its own. It must never know the cluster, the network or the
-time. It guards two things: what ``write`` took is found again after a crash or a power cut, and
-what is damaged is never passed over in silence. A failed write is never tried again: what a disk
-says after that cannot be believed.
+Once ``write`` returns, its reports survive a crash or power loss. Corruption is reported, never
+skipped. A failed write is not retried, because the disk's state is unknown after an I/O error.
 
-The file is a row of batches, each one durable before the next is begun:
+The outbox is one file in a dedicated directory. The file is a sequence of batches, and each batch
+is durable before the next one is written::
 
-    magic, length of the body, number of the batch from 0, crc32 of the two and of the body, body
+    magic, body length, batch number (from 0), CRC-32 of number, length and body, body
 
-Batch 0 says the format and the owner, and holds what was pending when the file was made; it is
-durable before the file gets its name. So only the last batch can be torn, and it is dropped then:
-nobody was told of it. Bytes that are no batch with a valid one behind them are damage.
+Batch 0 holds the format, the owner and the reports that were pending when the file was created. It
+is durable before the file is renamed into place. Only the last batch can therefore be a torn write.
+Recovery drops it, which is safe because that write never returned. Invalid bytes followed by a
+valid batch are corruption.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ FILE_NAME: Final = "outbox"
 FRESH_NAME: Final = "outbox.fresh"
 MAGIC: Final = b"POB\x01"
 REWRITE_BYTES: Final = 1024 * 1024
-"""A file this long, and twice as long as it began, is written anew with what is pending."""
+"""The file is compacted when it reaches both this size and twice its initial size."""
 
 _HEADER: Final = struct.Struct(">4sIQI")
 _DONE: Final = 1
@@ -43,16 +43,16 @@ _SETTLED: Final = 3
 
 
 class OutboxFailed(PaxosError):
-    """The disk refused or failed. The outbox takes nothing more; its worker must end."""
+    """A disk operation failed. The outbox accepts no more writes, and its worker must stop."""
 
 
 class OutboxDamaged(PaxosError):
-    """The file cannot be read, or is somebody else's; the text says what to do."""
+    """The outbox file is corrupt or has a different owner. The message explains how to recover."""
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """A task's result. ``token`` is that of the claim, and names this report for good."""
+    """A task's result. ``token`` is the claim's fencing token, which also identifies the report."""
 
     task: str
     token: int
@@ -61,7 +61,7 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """Why a task failed; without ``retry`` it is not to be tried again."""
+    """A task's failure. If ``retry`` is false, the task must not be retried."""
 
     task: str
     token: int
@@ -73,29 +73,29 @@ Report = Done | Failed
 
 
 class Outbox(Protocol):
-    """Where a worker keeps what came of tasks until the task log has it."""
+    """Storage for task outcomes until the task log has acknowledged them."""
 
     @property
     def pending(self) -> tuple[Report, ...]:
-        """What was written and not settled, in the order of writing."""
+        """The reports that were written and not yet settled, oldest first."""
 
     def write(self, reports: Sequence[Report], settled: Iterable[int] = ()) -> None:
-        """Keep ``reports`` and forget the tokens ``settled``. Blocking; one call at a time."""
+        """Store ``reports`` and remove the ``settled`` tokens. Blocking, and not thread-safe."""
 
 
 class MemoryOutbox:
-    """An outbox that outlives a cut connection, but not its process."""
+    """An in-memory outbox, which survives a lost connection but not a process restart."""
 
     def __init__(self) -> None:
         self._pending: dict[int, Report] = {}
 
     @property
     def pending(self) -> tuple[Report, ...]:
-        """What was written and not settled, in the order of writing."""
+        """The reports that were written and not yet settled, oldest first."""
         return tuple(self._pending.values())
 
     def write(self, reports: Sequence[Report], settled: Iterable[int] = ()) -> None:
-        """Keep ``reports`` and forget the tokens ``settled``."""
+        """Store ``reports`` and remove the ``settled`` tokens."""
         _check_new(self._pending, reports)
         _change(self._pending, reports, settled)
 
@@ -104,14 +104,15 @@ class FileOutbox:
     """An outbox on disk.
 
     Args:
-        directory: Its own directory, made if it is missing, and held until ``close``.
-        owner: Whose it is: the cluster and the node. Tokens of another cluster mean other tasks.
-        disk: The disk; this machine's if None.
+        directory: A dedicated directory. It is created if missing, and locked until ``close``.
+        owner: Identifies the cluster and node. Tokens from another cluster refer to different
+            tasks.
+        disk: The disk interface, or None for the local file system.
 
     Raises:
-        OutboxDamaged: What is there cannot be read, or is another owner's.
-        OutboxFailed: The disk refused.
-        DirectoryInUse: Another process holds the directory.
+        OutboxDamaged: The existing file is corrupt or has a different owner.
+        OutboxFailed: A disk operation failed.
+        DirectoryInUse: Another process has locked the directory.
     """
 
     def __init__(self, directory: Path, owner: str, disk: Disk | None = None) -> None:
@@ -121,8 +122,8 @@ class FileOutbox:
         self._pending: dict[int, Report] = {}
         self._file: File | None = None
         self._end = 0  # where the next batch begins
-        self._batches = 0  # how many the file has
-        self._rewrite_at = 0  # how long the file may get
+        self._batches = 0  # the number of batches in the file
+        self._rewrite_at = 0  # the file size that triggers compaction
         self._failed = False
         try:
             self._disk.make_directory(directory)
@@ -137,16 +138,16 @@ class FileOutbox:
 
     @property
     def pending(self) -> tuple[Report, ...]:
-        """What was written and not settled, in the order of writing."""
+        """The reports that were written and not yet settled, oldest first."""
         return tuple(self._pending.values())
 
     def write(self, reports: Sequence[Report], settled: Iterable[int] = ()) -> None:
-        """Keep ``reports`` and forget the tokens ``settled``, durably. Blocking.
+        """Durably store ``reports`` and remove the ``settled`` tokens. This blocks.
 
         Raises:
-            OutboxFailed: The disk failed, now or before. Whether ``reports`` will be found again
-                is unknown.
-            ValueError: A token was reported before, and is pending.
+            OutboxFailed: This or an earlier disk operation failed. ``reports`` may or may not be
+                durable.
+            ValueError: A report with the same token is already pending.
         """
         tokens = tuple(settled)
         _check_new(self._pending, reports)
@@ -158,7 +159,7 @@ class FileOutbox:
                 self._append([*map(_fields, reports), *((_SETTLED, token) for token in tokens)])
 
     def close(self) -> None:
-        """Let others have the directory. What was written stays."""
+        """Close the file and unlock the directory. Stored reports remain on disk."""
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -180,7 +181,7 @@ class FileOutbox:
                     f"{path}: {error}; move it away to go on without it: the tasks whose results"
                     " it held run again once their leases lapse"
                 ) from None
-        # A file is never written on after its reader died: what it holds may have been torn.
+        # Never append to a recovered file, because it may end with a torn write.
         with self._fatal_errors():
             self._begin_file()
 
@@ -205,10 +206,10 @@ class FileOutbox:
     # --- writing ---------------------------------------------------------------------------------
 
     def _begin_file(self) -> None:
-        """Put a file with what is pending in the place of the one that is there, if any."""
+        """Atomically replace the outbox file with one that holds only the pending reports."""
         fresh = self._directory / FRESH_NAME
         if FRESH_NAME in self._disk.names(self._directory):
-            self._disk.remove(fresh)  # one that never got its name
+            self._disk.remove(fresh)  # left by a crash before the rename
         before, self._file = self._file, self._disk.create(fresh)
         if before is not None:
             before.close()
@@ -231,7 +232,7 @@ class FileOutbox:
 
     @contextmanager
     def _fatal_errors(self) -> Iterator[None]:
-        """Make an error in the body the last thing that this outbox ever does."""
+        """Mark the outbox as permanently failed if the body raises."""
         if self._failed:
             raise OutboxFailed(f"{self._directory}: the outbox failed before, or is closed")
         try:
@@ -245,7 +246,7 @@ class FileOutbox:
 
 
 class _Unreadable(Exception):
-    """What is wrong with the file."""
+    """The outbox file cannot be parsed. The message gives the reason."""
 
 
 def _check_new(pending: Mapping[int, Report], reports: Sequence[Report]) -> None:
@@ -269,7 +270,7 @@ def _fields(report: Report) -> tuple[object, ...]:
 
 
 def _replay(pending: dict[int, Report], record: Any) -> None:
-    # The numbers are _DONE, _FAILED and _SETTLED: names would be captured, not compared.
+    # Literals for _DONE, _FAILED and _SETTLED, because bare names would be capture patterns.
     match record:
         case (1, str(task), int(token), bytes(result)):
             pending[token] = Done(task, token, result)
@@ -290,7 +291,7 @@ def _checksum(number: int, body: bytes) -> int:
 
 
 def _batches(data: bytes) -> Iterator[tuple[bytes, int]]:
-    """Yield the body and the end of every batch from the beginning on, up to what is none."""
+    """Yield the body and end offset of each batch, up to the first invalid one."""
     end = number = 0
     while (body := _batch_at(data, end, number)) is not None:
         end += _HEADER.size + len(body)
@@ -299,7 +300,7 @@ def _batches(data: bytes) -> Iterator[tuple[bytes, int]]:
 
 
 def _batch_at(data: bytes, start: int, number: int | None = None) -> bytes | None:
-    """Return the body of the batch at ``start`` if it is whole, and has that number."""
+    """Return the body of the batch at ``start``, or None if it is invalid or misnumbered."""
     if len(data) - start < _HEADER.size:
         return None
     magic, length, said, checksum = _HEADER.unpack_from(data, start)
@@ -311,7 +312,7 @@ def _batch_at(data: bytes, start: int, number: int | None = None) -> bytes | Non
 
 
 def _has_batch_behind(data: bytes, start: int) -> bool:
-    """Whether a whole batch stands anywhere from ``start`` on: what lies before it was durable."""
+    """Return whether a valid batch follows ``start``, which proves earlier data was durable."""
     while (start := data.find(MAGIC, start)) >= 0:
         if _batch_at(data, start) is not None:
             return True

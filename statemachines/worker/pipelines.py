@@ -1,8 +1,8 @@
-"""Work in several steps: calls that wait for a result, and tasks that hand each other references.
+"""Helpers for running tasks: submit-and-wait calls, multi-step pipelines and data references.
 
-It owns what the names of a pipeline's tasks mean, and what a data reference looks like. It must
-never carry the data itself: a reference says where it lies and what it must be, and handlers fetch
-it. It guards that a call made twice under one name is one task, with one result.
+The task ID is the idempotency key: repeating a call with the same ID refers to the same task and
+returns the same result. Steps exchange large data through a ``DataReference``, which holds its
+location and digest. Handlers fetch the data themselves, so it never enters the task log.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from statemachines.task_log.responses import ChangesCompacted, TaskUnknown
 REFERENCE_FORMAT: Final = 1
 
 OnProgress = Callable[[str, bytes], None]
-"""Told the task and a piece of its progress. It must not block; what it raises ends the call."""
+"""A callback for (task ID, progress). It must not block, and its exceptions end the call."""
 
 
 class TaskOptions(TypedDict, total=False):
-    """What ``task_spec`` takes beside a task's id, kind, payload and dependencies."""
+    """The options of ``task_spec`` other than the ID, kind, payload and dependencies."""
 
     priority: int
     not_before: int
@@ -49,7 +49,7 @@ class TaskNotDone(PaxosError):
     """The task ended without a result: it is dead or was cancelled.
 
     Attributes:
-        task: The task as it ended; its ``reason`` says why.
+        task: The task's final state. Its ``reason`` gives the cause.
     """
 
     def __init__(self, task: Task) -> None:
@@ -75,24 +75,24 @@ async def execute(
     on_progress: OnProgress = _ignore,
     **options: Unpack[TaskOptions],
 ) -> bytes:
-    """Have a task done, and wait for its result, however long it takes.
+    """Submit a task, wait indefinitely, and return its result.
 
-    Made again with the same arguments, after a crash or an unknown outcome, the call finds the task
-    it made before and does not do it twice.
+    The call is idempotent. If it is repeated with the same arguments after a crash or an unknown
+    outcome, it waits for the existing task instead of submitting another.
 
     Args:
         log: The task log.
-        kind: Which handler runs it.
-        payload: What the handler is given.
-        task_id: Names the call.
-        depends_on: Tasks that must be done before; the handler is given their results.
-        on_progress: Is told the progress as it comes in; first what there was before, if the call
-            is made again.
-        **options: As ``task_spec`` takes them.
+        kind: The name of the handler that runs the task.
+        payload: The handler's input.
+        task_id: The task ID, which serves as the idempotency key.
+        depends_on: The tasks that must be done first. The handler receives their results.
+        on_progress: Called with each progress update. A repeated call replays earlier updates
+            first.
+        **options: Further arguments for ``task_spec``.
 
     Raises:
-        TaskNotDone: It is dead or was cancelled.
-        RequestInvalid, CommandFailed: As ``TaskLogClient.submit``.
+        TaskNotDone: The task is dead or was cancelled.
+        RequestInvalid, CommandFailed: As for ``TaskLogClient.submit``.
     """
     spec = task_spec(task_id, kind, payload, depends_on=depends_on, limits=log.limits, **options)
     submitted = await log.submit([spec])
@@ -110,14 +110,14 @@ async def wait_result(
 
     Args:
         log: The task log.
-        task_id: The task.
-        on_progress: Is told each piece of progress once and in order, unless so many changes come
-            that the task log no longer keeps them when they are asked for.
-        after: The revision after which progress is told; None for the present one.
+        task_id: The task ID.
+        on_progress: Called with each progress update, once and in order. Updates that are compacted
+            before they are read are skipped.
+        after: Report progress after this revision. None means from now on.
 
     Raises:
-        TaskNotDone: It is dead or was cancelled.
-        TaskUnknown: It was never submitted, or was finished and forgotten since.
+        TaskNotDone: The task is dead or was cancelled.
+        TaskUnknown: The task was never submitted, or is no longer retained.
     """
     while True:
         if after is None:
@@ -132,7 +132,7 @@ async def wait_result(
         try:
             await _wait_finished(log, task_id, after, on_progress)
         except ChangesCompacted:
-            pass  # too far behind: what is lost is progress, and the task itself is read again
+            pass  # only progress updates were missed; read the task again
         after = None
 
 
@@ -156,11 +156,11 @@ class Step:
     """One task of a pipeline.
 
     Attributes:
-        name: Names it within the pipeline.
-        kind: Which handler runs it.
-        payload: What the handler is given beside the results of the steps before.
-        after: Steps that must be done before, by name; None for the one that stands before it.
-        options: As ``task_spec`` takes them.
+        name: The step's name within the pipeline.
+        kind: The name of the handler that runs it.
+        payload: The handler's input, in addition to the results of the steps it depends on.
+        after: The names of the steps that must be done first. None means the previous step.
+        options: Further arguments for ``task_spec``.
     """
 
     name: str
@@ -171,10 +171,10 @@ class Step:
 
 
 def pipeline(log: TaskLogClient, name: str, steps: Sequence[Step]) -> list[TaskSpec]:
-    """Return the tasks of a pipeline: ``name/step`` for each step, each behind those before it.
+    """Return one task per step, with the ID ``name/step`` and the step's dependencies.
 
     Raises:
-        RequestInvalid: A step is not allowed, or comes after one that does not stand before it.
+        RequestInvalid: A step is invalid, or depends on a step that is not listed before it.
     """
     specs: list[TaskSpec] = []
     ids: dict[str, str] = {}
@@ -205,20 +205,20 @@ def pipeline(log: TaskLogClient, name: str, steps: Sequence[Step]) -> list[TaskS
 async def execute_pipeline(
     log: TaskLogClient, name: str, steps: Sequence[Step], on_progress: OnProgress = _ignore
 ) -> bytes:
-    """Submit the steps at once, wait for the last one, and return its result.
+    """Submit all steps atomically, wait for the last one, and return its result.
 
-    Nobody need stay to hand on from step to step: the task log does. As ``execute``, the call may
-    be made again.
+    The task log starts each step when its dependencies are done, so the pipeline continues if the
+    caller exits. Like ``execute``, the call is idempotent.
 
     Args:
         log: The task log.
-        name: Names the pipeline.
-        steps: The last one's result is the pipeline's.
-        on_progress: Is told the progress of the last step.
+        name: The pipeline's name, which prefixes its task IDs.
+        steps: The steps. The last one's result is the pipeline's result.
+        on_progress: Called with each progress update of the last step.
 
     Raises:
-        TaskNotDone: The last step is dead or was cancelled; when an earlier one is, so is it.
-        RequestInvalid, CommandFailed: As ``TaskLogClient.submit``.
+        TaskNotDone: The last step, or a step that it depends on, is dead or was cancelled.
+        RequestInvalid, CommandFailed: As for ``TaskLogClient.submit``.
     """
     specs = pipeline(log, name, steps)
     last, created = (await log.submit(specs)).created[-1]
@@ -228,18 +228,18 @@ async def execute_pipeline(
 def edge_to_cloud(
     process: Step, transfer: Step, compute: Step, *, source: str, raw_bytes: int, sent_bytes: int
 ) -> list[Step]:
-    """Return the three steps of work that is cut down where the data is, and finished in the cloud.
+    """Return a three-step pipeline that reduces data at the edge and processes it in the cloud.
 
-    Each hands the next a ``DataReference``. The first runs at the edge, where the data is if that
-    can be; the second runs in the cloud and fetches what the first has left; the third uses it.
+    Each step passes a ``DataReference`` to the next. The first step runs on an edge node,
+    preferably the one that holds the data. The other two run in the cloud.
 
     Args:
-        process: Reads the data at ``source`` and leaves less of it.
-        transfer: Brings what is left into the cloud.
-        compute: Makes the result of it.
+        process: The step that reads and reduces the data at ``source``.
+        transfer: The step that fetches the reduced data into the cloud.
+        compute: The step that computes the result from it.
         source: The node that holds the data.
-        raw_bytes: How much that is.
-        sent_bytes: How much is left to bring into the cloud, as far as one knows before.
+        raw_bytes: The size of the raw data.
+        sent_bytes: The estimated size of the reduced data.
     """
     return [
         _placed(process, "edge", source, raw_bytes),
@@ -262,18 +262,18 @@ def _placed(step: Step, node_kind: NodeKind, data_node: str, data_bytes: int) ->
 
 
 class ReferenceInvalid(ValueError):
-    """Bytes that are no reference, or data that is not what a reference says."""
+    """A data reference is malformed, or the fetched data does not match it."""
 
 
 @dataclass(frozen=True, slots=True)
 class DataReference:
-    """Where data lies, and what it must be: what a step leaves for the next instead of the data.
+    """The location and digest of data, which a step returns instead of the data itself.
 
     Attributes:
-        node: The node that holds it.
-        name: What it is called there: a path, a key, a URL; handlers agree on what it means.
+        node: The node that holds the data.
+        name: Its name on that node, such as a path, key or URL. The handlers define the meaning.
         size: Its length in bytes.
-        digest: Its SHA-256.
+        digest: Its SHA-256 digest.
     """
 
     node: str
@@ -287,16 +287,16 @@ class DataReference:
         return cls(node, name, len(data), sha256(data).digest())
 
     def encode(self) -> bytes:
-        """Return it as a task's result."""
+        """Encode the reference for use as a task's result."""
         data: bytes = packb((REFERENCE_FORMAT, self.node, self.name, self.size, self.digest))
         return data
 
     @classmethod
     def decode(cls, data: bytes) -> DataReference:
-        """Return what ``encode`` made bytes of.
+        """Decode the output of ``encode``.
 
         Raises:
-            ReferenceInvalid: They are of something else, or of another version.
+            ReferenceInvalid: ``data`` is not a reference, or has a different format version.
         """
         try:
             fields = unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)
@@ -308,10 +308,10 @@ class DataReference:
         raise ReferenceInvalid(f"not a data reference of format {REFERENCE_FORMAT}")
 
     def check(self, data: bytes) -> None:
-        """Refuse data that is not what the reference says: fetched in part, or changed since.
+        """Verify fetched data against the reference, to detect truncation or modification.
 
         Raises:
-            ReferenceInvalid: Its length or digest differs.
+            ReferenceInvalid: The length or digest differs.
         """
         if len(data) != self.size or sha256(data).digest() != self.digest:
             raise ReferenceInvalid(

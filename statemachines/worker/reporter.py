@@ -1,8 +1,7 @@
-"""Reports of a worker: what came of its tasks, on the way to the task log.
+"""Delivery of a worker's task outcomes to the task log, through the outbox.
 
-It owns the outbox, and what is in it. It knows no lease and runs no task. It guards that a report
-is durable before the task log hears of it, stays in the outbox until the task log has answered, and
-is made again until then: to repeat one changes nothing, so exactly one result is taken.
+A report is written to the outbox before it is sent, and is retried until the task log responds.
+Repeating a report has no further effect, so exactly one result is recorded.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from statemachines.worker.outbox import Done, Failed, Outbox, Report
 
 @dataclass(frozen=True, slots=True)
 class GivenBack:
-    """Why this node could not run a task. No outbox keeps it: there is no work to lose."""
+    """A report that this node could not run a task. It skips the outbox: no work can be lost."""
 
     task: str
     token: int
@@ -31,14 +30,14 @@ class GivenBack:
 
 
 class Reports:
-    """Reports under way.
+    """The reports that are in flight to the task log.
 
     Args:
         log: The task log.
-        outbox: Keeps them. What an earlier life left in it is reported first.
-        contact: Notes whether the cluster answers.
-        observe: Is told what the task log said to each.
-        settled: Called when a report is under way no more.
+        outbox: Stores the reports. Those left by a previous process are sent first.
+        contact: Tracks whether the cluster is reachable.
+        observe: Called with the outcome of each report.
+        settled: Called when a report is no longer in flight.
     """
 
     def __init__(
@@ -57,23 +56,23 @@ class Reports:
         self._pending: dict[int, Report | GivenBack] = {
             report.token: report for report in outbox.pending
         }
-        self._to_write: list[Report | GivenBack] = []  # of the pending: not yet in the outbox
-        self._settled: list[int] = []  # answered, and still in the outbox
+        self._to_write: list[Report | GivenBack] = []  # pending, but not yet in the outbox
+        self._settled: list[int] = []  # acknowledged, but still in the outbox
         self._bell = Bell()
 
     @property
     def pending(self) -> Mapping[int, Report | GivenBack]:
-        """Reports that the task log has not answered, by token."""
+        """The reports that the task log has not acknowledged, by token."""
         return MappingProxyType(self._pending)
 
     def add(self, report: Report | GivenBack) -> None:
-        """Report what came of a task."""
+        """Queue a task's outcome for delivery."""
         self._pending[report.token] = report
         self._to_write.append(report)
         self._bell.ring()
 
     async def run(self) -> None:
-        """Write reports into the outbox, as many as there are at a time, and make them; for ever.
+        """Write queued reports to the outbox in batches and deliver them, until canceled.
 
         Raises:
             OutboxFailed: The outbox's disk failed.
@@ -89,7 +88,7 @@ class Reports:
                     nursery.start_soon(self._deliver, report)
 
     async def forget_settled(self) -> None:
-        """Take out of the outbox what was answered; without it, that is said once more."""
+        """Remove acknowledged reports from the outbox, so that a restart does not resend them."""
         await self._write([])
 
     async def _write(self, reports: Sequence[Report]) -> None:
@@ -110,15 +109,16 @@ class Reports:
         self._note_settled()
 
     async def _fail_refused(self, report: Report | GivenBack, why: str) -> None:
-        """End a task whose result the task log does not take: another attempt would bring the same.
+        """Fail a task permanently because its result was rejected, as a retry's would be.
 
-        Results are checked before, so this is one of a worker whose limits are not the cluster's.
+        The worker validates results first, so this happens only if its limits differ from the
+        cluster's.
         """
         reason = f"its result was refused: {why}"[: self._log.limits.reason_chars_max]
         try:
             await self._contact.reach(self._log.fail, report.task, report.token, reason, False)
         except CommandFailed:
-            pass  # then its lease lapses, and uses up an attempt
+            pass  # the lease will expire instead, which uses up an attempt
 
     async def _send(self, report: Report | GivenBack) -> WorkerEvent:
         match report:

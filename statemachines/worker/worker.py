@@ -1,14 +1,16 @@
-"""The worker: claims what is placed on its node, runs it, and reports each result exactly once.
+"""The task worker, which claims its node's tasks, runs them and reports each result.
 
-It owns one registration of one node, and the claims made under it. It knows the cluster by its
-client alone: every call may end done, refused or unknown. It must never decide by its own clock
-that a lease has ended: leases end in replicated time, so only an answer says so. It guards two
-things: no claim is given up while its work, or the report of it, is under way; and work whose claim
-is lost is cancelled. Whether a result counts is not for it to say: the task log refuses late ones.
+A worker holds one node registration and the claims made under it. It keeps extending a claim while
+the task is running or its report is in flight, and cancels the task if the claim is lost. Leases
+expire in replicated time, so the worker never uses its own clock to decide that one has expired.
+The task log makes that decision, rejects late results, and records each result exactly once.
 
-A claim of unknown outcome is left to lapse, at the cost of one attempt. An idle worker asks for a
-new plan while others have queues: the state machine could not look for itself without unbounded
-work in a command, and taking tasks from another node's queue would pass over what placed them.
+If the outcome of a claim request is unknown, any claims it made are left to expire, which costs one
+attempt each.
+
+An idle worker requests a replan while other nodes have queued tasks. The state machine cannot
+rebalance by itself within one command's work limit, and stealing tasks from another node's queue
+would bypass placement.
 """
 
 from __future__ import annotations
@@ -36,38 +38,44 @@ from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Repo
 from statemachines.worker.reporter import GivenBack, Reports
 
 SLOTS: Final = 64
-"""Tasks at a time, unless the caller says otherwise; the node's capacity bounds them before."""
+"""The default number of concurrent tasks. The node's capacity limits them too."""
 
 UNREPORTED_MAX: Final = 256
-"""Reports the cluster has not answered; above it nothing more is claimed."""
+"""Backpressure limit: the worker stops claiming at this many unacknowledged reports."""
 
 REPORTS_APART_S: Final = 0.1
-"""Seconds, at least, between two reports, however much is due: what is due goes with the first."""
+"""The minimum seconds between timer-driven heartbeats. One heartbeat covers all due timers."""
 
 REPLAN_S_MAX: Final = 60.0
-"""Seconds, at most, between two questions of an idle worker for work that waits elsewhere."""
+"""The maximum seconds between an idle worker's replan requests."""
 
 ASIDE_S_FIRST: Final = 1.0
 ASIDE_S_MAX: Final = 60.0
-"""Seconds that a node which cannot run tasks takes none: doubled each time it still cannot."""
+"""The first and the longest pause, in seconds, after ``NodeUnable``.
+
+The pause doubles each time.
+"""
 
 FAILURES_UNHEARD: Final = 2
-"""So many failures in a row are the tasks' own affair. From then on a worker reports itself the
-more loaded the more follow, so that others are preferred: perhaps it is the node."""
+"""The number of consecutive task failures that are attributed to the tasks themselves.
+
+Further failures suggest a faulty node, so the worker reports an increasing load, and placement
+prefers other nodes.
+"""
 
 BEATS_PER_LEASE: Final = 3
-"""How often leases are extended while they last. What fails is tried again after RETRY_S."""
+"""The number of renewals per lease period. A failed renewal is retried within ``RETRY_S``."""
 
 ANY_KIND: Final = "*"
-"""The key of a handler for every kind that has none of its own."""
+"""The key of the fallback handler, which runs every kind that has no specific handler."""
 
 
 class WorkerReplaced(PaxosError):
-    """Another worker registered the same node later. Two of them would take it from each other."""
+    """Another worker has registered the same node. This one stops so that they do not compete."""
 
 
 class WorkerBroken(PaxosError):
-    """An executor is broken and runs nothing more. What it ran is reported; start a new worker."""
+    """An executor is broken. The finished tasks have been reported; start a new worker."""
 
 
 def _no_load() -> int:
@@ -87,18 +95,18 @@ class _Run:
 
 
 class TaskWorker:
-    """Runs what is placed on one node, until it is stopped. Runs once.
+    """A worker that runs the tasks placed on one node until it is stopped. It can run only once.
 
     Args:
         log: The task log.
-        node: The node as it registers. Its lease is also that of every claim.
-        handlers: What runs tasks, by kind; ANY_KIND is every other kind. A task of a kind without
-            a handler fails here, and is tried again as often as its attempts allow.
-        outbox: Keeps results until the task log has them. If None they are kept in memory: they
-            outlive a cut connection, but not this process.
-        slots: Tasks that run at a time.
-        load: The node's load by anything but tasks, in micro-units of capacity.
-        observe: Is told what happens.
+        node: The node's properties. Its lease duration also applies to every claim.
+        handlers: The handler for each task kind, with ``ANY_KIND`` as the fallback. A task without
+            a handler fails, and is retried until its attempts are used up.
+        outbox: Stores results until the task log acknowledges them. The default is in memory, which
+            survives a lost connection but not a process restart.
+        slots: The maximum number of concurrent tasks.
+        load: Returns the node's load from sources other than tasks, in micro-units of capacity.
+        observe: Called with each ``WorkerEvent``.
     """
 
     def __init__(
@@ -122,11 +130,11 @@ class TaskWorker:
         self._observe = observe
         self._limits = log.limits
         self._beat_s = node.lease / form.MICRO / BEATS_PER_LEASE
-        self._registration = 0  # 0: none
-        # Whether a registration of ours may have been applied that we never heard of.
+        self._registration = 0  # 0 if not registered
+        # Whether one of this worker's register commands had an unknown outcome.
         self._registration_in_doubt = False
-        # By token. A claim is here until its handler has ended, and then among the reports until
-        # the task log has answered: leases of both are extended.
+        # Running claims by token. When its handler ends, a claim moves to the pending reports until
+        # the task log responds. Leases are extended in both stages.
         self._running: dict[int, _Run] = {}
         self._contact = Contact(observe)
         self._reports = Reports(
@@ -136,35 +144,39 @@ class TaskWorker:
             self._note_report,
             self._note_change,
         )
-        self._due_at = math.inf  # on trio's clock: when time alone lets something happen next
+        self._due_at = math.inf  # when the task log's next timer is due, on trio's clock
         self._stopped = False
-        self._idle = trio.CancelScope()  # what a stop cuts short: waits, never a command
-        self._work_wait = trio.CancelScope()  # what the loss of the registration cuts short
+        self._idle = trio.CancelScope()  # canceled by stop(); covers waits, never commands
+        self._work_wait = trio.CancelScope()  # canceled when the registration is lost
         self._room_bell = Bell()
         self._quiet_bell = Bell()
         self._due_bell = Bell()
         self._broken: BrokenExecutor | None = None
         self._unable = ""  # why this node cannot run tasks now; empty if it can
-        self._tries = 0  # how often in a row it stood aside for that; while it is above 0,
-        # one task at a time is claimed
-        self._failures = 0  # in a row
+        self._tries = 0  # consecutive pauses after NodeUnable; while this is above 0,
+        # the worker claims one task at a time
+        self._failures = 0  # consecutive task failures
         self._nursery: trio.Nursery | None = None
 
     def stop(self) -> None:
-        """Claim nothing more. ``run`` returns once what runs has ended and is reported."""
+        """Stop claiming tasks.
+
+        ``run`` returns once running tasks have finished and are reported.
+        """
         self._stopped = True
         self._idle.cancel()
         self._room_bell.ring()
 
     async def run(self) -> None:
-        """Work until ``stop``.
+        """Run tasks until ``stop`` is called.
 
-        To cancel it is to pull the plug: running work is cancelled, its tasks go to others when
-        their leases lapse, and what is in the outbox is reported by the next worker that has it.
+        Canceling this method acts like a crash. Running handlers are canceled, and their tasks are
+        reassigned when the leases expire. The next worker that opens the outbox reports the results
+        left in it.
 
         Raises:
             WorkerReplaced: Another worker registered the same node.
-            WorkerBroken: An executor broke; everything else was finished and reported.
+            WorkerBroken: An executor broke. All other tasks were finished and reported.
             OutboxFailed: The outbox's disk failed.
         """
         if self._nursery is not None:
@@ -173,7 +185,7 @@ class TaskWorker:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 nursery.start_soon(self._reports.run)
-                # First what an earlier life has left: to register again ends the claims it is of.
+                # Deliver the previous process's reports first: registering invalidates its claims.
                 await self._wait_quiet()
                 await self._register()
                 nursery.start_soon(self._keep_leases)
@@ -187,7 +199,7 @@ class TaskWorker:
             raise WorkerBroken(f"an executor is broken: {self._broken}") from self._broken
 
     def _note_change(self) -> None:
-        """Something ended: there may be room for more, or nothing left."""
+        """Wake the waiters after a task or report ends: a slot may be free, or all work done."""
         self._room_bell.ring()
         self._quiet_bell.ring()
 
@@ -196,11 +208,11 @@ class TaskWorker:
             self._failures = 0
         elif event.what == "failed":
             self._failures += 1
-            self._note_due(0)  # it may wait for its next attempt: nobody knows until when yet
+            self._note_due(0)  # report now, to learn when the retry is due
         self._observe(event)
 
     def _note_due(self, after_us: int | None) -> None:
-        """Note in how long something is due by time alone, None if nothing is."""
+        """Record the microseconds until the task log's next timer, or None if there is none."""
         after_s = math.inf if after_us is None else after_us / form.MICRO
         self._due_at = trio.current_time() + after_s
         self._due_bell.ring()
@@ -212,7 +224,7 @@ class TaskWorker:
     # --- the registration ------------------------------------------------------------------------
 
     async def _register(self) -> None:
-        """Register, unless a stop comes first."""
+        """Register the node, retrying until it succeeds or the worker is stopped."""
         while not self._stopped:
             try:
                 registered = await self._log.register(self._node)
@@ -230,9 +242,9 @@ class TaskWorker:
                 return
 
     async def _register_again(self) -> None:
-        """Take the place of a registration that has ended.
+        """Replace a registration that has ended.
 
-        Its claims have ended with it; the next extension hears so, and cancels their work.
+        Its claims ended with it. The next lease extension detects that, and cancels their handlers.
         """
         if not self._registration_in_doubt:
             await self._until_stop(self._check_not_replaced)
@@ -240,10 +252,10 @@ class TaskWorker:
         await self._register()
 
     async def _check_not_replaced(self) -> None:
-        """Refuse to take the node from a worker that came after this one.
+        """Check that no newer worker has registered this node.
 
         Raises:
-            WorkerReplaced: Another registration of it is alive.
+            WorkerReplaced: The node has a newer live registration.
         """
         for node in (await self._contact.reach(self._log.nodes)).nodes:
             if node.spec.name != self._node.name or node.state != form.LIVE:
@@ -259,24 +271,24 @@ class TaskWorker:
             try:
                 await self._log.leave(self._node.name, self._registration)
             except PaxosError:
-                pass  # the registration has ended, or will lapse
+                pass  # the registration has ended, or will expire
             self._registration = 0
         await self._reports.forget_settled()
 
     async def _keep_leases(self) -> None:
-        """Extend the registration and every claim, a few times while they last."""
+        """Renew the registration and all claims, ``BEATS_PER_LEASE`` times per lease period."""
         wait_s = self._beat_s
         while True:
             await trio.sleep(wait_s)
             registration = self._registration
             if not registration:
-                continue  # it stands aside
+                continue  # not registered during a pause
             try:
                 await self._extend(registration)
             except RegistrationInvalid:
-                # Whoever claims hears the same, and registers again; this makes room for it. Nor is
-                # work waited for: what is refused changes nothing, so that the log may take this
-                # node for one that lives and has none, until some other command is taken.
+                # Free the slots and wake the claim loop, which gets the same error and registers
+                # again. Its watch might not return by itself: a rejected command changes no state,
+                # so the log lists this node as live and idle until another command succeeds.
                 if registration == self._registration:
                     for token in self._running:
                         self._lose(token)
@@ -308,15 +320,15 @@ class TaskWorker:
         self._note_due(None if due is None else due - now)
 
     async def _keep_time(self) -> None:
-        """Report when something is due by time alone.
+        """Send a heartbeat whenever a timer in the task log is due.
 
-        Time passes in the task log only by commands: without one, what was to be tried again in a
-        second would wait for the next extension.
+        The task log's time advances only with commands. Without this, a retry that is due in one
+        second would wait for the next lease extension.
         """
         while True:
             with trio.move_on_at(self._due_at):
                 await self._due_bell.wait()
-                continue  # there is news of when that is
+                continue  # the due time has changed
             await trio.sleep(REPORTS_APART_S)
             self._due_at = math.inf
             if not self._registration:
@@ -324,7 +336,7 @@ class TaskWorker:
             try:
                 await self._report(self._registration)
             except RegistrationInvalid:
-                pass  # the next extension hears the same, and acts on it
+                pass  # the next lease extension gets the same error and handles it
             except CommandFailed:
                 raise
             except PaxosError as error:
@@ -335,10 +347,10 @@ class TaskWorker:
         return running + [(each.task, token) for token, each in self._reports.pending.items()]
 
     async def _relieve_others(self) -> None:
-        """While there is nothing to do here and work waits elsewhere, have it placed anew.
+        """Request replans while this node is idle and other nodes have queued tasks.
 
-        What is placed stays where it is until somebody asks; a node that is new, or done early,
-        would idle beside a queue. What does not want to come here is asked about less and less.
+        Placed tasks move only on request, so a new or fast node would otherwise stay idle. The
+        interval backs off exponentially while replans move nothing.
         """
         wait_s, after = self._beat_s, 0
         while True:
@@ -375,7 +387,7 @@ class TaskWorker:
         return min(free, self._limits.claim_tasks_max)
 
     async def _claim_until_stopped(self) -> None:
-        more = False  # whether the last claim got all it asked for: then there may be more
+        more = False  # whether the last claim was full, so that more tasks may be queued
         while not self._stopped:
             if self._unable:
                 await self._stand_aside()
@@ -396,7 +408,7 @@ class TaskWorker:
             except CommandFailed:
                 raise
             except PaxosError as error:
-                # Claims that were made and never heard of lapse: nobody extends them.
+                # If the command was applied, its claims are never extended, and expire.
                 self._contact.note_cut(error)
                 await self._until_stop(trio.sleep, RETRY_S)
             else:
@@ -406,7 +418,7 @@ class TaskWorker:
                     self._begin(claim)
 
     async def _stand_aside(self) -> None:
-        """Leave this node's tasks to others for a while, then come back to try one."""
+        """Deregister so that other nodes take the tasks, pause, then register again."""
         await self._wait_quiet()
         await self._leave()
         pause_s = min(ASIDE_S_FIRST * 2**self._tries, ASIDE_S_MAX)
@@ -418,12 +430,12 @@ class TaskWorker:
         await self._register()
 
     async def _wait_work(self, registration: int) -> None:
-        """Wait until a claim would return a task, or be refused."""
+        """Wait until a claim would return a task or be rejected."""
         with trio.CancelScope() as self._work_wait:
             await self._log.wait_work(self._node.name, registration)
 
     async def _until_stop(self, wait: Callable[..., Awaitable[None]], *arguments: object) -> bool:
-        """Wait for something, or for a stop; return whether it came before a stop."""
+        """Run ``wait`` until it finishes or the worker is stopped. Return True if it finished."""
         if self._stopped:
             return False
         with trio.CancelScope() as self._idle:
@@ -451,11 +463,11 @@ class TaskWorker:
         else:
             self._reports.add(report)
             if not isinstance(report, GivenBack):
-                self._tries = 0  # it has run
+                self._tries = 0  # the node can run tasks again
         self._note_change()
 
     async def _outcome(self, run: _Run) -> Report | GivenBack:
-        """Run a task to its end, and return what to report of it, whatever that end is."""
+        """Run a task's handler, and convert its result or exception to a report."""
         spec, token = run.claim.task, run.claim.token
         handler = self._handlers.get(spec.kind) or self._handlers.get(ANY_KIND)
         try:
@@ -470,7 +482,7 @@ class TaskWorker:
                 node=self._node.name,
                 inputs=await self._inputs(run),
             )
-            with plain_errors():  # a handler with a nursery of its own raises groups
+            with plain_errors():  # a handler's own nursery raises exception groups
                 result: object = await handler(Work(job, partial(self._tell, run)))
             if type(result) is not bytes:
                 what = type(result).__name__
@@ -485,28 +497,28 @@ class TaskWorker:
             self._room_bell.ring()
             return GivenBack(spec.id, token, self._reason(str(error)))
         except BrokenExecutor as error:
-            # It would take no further task either, and none of them is to blame.
+            # The executor will reject every other task too, so this is not the task's failure.
             self._broken = error
             self.stop()
             return GivenBack(spec.id, token, self._reason(f"the executor broke: {error}"))
         except TaskFailed as error:
             return Failed(spec.id, token, self._reason(error.reason), error.retry)
-        except Exception as error:  # noqa: BLE001 - a handler's: whatever it raises is the reason
+        except Exception as error:  # noqa: BLE001 - any handler error becomes the failure reason
             text = self._reason(f"{type(error).__name__}: {error}")
             return Failed(spec.id, token, text, True)
         except BaseExceptionGroup as group:
-            # It was cancelled, and failed in its own nursery on the way out: nobody asks for that.
+            # The handler was canceled and its nursery raised during cleanup. Drop those errors.
             raise group.subgroup(_is_no_failure) or group from None
         return Done(spec.id, token, result)
 
     def _reason(self, text: str) -> str:
-        """Return ``text`` as the task log takes it: UTF-8, and not too long."""
+        """Return ``text`` as a valid failure reason: UTF-8 encodable and within the limit."""
         most = self._limits.reason_chars_max
         clean = text.encode("utf-8", "replace").decode()
         return clean if len(clean) <= most else clean[: most - 1] + "…"
 
     async def _inputs(self, run: _Run) -> dict[str, bytes]:
-        """Return the results of what the task depends on."""
+        """Return the results of the task's dependencies."""
         inputs: dict[str, bytes] = {}
         for name in run.claim.task.depends_on:
             task = (await self._contact.reach(self._log.get, name, "session")).task
@@ -528,7 +540,7 @@ class TaskWorker:
             await self._log.progress(run.claim.task.id, run.claim.token, data)
         except (TokenInvalid, TaskUnknown):
             self._lose(run.claim.token)
-            await trio.lowlevel.checkpoint()  # where the handler itself waits here, it ends here
+            await trio.lowlevel.checkpoint()  # cancels the handler if it is the caller
             return False
         except CommandFailed:
             raise
@@ -538,9 +550,9 @@ class TaskWorker:
         return True
 
     def _lose(self, token: int) -> None:
-        """Cancel the work of a claim that has ended, if it runs.
+        """Cancel the handler of a lost claim, if it is still running.
 
-        A report of it goes out as ever: what the task log answers to that is the last word.
+        A pending report is still sent, and the task log decides whether to accept it.
         """
         run = self._running.get(token)
         if run is not None:
