@@ -70,21 +70,21 @@ def answer_fields(data: bytes, count: int, number: int, machine: str) -> tuple[A
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
         fields = None
     if type(fields) is not tuple or len(fields) != count + 1 or fields[0] != number:
-        raise AnswerInvalid(f"not an answer of {machine}, format {number}")
+        raise AnswerInvalid(f"invalid response: expected format {number} of {machine}")
     return fields[1:]
 
 
 def answer_list(items: object) -> tuple[Any, ...]:
     """Validate that a response field is a list, and return it."""
     if type(items) is not tuple:
-        raise AnswerInvalid("an answer holds no list where there should be one")
+        raise AnswerInvalid("invalid response: expected a list")
     return items
 
 
 def answer_row(items: object, count: int) -> tuple[Any, ...]:
     """Validate that a response item has ``count`` fields, and return it."""
     if type(items) is not tuple or len(items) != count:
-        raise AnswerInvalid("an answer holds something of another form")
+        raise AnswerInvalid(f"invalid response: expected an item with {count} fields")
     return items
 
 

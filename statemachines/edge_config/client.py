@@ -415,7 +415,9 @@ class EdgeConfigClient:
         slot, data = await self._calls.watch(query)
         batch = decode_watch(data, slot)
         if batch.revision <= after:
-            raise AnswerInvalid(f"a watch from {after} was answered up to {batch.revision}")
+            raise AnswerInvalid(
+                f"a watch after revision {after} returned revision {batch.revision}"
+            )
         return batch
 
 
@@ -457,7 +459,7 @@ class KeyValues:
             RuntimeError: Iteration has not started, so the revision is not known yet.
         """
         if self._revision is None:
-            raise RuntimeError("the revision is known once iterating has begun")
+            raise RuntimeError("the revision is not known until iteration has started")
         return self._revision
 
     def __aiter__(self) -> KeyValues:

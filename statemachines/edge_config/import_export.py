@@ -58,7 +58,7 @@ def flatten(document: object) -> list[Put]:
             pending.extend((f"{path}/{name}", inner) for name, inner in value.items())
             continue
         if path in entries:
-            raise RequestInvalid(f"{path}: the document holds this path twice")
+            raise RequestInvalid(f"{path}: the document contains this path twice")
         entries[path] = _entry(path, value)
     return [entries[path] for path in sorted(entries)]
 
@@ -112,8 +112,9 @@ def _literal_entry(path: str, literal: dict[str, Any]) -> Put:
             raise RequestInvalid(f"{_BASE64_LITERAL} is not base64") from None
         return Put(path, value, content_type or BYTES)
     raise RequestInvalid(
-        f"an object with {_JSON_LITERAL}, {_TEXT_LITERAL} or {_BASE64_LITERAL} has only that, and"
-        f" the last two perhaps {_CONTENT_TYPE}. Is it a key? Write the whole path at the top"
+        f"an object with {_JSON_LITERAL}, {_TEXT_LITERAL} or {_BASE64_LITERAL} cannot have other"
+        f" members, except {_CONTENT_TYPE} with the last two. To use such a name in a key, write"
+        " the whole path at the top level"
     )
 
 

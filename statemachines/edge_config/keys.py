@@ -36,7 +36,7 @@ def prefix_fault(prefix: str, limits: EdgeConfigLimits) -> str | None:
         return None
     meant = re.sub("/+", "/", prefix).removeprefix("/")
     advice = f"write {meant!r}" if meant else "leave it out for all keys"
-    return f"no key begins with {_shown(prefix)}: segments stand between single slashes; {advice}"
+    return f"no key begins with {_shown(prefix)}: a key has no leading or double slash; {advice}"
 
 
 def _explained(key: object, failure: str, limits: EdgeConfigLimits) -> str:
@@ -50,13 +50,13 @@ def _explained(key: object, failure: str, limits: EdgeConfigLimits) -> str:
         )
     meant = "/".join(segment for segment in _UNSEEN.sub("", key).split("/") if segment)
     if _UNSEEN.search(key):
-        wrong = "it holds a line end or another control character"
+        wrong = "it contains a newline or another control character"
     elif key[0] == "/":
         wrong = "it begins with a slash"
     elif key[-1] == "/":
         wrong = "it ends with a slash"
     elif "//" in key:
-        wrong = "it holds two slashes in a row"
+        wrong = "it contains two slashes in a row"
     else:
         return failure
     return f"bad key {_shown(key)}: {wrong}; write {_shown(meant)}"

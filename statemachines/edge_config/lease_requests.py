@@ -13,7 +13,7 @@ from statemachines.common.requests import RequestInvalid, answer_fields, answer_
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
 
-_MACHINE = "edge configuration"
+_MACHINE = "the configuration store"
 
 
 class LeaseEnded(CommandFailed):
@@ -33,7 +33,7 @@ class LeasesUnavailable(CommandFailed):
 
     def __init__(self) -> None:
         super().__init__(
-            "this cluster knows no leases yet: upgrade all its nodes, then run `paxos upgrade`"
+            "this cluster does not support leases yet: upgrade all nodes, then run `paxos upgrade`"
         )
 
 
@@ -94,7 +94,7 @@ def grant_command(seconds: float, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> 
     length = round(seconds * 1e6) if math.isfinite(seconds) else 0
     if not 1 <= length <= limits.lease_length_max:
         most = limits.lease_length_max // 1_000_000
-        raise RequestInvalid(f"a lease lasts from 0.000001 to {most} seconds, not {seconds}")
+        raise RequestInvalid(f"a lease must last 0.000001 to {most} seconds, not {seconds}")
     return request(FORMAT, form.GRANT, length)
 
 

@@ -143,7 +143,7 @@ def import_parts(
     size = 0
     for entry in entries:
         if entry.key in seen:
-            raise RequestInvalid(f"the import holds a key twice: {entry.key}")
+            raise RequestInvalid(f"duplicate key in the import: {entry.key}")
         seen.add(entry.key)
         full = len(pending) == limits.operations_max
         if pending and (full or size + len(entry.value) > IMPORT_BYTES_MAX):
@@ -331,11 +331,11 @@ _JSON_DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
 def _condition_fields(condition: Condition) -> tuple[object, ...]:
     field = FIELDS.get(condition.field)
     if field is None:
-        raise RequestInvalid(f"unknown field {condition.field!r}: one of {', '.join(FIELDS)}")
+        raise RequestInvalid(f"unknown field {condition.field!r}; use one of {', '.join(FIELDS)}")
     comparison = COMPARISONS.get(condition.comparison)
     if comparison is None:
         known = " ".join(COMPARISONS)
-        raise RequestInvalid(f"unknown comparison {condition.comparison!r}: one of {known}")
+        raise RequestInvalid(f"unknown comparison {condition.comparison!r}; use one of {known}")
     return condition.key, field, comparison, condition.operand
 
 

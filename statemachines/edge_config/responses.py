@@ -41,7 +41,7 @@ from statemachines.edge_config.types import (
     WatchBatch,
 )
 
-_MACHINE = "edge configuration"
+_MACHINE = "the configuration store"
 
 
 # --- responses ------------------------------------------------------------------------------------

@@ -176,7 +176,7 @@ class TaskLogClient:
         slot, data = await self._calls.execute(command)
         extended = responses.decode_extend(data, slot)
         if len(extended.held) != len(claims):
-            raise AnswerInvalid(f"{len(claims)} claims were answered by {len(extended.held)}")
+            raise AnswerInvalid(f"got {len(extended.held)} results for {len(claims)} claims")
         return extended
 
     async def progress(self, task_id: str, token: int, progress: bytes) -> Changed:
@@ -272,7 +272,9 @@ class TaskLogClient:
         slot, data = await self._calls.watch(requests.watch_query(scope, name, after))
         batch = responses.decode_watch(data, slot)
         if batch.revision <= after:
-            raise AnswerInvalid(f"a watch from {after} was answered up to {batch.revision}")
+            raise AnswerInvalid(
+                f"a watch after revision {after} returned revision {batch.revision}"
+            )
         return batch
 
     def watch(

@@ -412,4 +412,4 @@ def _number_of(names: Mapping[int, str], name: str, what: str) -> int:
     for number, known in names.items():
         if known == name:
             return number
-    raise RequestInvalid(f"unknown {what} {name!r}: one of {', '.join(names.values())}")
+    raise RequestInvalid(f"unknown {what} {name!r}; use one of {', '.join(names.values())}")

@@ -369,7 +369,7 @@ def decode_fail(data: bytes, slot: int = 0) -> Failed:
     """Decode the response to ``fail_command``."""
     revision, state = _fields(data, 2)
     if type(state) is not int or state not in form.STATES:
-        raise AnswerInvalid("an answer names a state that this client does not know")
+        raise AnswerInvalid(f"invalid response: unknown task state {state!r}")
     return Failed(revision, form.STATES[state], slot)
 
 

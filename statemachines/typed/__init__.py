@@ -285,7 +285,9 @@ def _result(request: Command[Any, R] | Query[Any, R], data: bytes) -> R:
         return result
     except Mismatch as fault:
         name = type(request).__name__
-        raise AnswerInvalid(f"the result of {name} is of another release: {fault}") from None
+        raise AnswerInvalid(
+            f"cannot decode the result of {name}; the replicas run a different release: {fault}"
+        ) from None
 
 
 class Client:

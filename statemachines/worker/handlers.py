@@ -165,4 +165,4 @@ async def _ended(future: Future[bytes]) -> bytes:
         return future.result()
     except CancelledError as error:
         # Our own cancellation never gets here, so the executor was shut down or disconnected.
-        raise BrokenExecutor("it gave up the work that it had taken") from error
+        raise BrokenExecutor("it canceled a task that it had accepted") from error

@@ -178,8 +178,8 @@ class FileOutbox:
                 self._recover(data)
             except _Unreadable as error:
                 raise OutboxDamaged(
-                    f"{path}: {error}; move it away to go on without it: the tasks whose results"
-                    " it held run again once their leases lapse"
+                    f"{path}: {error}; move the file away to continue without it. Tasks whose"
+                    " results it contained will run again when their leases expire"
                 ) from None
         # Never append to a recovered file, because it may end with a torn write.
         with self._fatal_errors():
@@ -188,10 +188,10 @@ class FileOutbox:
     def _recover(self, data: bytes) -> None:
         batches = list(_batches(data))
         if not batches:
-            raise _Unreadable("it does not begin as an outbox does, or its beginning is damaged")
+            raise _Unreadable("the file is not an outbox, or its first batch is corrupt")
         _, end = batches[-1]
         if _has_batch_behind(data, end):
-            raise _Unreadable(f"it is damaged at byte {end}")
+            raise _Unreadable(f"the file is corrupt at byte {end}")
         about, *records = (record for body, _ in batches for record in _unpack(body))
         self._check_owner(about)
         for record in records:
@@ -199,9 +199,9 @@ class FileOutbox:
 
     def _check_owner(self, about: Any) -> None:
         if type(about) is not tuple or len(about) != 2 or about[0] != FORMAT:
-            raise _Unreadable(f"its format is not the one this version knows, {FORMAT}")
+            raise _Unreadable(f"unsupported format; this version reads format {FORMAT}")
         if about[1] != self._owner:
-            raise _Unreadable(f"it belongs to {about[1]}, not to {self._owner}")
+            raise _Unreadable(f"the file belongs to {about[1]}, not to {self._owner}")
 
     # --- writing ---------------------------------------------------------------------------------
 
@@ -234,7 +234,7 @@ class FileOutbox:
     def _fatal_errors(self) -> Iterator[None]:
         """Mark the outbox as permanently failed if the body raises."""
         if self._failed:
-            raise OutboxFailed(f"{self._directory}: the outbox failed before, or is closed")
+            raise OutboxFailed(f"{self._directory}: the outbox has already failed, or is closed")
         try:
             yield
         except OSError as error:
@@ -252,7 +252,7 @@ class _Unreadable(Exception):
 def _check_new(pending: Mapping[int, Report], reports: Sequence[Report]) -> None:
     for report in reports:
         if report.token in pending:
-            raise ValueError(f"token {report.token} of task {report.task} was reported before")
+            raise ValueError(f"token {report.token} of task {report.task} is already pending")
 
 
 def _change(pending: dict[int, Report], reports: Sequence[Report], settled: Iterable[int]) -> None:
@@ -279,7 +279,7 @@ def _replay(pending: dict[int, Report], record: Any) -> None:
         case (3, int(token)):
             pending.pop(token, None)
         case _:
-            raise _Unreadable("it holds a record that this version does not know")
+            raise _Unreadable("the file contains an unknown record type")
 
 
 def _frame(number: int, body: bytes) -> bytes:

@@ -184,7 +184,7 @@ def pipeline(log: TaskLogClient, name: str, steps: Sequence[Step]) -> list[TaskS
         for other in after:
             if other not in ids:
                 raise RequestInvalid(
-                    f"step {step.name} comes after {other}, which is not before it"
+                    f"step {step.name} depends on {other}, which is not an earlier step"
                 )
         depends_on = [ids[other] for other in after]
         ids[step.name] = f"{name}/{step.name}"
@@ -315,6 +315,6 @@ class DataReference:
         """
         if len(data) != self.size or sha256(data).digest() != self.digest:
             raise ReferenceInvalid(
-                f"{self.name} of node {self.node} is not what was left there: {len(data)} bytes"
-                f" came, of {self.size}, or others"
+                f"{self.name} of node {self.node} does not match its reference: the size or SHA-256"
+                f" digest differs (got {len(data)} bytes, expected {self.size})"
             )

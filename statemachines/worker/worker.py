@@ -121,7 +121,7 @@ class TaskWorker:
         observe: Observer = _ignore,
     ) -> None:
         if slots < 1:
-            raise ValueError(f"a worker needs a slot to run a task in, not {slots}")
+            raise ValueError(f"slots must be at least 1, not {slots}")
         self._log = log
         self._node = node
         self._handlers = dict(handlers)
@@ -180,7 +180,7 @@ class TaskWorker:
             OutboxFailed: The outbox's disk failed.
         """
         if self._nursery is not None:
-            raise RuntimeError("a worker runs once; make another")
+            raise RuntimeError("a worker can run only once; create a new one")
         with plain_errors():
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -263,7 +263,7 @@ class TaskWorker:
             if node.registration > self._registration:
                 raise WorkerReplaced(
                     f"node {self._node.name} was registered again, as {node.registration}, by"
-                    " another worker; give each worker a node of its own"
+                    " another worker; give each worker a unique node name"
                 )
 
     async def _leave(self) -> None:

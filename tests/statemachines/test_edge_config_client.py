@@ -135,7 +135,7 @@ def test_watch_from_the_revision_of_a_listing_misses_and_repeats_nothing() -> No
         await config.put("a", b"1")
         await config.put("b", b"other")
         items = config.items("a")
-        with pytest.raises(RuntimeError, match="once iterating has begun"):
+        with pytest.raises(RuntimeError, match="until iteration has started"):
             assert items.revision
         assert [item.value async for item in items] == [b"1"]
         assert items.revision == 2
@@ -196,7 +196,7 @@ def test_client_watch_answered_without_progress_ends_with_an_error() -> None:
             return 1, packb((1, 5, ()))
 
     async def scenario() -> None:
-        with pytest.raises(AnswerInvalid, match="from 5 was answered up to 5"):
+        with pytest.raises(AnswerInvalid, match="after revision 5 returned revision 5"):
             await anext(EdgeConfigClient(Stuck()).watch_batches("a", after=5))
 
     trio.run(scenario)
@@ -210,7 +210,7 @@ def test_client_import_writes_all_entries_in_bounded_transactions() -> None:
         result = await config.import_entries(entries)
         assert result == client.ImportResult(300, 3, revision=3, slot=3)
         assert [item.key async for item in config.items()] == [entry.key for entry in entries]
-        with pytest.raises(RequestInvalid, match="holds a key twice: k1"):
+        with pytest.raises(RequestInvalid, match="duplicate key in the import: k1"):
             await config.import_entries([Put("k1", b""), Put("k2", b""), Put("k1", b"")])
         with pytest.raises(RequestInvalid, match="nothing to import"):
             await config.import_entries([])

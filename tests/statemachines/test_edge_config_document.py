@@ -60,7 +60,7 @@ def test_flatten_of_settings_of_other_programs_loses_nothing() -> None:
         ("[1]", "not a JSON object"),
         ("{", "not JSON"),
         ("\xff", "not JSON"),
-        ('{"a": {"b": 1}, "a/b": 2}', "a/b: the document holds this path twice"),
+        ('{"a": {"b": 1}, "a/b": 2}', "a/b: the document contains this path twice"),
         ('{"a": {"b": 1, "b": 2}}', 'column 16: "b" stands twice in one object'),
         ('{"a": {"": 1}}', "bad key 'a/': it ends with a slash; write 'a'"),
         ('{"a//b": 1}', "bad key 'a//b': .* write 'a/b'"),

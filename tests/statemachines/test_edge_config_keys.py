@@ -24,7 +24,7 @@ def test_key_as_it_should_be_has_no_fault(key: str) -> None:
         ("site-7//fps", "two slashes in a row; write 'site-7/fps'"),
         ("//site-7//", "write 'site-7'"),
         ("caf\udce9", "it is not UTF-8; is the terminal or file in another encoding?"),
-        ("fps\n", "a line end or another control character; write 'fps'"),
+        ("fps\n", "a newline or another control character; write 'fps'"),
         ("", "the key is empty"),
         ("/", "the key is empty"),
         ("x" * 1025, "the limit is 1024 bytes"),

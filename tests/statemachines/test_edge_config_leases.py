@@ -190,7 +190,7 @@ def test_leases_and_their_keys_have_bounds_that_are_told() -> None:
 
 @pytest.mark.parametrize("seconds", [0, -1, 1e-7, float("nan"), float("inf"), 367 * 86_400])
 def test_length_that_no_lease_can_have_is_refused_before_it_is_sent(seconds: float) -> None:
-    with pytest.raises(client.RequestInvalid, match="a lease lasts from"):
+    with pytest.raises(client.RequestInvalid, match=r"a lease must last 0\.000001 to"):
         leases.grant_command(seconds)
 
 

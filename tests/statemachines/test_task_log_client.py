@@ -243,9 +243,9 @@ class Odd(Link):
 def test_client_answered_without_progress_or_for_other_claims_says_so() -> None:
     async def scenario() -> None:
         log = TaskLogClient(Odd(OneReplica()))
-        with pytest.raises(AnswerInvalid, match="from 5 was answered up to 5"):
+        with pytest.raises(AnswerInvalid, match="after revision 5 returned revision 5"):
             await anext(log.watch(after=5))
-        with pytest.raises(AnswerInvalid, match="1 claims were answered by 2"):
+        with pytest.raises(AnswerInvalid, match="got 2 results for 1 claims"):
             await log.extend("edge-1", 1, [("a", 1)], LEASE)
 
     run(scenario)

@@ -119,8 +119,8 @@ def test_submission_whose_tasks_do_not_go_together_is_refused(
         (lambda: node_spec("n", energy=(0, 0)), "malformed: the energy curve is not"),
         (lambda: node_spec("n", lease=0), "the lease in microseconds is not from 1"),
         (lambda: node_spec("n", kind="any"), "malformed: a node is neither cloud nor edge"),
-        (lambda: node_spec("n", kind="moon"), "unknown kind of node 'moon': one of any, cloud"),
-        (lambda: task_spec("a", "k", policy="best"), "unknown policy 'best': one of balanced"),  # type: ignore[arg-type]
+        (lambda: node_spec("n", kind="moon"), "unknown kind of node 'moon'; use one of any, cloud"),
+        (lambda: task_spec("a", "k", policy="best"), "unknown policy 'best'; use one of balanced"),  # type: ignore[arg-type]
         (lambda: requests.claim_command("n", 1, 0, 1), "the number of tasks is not from 1 to 64"),
         (lambda: requests.claim_command("n", 1, 1, -5), "the lease in microseconds is not from 1"),
         (lambda: requests.claim_command("n", 0, 1, 1), "the registration is not from 1"),
@@ -130,7 +130,7 @@ def test_submission_whose_tasks_do_not_go_together_is_refused(
         (lambda: requests.fail_command("a", 1, "x" * 1025), "the reason is too long"),
         (lambda: requests.fail_command("a", 1, "\ud800"), "malformed: the reason is not text"),
         (lambda: requests.replan_command(0, 257), "the limit is not from 1 to 256"),
-        (lambda: requests.list_query(state="lost"), "unknown state 'lost': one of blocked"),
+        (lambda: requests.list_query(state="lost"), "unknown state 'lost'; use one of blocked"),
         (lambda: requests.watch_query("task", "", 0), "the task id is empty"),
     ],
 )

@@ -41,7 +41,7 @@ def test_outbox_written_and_settled_holds_the_rest_in_order(kind: type) -> None:
     assert list(outbox.pending) == [done(3), failure, done(1)]
     outbox.write([done(5)], settled=[3, 99])
     assert list(outbox.pending) == [failure, done(1), done(5)]
-    with pytest.raises(ValueError, match="token 5 of task task-5 was reported before"):
+    with pytest.raises(ValueError, match="token 5 of task task-5 is already pending"):
         outbox.write([done(6), done(5)])
     assert list(outbox.pending) == [failure, done(1), done(5)]
 
@@ -179,7 +179,7 @@ def test_outbox_damaged_before_its_last_batch_is_refused() -> None:
         disk = fresh.copy()
         disk.flip(FILE, offset, bit=offset % 8)
         if offset < ends[1]:
-            with pytest.raises(OutboxDamaged, match="move it away to go on without it"):
+            with pytest.raises(OutboxDamaged, match="move the file away to continue without it"):
                 opened(disk)
         else:  # not to be told from a write that a crash has torn: nobody was told of it
             assert opened(disk).pending == (done(1, 40),)

@@ -239,7 +239,7 @@ def test_pipeline_steps_without_after_follow_the_one_before() -> None:
     log = TaskLogClient(Link(OneReplica()))
     steps = [Step("a", "k"), Step("b", "k"), Step("c", "k", after=["a"]), Step("d", "k", after=[])]
     assert [spec.depends_on for spec in pipeline(log, "p", steps)] == [(), ("p/a",), ("p/a",), ()]
-    with pytest.raises(RequestInvalid, match="step x comes after y, which is not before it"):
+    with pytest.raises(RequestInvalid, match="step x depends on y, which is not an earlier step"):
         pipeline(log, "p", [Step("x", "k", after=["y"]), Step("y", "k")])
 
 
@@ -257,7 +257,7 @@ def test_reference_of_data_names_it_and_knows_it_again() -> None:
     assert DataReference.decode(reference.encode()) == reference
     reference.check(b"data")
     for other in (b"dat", b"date", b""):
-        with pytest.raises(ReferenceInvalid, match="/frames/1 of node edge-1 is not what was left"):
+        with pytest.raises(ReferenceInvalid, match="/frames/1 of node edge-1 does not match its"):
             reference.check(other)
 
 

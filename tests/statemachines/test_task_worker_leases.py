@@ -297,7 +297,7 @@ def test_worker_that_is_stopped_finishes_its_work_and_leaves_the_rest() -> None:
             form.READY,
             form.READY,
         ]
-        with pytest.raises(RuntimeError, match="runs once"):
+        with pytest.raises(RuntimeError, match="can run only once"):
             await worker.run()
 
     on_virtual_time(scenario)

@@ -316,7 +316,9 @@ def test_result_of_another_release_is_an_error_of_its_own() -> None:
             return 1, b"\xc1"
 
     stock = typed.BlockingClient(Other(), "stock")
-    with pytest.raises(AnswerInvalid, match="Place is of another release"):
+    with pytest.raises(
+        AnswerInvalid, match="result of Place; the replicas run a different release"
+    ):
         stock.submit(Place(3, True))
     with pytest.raises(AnswerInvalid):
         stock.read(Find("nut"))
