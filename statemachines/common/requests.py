@@ -11,14 +11,12 @@ from collections.abc import Callable, Iterable
 from numbers import Real
 from typing import Any, cast
 
-from msgpack import Packer, UnpackException, unpackb
+from msgpack import UnpackException, unpackb
 
+from paxos.codec.packer import packer
 from paxos.core.errors import CopyableError
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import AgedClient, Level, MachineClient, Undo, UndoingClient
-
-_idle_packers: list[Callable[[object], bytes]] = []
-"""To make one costs more than to use it, and two threads cannot use one at a time."""
 
 
 class RequestInvalid(CopyableError, ValueError):
@@ -54,13 +52,7 @@ def check_seconds(value: object, name: str) -> None:
 
 def request(number: int, kind: int, *fields: object) -> bytes:
     """Encode a command or query in format ``number``."""
-    try:
-        pack = _idle_packers.pop()
-    except IndexError:
-        pack = Packer().pack
-    data = pack((number, kind, *fields))
-    _idle_packers.append(pack)
-    return data
+    return packer.pack((number, kind, *fields))
 
 
 def answer_fields(data: bytes, count: int, number: int, machine: str) -> tuple[Any, ...]:
