@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from typing import TypeVar
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import Level, MachineClient
@@ -164,6 +165,8 @@ __all__ = [
 ]
 
 
+_T = TypeVar("_T")
+
 # --- client ---------------------------------------------------------------------------------------
 
 
@@ -315,8 +318,7 @@ class EdgeConfigClient:
         state is at most that many seconds old.
         """
         query = get_query(key, revision, self._limits)
-        answer = await self._calls.query(query, level, max_age)
-        return decode_get(answer[1], answer[0], age_of(answer))
+        return await self._query(decode_get, query, level, max_age)
 
     async def page(
         self,
@@ -333,8 +335,7 @@ class EdgeConfigClient:
         query = range_query(
             prefix, start=start, stop=stop, limit=limit, revision=revision, limits=self._limits
         )
-        answer = await self._calls.query(query, level, max_age)
-        return decode_page(answer[1], answer[0], age_of(answer))
+        return await self._query(decode_page, query, level, max_age)
 
     async def summary_page(
         self,
@@ -357,8 +358,7 @@ class EdgeConfigClient:
             keys_only=True,
             limits=self._limits,
         )
-        answer = await self._calls.query(query, level, max_age)
-        return decode_summary_page(answer[1], answer[0], age_of(answer))
+        return await self._query(decode_summary_page, query, level, max_age)
 
     def items(
         self,
@@ -419,6 +419,17 @@ class EdgeConfigClient:
                 f"a watch after revision {after} returned revision {batch.revision}"
             )
         return batch
+
+    async def _query(
+        self,
+        decode: Callable[[bytes, int, float | None], _T],
+        query: bytes,
+        level: Level,
+        max_age: float | None,
+    ) -> _T:
+        """Run a query that supports bounded staleness, and decode its response."""
+        answer = await self._calls.query(query, level, max_age)
+        return decode(answer[1], answer[0], age_of(answer))
 
 
 # These are iterators, not generators, so that leaving an ``async for`` early needs no cleanup.
