@@ -36,10 +36,10 @@ class MachineClient(Protocol):
 
 
 class UndoingClient(MachineClient, Protocol):
-    """A connection that can undo a canceled command. All built-in connections can."""
+    """A connection that can undo a cancelled command. All built-in connections can."""
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[int, bytes]:
-        """Like ``execute``. If canceled, wait briefly for the response and submit its ``undo``."""
+        """Like ``execute``. If cancelled, wait briefly for the response and submit its ``undo``."""
 
 
 class AgedClient(MachineClient, Protocol):

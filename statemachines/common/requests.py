@@ -113,7 +113,7 @@ class Calls:
             raise self._typed(failure) from None
 
     async def execute_or_undo(self, command: bytes, undo: Undo) -> tuple[int, bytes]:
-        """Like ``execute``, but undo a canceled call if the connection supports that."""
+        """Like ``execute``, but undo a cancelled call if the connection supports that."""
         # Check the type, not the instance, so that a wrapper that forwards unknown attributes is
         # not bypassed.
         if not hasattr(type(self._client), "execute_or_undo"):

@@ -97,7 +97,7 @@ class Work:
 
 
 Handler = Callable[[Work], Awaitable[bytes]]
-"""A function that runs one task. It is canceled as soon as the worker learns its claim is lost."""
+"""A function that runs one task. It is cancelled as soon as the worker learns its claim is lost."""
 
 
 def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> Handler:
@@ -124,7 +124,7 @@ def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> 
 def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler:
     """Return a handler that runs a function in an executor, such as a process pool or Dask.
 
-    If the claim is lost, work that has not started is canceled. Work that has started keeps
+    If the claim is lost, work that has not started is cancelled. Work that has started keeps
     running, and its result is discarded.
 
     Args:
@@ -165,4 +165,4 @@ async def _ended(future: Future[bytes]) -> bytes:
         return future.result()
     except CancelledError as error:
         # Our own cancellation never gets here, so the executor was shut down or disconnected.
-        raise BrokenExecutor("it canceled a task that it had accepted") from error
+        raise BrokenExecutor("it cancelled a task that it had accepted") from error

@@ -72,7 +72,7 @@ class Reports:
         self._bell.ring()
 
     async def run(self) -> None:
-        """Write queued reports to the outbox in batches and deliver them, until canceled.
+        """Write queued reports to the outbox in batches and deliver them, until cancelled.
 
         Raises:
             OutboxFailed: The outbox's disk failed.

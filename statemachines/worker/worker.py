@@ -146,8 +146,8 @@ class TaskWorker:
         )
         self._due_at = math.inf  # when the task log's next timer is due, on trio's clock
         self._stopped = False
-        self._idle = trio.CancelScope()  # canceled by stop(); covers waits, never commands
-        self._work_wait = trio.CancelScope()  # canceled when the registration is lost
+        self._idle = trio.CancelScope()  # cancelled by stop(); covers waits, never commands
+        self._work_wait = trio.CancelScope()  # cancelled when the registration is lost
         self._room_bell = Bell()
         self._quiet_bell = Bell()
         self._due_bell = Bell()
@@ -170,7 +170,7 @@ class TaskWorker:
     async def run(self) -> None:
         """Run tasks until ``stop`` is called.
 
-        Canceling this method acts like a crash. Running handlers are canceled, and their tasks are
+        Cancelling this method acts like a crash. Running handlers are cancelled, and their tasks are
         reassigned when the leases expire. The next worker that opens the outbox reports the results
         left in it.
 
@@ -507,7 +507,7 @@ class TaskWorker:
             text = self._reason(f"{type(error).__name__}: {error}")
             return Failed(spec.id, token, text, True)
         except BaseExceptionGroup as group:
-            # The handler was canceled and its nursery raised during cleanup. Drop those errors.
+            # The handler was cancelled and its nursery raised during cleanup. Drop those errors.
             raise group.subgroup(_is_no_failure) or group from None
         return Done(spec.id, token, result)
 

@@ -99,7 +99,7 @@ def test_job_that_an_executor_gives_up_finds_it_broken() -> None:
 
     with pytest.raises(ExceptionGroup) as broken:
         trio.run(act)
-    assert broken.group_contains(BrokenExecutor, match="canceled a task that it had accepted")
+    assert broken.group_contains(BrokenExecutor, match="cancelled a task that it had accepted")
 
 
 async def cancelled(handle: Handler, begun: Callable[[], Awaitable[None]]) -> None:
