@@ -4,7 +4,7 @@ Leases, backoffs and times given as durations from the submission use elapsed ti
 wall clock cannot make them expire early or late. Dates use calendar time, and take effect at the
 first command that finds them reached.
 
-A task's past timestamps are stored as elapsed time too. ``TaskClock.tell`` converts them to
+A task's past timestamps are stored as elapsed time too. ``TaskClock.to_calendar`` converts them to
 calendar time for clients, using a short history of the calendar's jumps.
 """
 
@@ -14,7 +14,7 @@ from bisect import bisect_right
 from typing import NamedTuple
 
 from paxos.core.state_machine import Stamp
-from statemachines.task_log.format import COUNT_MAX, DONE, WAITING, Task, TaskSpec, tellable
+from statemachines.task_log.format import COUNT_MAX, DONE, WAITING, Task, TaskSpec, clamp_estimate
 
 JUMPS_MAX = 1000
 """The number of calendar jumps to retain. Earlier times use the oldest retained offset."""
@@ -111,7 +111,7 @@ class TaskClock:
 
     def date(self, moment: int, submitted: int) -> int:
         """Convert a ``not_before`` or ``deadline`` to a date. 0 stays 0."""
-        return moment if moment >= 0 else tellable(self.shown(submitted) - moment)
+        return moment if moment >= 0 else clamp_estimate(self.shown(submitted) - moment)
 
     def spec(self, task: Task) -> TaskSpec:
         """Return a task's spec with its durations converted to dates."""
@@ -123,7 +123,7 @@ class TaskClock:
             deadline=self.date(spec.deadline, submitted),
         )
 
-    def tell(self, task: Task) -> Task:
+    def to_calendar(self, task: Task) -> Task:
         """Return a task as clients see it, with all times converted to calendar time."""
         if not self.dated:
             return task

@@ -408,7 +408,7 @@ class TaskLogLimits:
 DEFAULT_LIMITS: Final = TaskLogLimits()
 
 
-def tellable(estimate: int) -> int:
+def clamp_estimate(estimate: int) -> int:
     """Clamp an estimate to ``COUNT_MAX`` before it is stored or returned.
 
     A value computed from several fields can be too large to encode.

@@ -348,7 +348,7 @@ class TaskLog:
         expect_fields(fields, 5)
         _, _, task_id, token, progress = fields
         validation.check_bytes(progress, "the progress", self._limits.progress_bytes_max)
-        task = self._rules.tell_progress(self._held(task_id, token), progress)
+        task = self._rules.set_progress(self._held(task_id, token), progress)
         return FORMAT, task.revision
 
     def _complete(self, fields: Fields) -> Fields:
@@ -402,7 +402,7 @@ class TaskLog:
                 raise CommandFailed(
                     f"to change its kind, capacity or labels, node {spec.name} must register anew"
                 )
-            self._rules.put_node(record._replace(spec=spec, until=until), told=False)
+            self._rules.put_node(record._replace(spec=spec, until=until), notify=False)
             return FORMAT, record.registration, until, record.drained
         before = self._nodes.record(spec.name)
         if before is None and len(self._nodes) >= self._limits.nodes_max:
@@ -417,7 +417,7 @@ class TaskLog:
             self._nodes.forget(lapsed.spec.name)
         drained = before is not None and before.drained
         registration = self._store.next_revision()
-        self._rules.put_node(NodeRecord(spec, registration, LIVE, drained, until, 0), told=True)
+        self._rules.put_node(NodeRecord(spec, registration, LIVE, drained, until, 0), notify=True)
         self._rules.sweep_all()
         return FORMAT, registration, until, drained
 
@@ -427,7 +427,7 @@ class TaskLog:
         validation.check_count(load, "the load", 0, form.NUMBER_MAX)
         record = self._check_registration(name, registration)
         until = self._clock.now + record.spec.lease
-        self._rules.put_node(record._replace(load=load, until=until), told=False)
+        self._rules.put_node(record._replace(load=load, until=until), notify=False)
         # If follow-ups remain, ask the node to report again now, since no other command may come.
         due = self._rules.next_due() if self._rules.follow_up() else self._clock.now
         return FORMAT, self._store.revision, until, record.drained, due
@@ -448,7 +448,7 @@ class TaskLog:
         record = self._rules.settle_node(known)
         if record.drained != drained:
             self._store.next_revision()
-            self._rules.put_node(record._replace(drained=drained), told=True)
+            self._rules.put_node(record._replace(drained=drained), notify=True)
             if not drained:
                 self._rules.sweep_all()
         return FORMAT, self._store.revision

@@ -268,7 +268,7 @@ class NodeTable:
             if seat is None:
                 yield Node(*record, 0, 0, 0, 0)
             else:
-                backlog = 0 if seat.void else form.tellable(seat.place.backlog)
+                backlog = 0 if seat.void else form.clamp_estimate(seat.place.backlog)
                 yield Node(*record, len(seat.queue), len(seat.claims), seat.committed, backlog)
 
 

@@ -81,7 +81,7 @@ class TaskQueries:
         expect_fields(fields, 3)
         validation.check_id(fields[2])
         task = self._store.find(fields[2])
-        return FORMAT, self._store.revision, None if task is None else self._clock.tell(task)
+        return FORMAT, self._store.revision, None if task is None else self._clock.to_calendar(task)
 
     def _list(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
@@ -158,7 +158,7 @@ class TaskQueries:
         candidates = [
             (
                 each.id,
-                *map(form.tellable, (*each.terms, each.cost, each.finish)),
+                *map(form.clamp_estimate, (*each.terms, each.cost, each.finish)),
                 each.late,
                 each.preferred,
             )
@@ -168,10 +168,10 @@ class TaskQueries:
 
     def _summary(self, task: Task) -> Task:
         """Return a task with its payload and result replaced by their lengths."""
-        told = self._clock.tell(task)
-        spec: Any = told.spec._replace(payload=len(task.spec.payload))  # type: ignore[arg-type]
+        converted = self._clock.to_calendar(task)
+        spec: Any = converted.spec._replace(payload=len(task.spec.payload))  # type: ignore[arg-type]
         result: Any = None if task.result is None else len(task.result)
-        return told._replace(spec=spec, result=result)
+        return converted._replace(spec=spec, result=result)
 
     # --- watches ----------------------------------------------------------------------------------
 

@@ -138,11 +138,11 @@ class TaskStore:
     # --- writing ---------------------------------------------------------------------------------
 
     def next_revision(self) -> int:
-        """Allocate the revision for a change. A call to ``tell`` must follow."""
+        """Allocate the revision for a change. A call to ``record_change`` must follow."""
         self.revision += 1
         return self.revision
 
-    def tell(self, change: TaskChange | NodeChange) -> None:
+    def record_change(self, change: TaskChange | NodeChange) -> None:
         """Record the change of the current revision for watches."""
         self.changes[self.revision] = change
 

@@ -264,7 +264,7 @@ class TaskRules:
         """Set a claim's expiry time. This creates no revision and no watch event."""
         self._store.replace(task, task._replace(until=until))
 
-    def tell_progress(self, task: Task, progress: bytes) -> Task:
+    def set_progress(self, task: Task, progress: bytes) -> Task:
         """Record the progress of a claimed task."""
         return self._put(task, task._replace(progress=progress))
 
@@ -363,7 +363,7 @@ class TaskRules:
             new = new._replace(revision=revision, changed=self._clock.now)
             self._store.replace(old, new)
         spec = new.spec
-        self._store.tell(
+        self._store.record_change(
             TaskChange(
                 revision,
                 self._clock.today,
@@ -444,17 +444,17 @@ class TaskRules:
         assert record is not None
         places, job, today = self._nodes.places, self.job(task), self._clock.today
         seen = placement.candidate(job, places[name], places.get(job.data), today)
-        costs = map(form.tellable, (*seen.terms, seen.cost))
+        costs = map(form.clamp_estimate, (*seen.terms, seen.cost))
         return Choice(name, record.registration, (today, *costs))
 
     # --- nodes ------------------------------------------------------------------------------------
 
-    def put_node(self, new: NodeRecord, told: bool) -> None:
-        """Store a node's record. If ``told``, record a change at the current revision."""
+    def put_node(self, new: NodeRecord, notify: bool) -> None:
+        """Store a node's record. If ``notify``, record a change at the current revision."""
         self._nodes.put(new)
-        if told:
+        if notify:
             spec = new.spec
-            self._store.tell(
+            self._store.record_change(
                 NodeChange(
                     self._store.revision, self._clock.today, form.NODE,
                     spec.name, spec.kind, new.state, new.drained,
@@ -465,7 +465,7 @@ class TaskRules:
         """Mark a node as lapsed, which invalidates its claims and placements."""
         self._store.next_revision()
         lapsed = record._replace(state=LAPSED)
-        self.put_node(lapsed, told=True)
+        self.put_node(lapsed, notify=True)
         return lapsed
 
 

@@ -483,7 +483,7 @@ class TaskWorker:
                 inputs=await self._inputs(run),
             )
             with plain_errors():  # a handler's own nursery raises exception groups
-                result: object = await handler(Work(job, partial(self._tell, run)))
+                result: object = await handler(Work(job, partial(self._report_progress, run)))
             if type(result) is not bytes:
                 what = type(result).__name__
                 raise TaskFailed(f"the result is not bytes but {what}", retry=False)
@@ -527,7 +527,7 @@ class TaskWorker:
             inputs[name] = task.result
         return inputs
 
-    async def _tell(self, run: _Run, data: bytes) -> bool:
+    async def _report_progress(self, run: _Run, data: bytes) -> bool:
         most = self._limits.progress_bytes_max
         if len(data) > most:
             raise TaskFailed(
