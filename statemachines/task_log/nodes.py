@@ -210,7 +210,7 @@ class NodeTable:
             )
         return job
 
-    def sit(self, task: Task) -> None:
+    def add_task(self, task: Task) -> None:
         """Add a placed or claimed task to the seat of ``task.registration``."""
         seat = self._seats.get(task.registration)
         if seat is None:
@@ -226,7 +226,7 @@ class NodeTable:
         if seat.void or seat.place.closed:
             self._note_vacating(seat)
 
-    def rise(self, task: Task) -> None:
+    def remove_task(self, task: Task) -> None:
         """Remove a task from its seat, before the task is moved or changed."""
         seat = self._seats[task.registration]
         if task.state == form.CLAIMED:

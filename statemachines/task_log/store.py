@@ -227,7 +227,7 @@ class TaskStore:
         if date:
             self.dates.add((date, created))
         if task.registration:
-            self._nodes.sit(task)
+            self._nodes.add_task(task)
         elif state == form.READY:
             self.unplaced.add(queue_key(task))
         if state < form.DONE:
@@ -247,7 +247,7 @@ class TaskStore:
         if date:
             self.dates.remove((date, created))
         if task.registration:
-            self._nodes.rise(task)
+            self._nodes.remove_task(task)
         elif state == form.READY:
             self.unplaced.remove(queue_key(task))
         if state < form.DONE:
