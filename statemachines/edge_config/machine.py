@@ -487,13 +487,13 @@ class EdgeConfig:
         form.check_count(limit, "the limit", least=1)
         form.check_flag(keys_only, "keys_only")
         revision = self._check_revision(revision)
-        room = _Room(self._limits, limit)
+        budget = _ResponseBudget(self._limits, limit)
         items: list[Fields | None] = []
         for key in self._store.scan(max(start, prefix)):
             if not key.startswith(prefix) or (stop is not None and key >= stop):
                 break
             version = self._store.at(key, revision)
-            if not room.take(None if version is None else 0 if keys_only else _size(version)):
+            if not budget.take(None if version is None else 0 if keys_only else _size(version)):
                 return FORMAT, revision, items, key
             if version is not None:
                 items.append(summary_fields(version) if keys_only else version)
@@ -505,10 +505,10 @@ class EdgeConfig:
         form.check_key(key, self._limits)
         form.check_count(after, "the revision")
         form.check_count(limit, "the limit", least=1)
-        room = _Room(self._limits, limit)
+        budget = _ResponseBudget(self._limits, limit)
         items: list[Fields | None] = []
         for version in self._store.history(key, after):
-            if not room.take(_size(version)):
+            if not budget.take(_size(version)):
                 return FORMAT, self._store.revision, items, after
             items.append(version)
             after = version[REVISION]
@@ -622,7 +622,7 @@ class EdgeConfig:
         if self._watches.is_quiet(pattern, exact, first - 1):
             # Many edges poll repeatedly, and none should have to scan the others' changes.
             return min(store.revision, first - 1 + self._limits.scan_max), []
-        room = _Room(self._limits, self._limits.answer_items_max)
+        budget = _ResponseBudget(self._limits, self._limits.answer_items_max)
         events: list[Fields | None] = []
         through = first - 1
         for revision in range(first, store.revision + 1):
@@ -631,7 +631,7 @@ class EdgeConfig:
                 for version, _ in store.log[revision]
                 if (version[KEY] == pattern if exact else version[KEY].startswith(pattern))
             ]
-            if not room.take(sum(map(_size, found)) if found else None, len(found)):
+            if not budget.take(sum(map(_size, found)) if found else None, len(found)):
                 break
             events.extend(found)
             through = revision
@@ -654,7 +654,7 @@ class EdgeConfig:
         return min(store.keep, kept * history_bytes_max // store.history_bytes)
 
 
-class _Room:
+class _ResponseBudget:
     """The remaining size, item and scan budget of one response. The first item always fits."""
 
     __slots__ = ("_bytes", "_items", "_scan", "_taken")
