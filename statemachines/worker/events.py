@@ -103,17 +103,17 @@ class Contact:
                 return answer
 
 
-class Bell:
+class Notifier:
     """An auto-reset event for a single waiter. A notification sent before ``wait`` is not lost."""
 
     def __init__(self) -> None:
-        self._rung = trio.Event()
+        self._event = trio.Event()
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Wake the waiter, or make its next ``wait`` return immediately."""
-        self._rung.set()
+        self._event.set()
 
     async def wait(self) -> None:
-        """Wait until ``ring`` has been called since the previous wait."""
-        await self._rung.wait()
-        self._rung = trio.Event()
+        """Wait until ``notify`` has been called since the previous wait."""
+        await self._event.wait()
+        self._event = trio.Event()

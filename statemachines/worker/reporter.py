@@ -16,7 +16,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import RequestInvalid
 from statemachines.task_log.responses import TaskUnknown, TokenInvalid
-from statemachines.worker.events import Bell, Contact, Observer, WorkerEvent
+from statemachines.worker.events import Notifier, Contact, Observer, WorkerEvent
 from statemachines.worker.outbox import Done, Failed, Outbox, Report
 
 
@@ -58,7 +58,7 @@ class Reports:
         }
         self._to_write: list[Report | GivenBack] = []  # pending, but not yet in the outbox
         self._settled: list[int] = []  # acknowledged, but still in the outbox
-        self._bell = Bell()
+        self._notifier = Notifier()
 
     @property
     def pending(self) -> Mapping[int, Report | GivenBack]:
@@ -69,7 +69,7 @@ class Reports:
         """Queue a task's outcome for delivery."""
         self._pending[report.token] = report
         self._to_write.append(report)
-        self._bell.ring()
+        self._notifier.notify()
 
     async def run(self) -> None:
         """Write queued reports to the outbox in batches and deliver them, until cancelled.
@@ -81,7 +81,7 @@ class Reports:
             for kept in self._outbox.pending:
                 nursery.start_soon(self._deliver, kept)
             while True:
-                await self._bell.wait()
+                await self._notifier.wait()
                 reports, self._to_write = self._to_write, []
                 await self._write([each for each in reports if not isinstance(each, GivenBack)])
                 for report in reports:

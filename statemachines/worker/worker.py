@@ -32,7 +32,7 @@ from statemachines.task_log import format as form
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec
 from statemachines.task_log.responses import Claim, RegistrationInvalid, TaskUnknown, TokenInvalid
-from statemachines.worker.events import RETRY_S, Bell, Contact, Observer, WorkerEvent
+from statemachines.worker.events import RETRY_S, Notifier, Contact, Observer, WorkerEvent
 from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, Work
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
 from statemachines.worker.reporter import GivenBack, Reports
@@ -148,9 +148,9 @@ class TaskWorker:
         self._stopped = False
         self._idle = trio.CancelScope()  # cancelled by stop(); covers waits, never commands
         self._work_wait = trio.CancelScope()  # cancelled when the registration is lost
-        self._room_bell = Bell()
-        self._quiet_bell = Bell()
-        self._due_bell = Bell()
+        self._slot_freed = Notifier()
+        self._work_ended = Notifier()
+        self._due_changed = Notifier()
         self._broken: BrokenExecutor | None = None
         self._unable = ""  # why this node cannot run tasks now; empty if it can
         self._tries = 0  # consecutive pauses after NodeUnable; while this is above 0,
@@ -165,7 +165,7 @@ class TaskWorker:
         """
         self._stopped = True
         self._idle.cancel()
-        self._room_bell.ring()
+        self._slot_freed.notify()
 
     async def run(self) -> None:
         """Run tasks until ``stop`` is called.
@@ -200,8 +200,8 @@ class TaskWorker:
 
     def _note_change(self) -> None:
         """Wake the waiters after a task or report ends: a slot may be free, or all work done."""
-        self._room_bell.ring()
-        self._quiet_bell.ring()
+        self._slot_freed.notify()
+        self._work_ended.notify()
 
     def _note_report(self, event: WorkerEvent) -> None:
         if event.what == "done":
@@ -215,11 +215,11 @@ class TaskWorker:
         """Record the microseconds until the task log's next timer, or None if there is none."""
         after_s = math.inf if after_us is None else after_us / form.MICRO
         self._due_at = trio.current_time() + after_s
-        self._due_bell.ring()
+        self._due_changed.notify()
 
     async def _wait_quiet(self) -> None:
         while self._running or self._reports.pending:
-            await self._quiet_bell.wait()
+            await self._work_ended.wait()
 
     # --- the registration ------------------------------------------------------------------------
 
@@ -327,7 +327,7 @@ class TaskWorker:
         """
         while True:
             with trio.move_on_at(self._due_at):
-                await self._due_bell.wait()
+                await self._due_changed.wait()
                 continue  # the due time has changed
             await trio.sleep(REPORTS_APART_S)
             self._due_at = math.inf
@@ -394,7 +394,7 @@ class TaskWorker:
                 continue
             room = self._room()
             if room < 1:
-                await self._room_bell.wait()
+                await self._slot_freed.wait()
                 continue
             registration = self._registration
             try:
@@ -494,7 +494,7 @@ class TaskWorker:
                 )
         except NodeUnable as error:
             self._unable = str(error)
-            self._room_bell.ring()
+            self._slot_freed.notify()
             return GivenBack(spec.id, token, self._reason(str(error)))
         except BrokenExecutor as error:
             # The executor will reject every other task too, so this is not the task's failure.
