@@ -201,7 +201,7 @@ class MvccStore:
         forgotten = range(self.oldest + 1, oldest + 1)
         if self._captures:
             for revision in forgotten:
-                self._hand_over(revision, self.log[revision])
+                self._save_for_captures(revision, self.log[revision])
         for changes in map(self.log.pop, forgotten):
             for _, before in changes:
                 # ``version_bytes``, inlined: this runs for every write.
@@ -232,7 +232,7 @@ class MvccStore:
         self.compact_to(self.revision)
         self.revision = self.oldest = self.begins = max(least, self.revision + 1)
 
-    def _hand_over(self, revision: int, changes: Sequence[Change]) -> None:
+    def _save_for_captures(self, revision: int, changes: Sequence[Change]) -> None:
         for reference in tuple(self._captures):
             capture = reference()
             if capture is not None:

@@ -69,7 +69,7 @@ class TaskLog:
             raise ValueError(f"a task can have at most {_RECORD_ITEMS_MAX} dependencies and labels")
         self._limits = limits
         self._pack: Callable[[object], bytes] = Packer().pack
-        self._begin_anew()
+        self._reset()
         self._commands: dict[int, Callable[[Fields], Fields]] = {
             form.SUBMIT: self._submit,
             form.REGISTER: self._register,
@@ -90,7 +90,7 @@ class TaskLog:
             QUOTA: self._set_quota,
         }
 
-    def _begin_anew(self) -> None:
+    def _reset(self) -> None:
         limits = self._limits
         self._clock = TaskClock()
         self._nodes = NodeTable()
@@ -175,7 +175,7 @@ class TaskLog:
             SnapshotDamaged: The chunks are not a valid snapshot. The state is unchanged.
         """
         before = self._clock, self._nodes, self._store, self._rules, self._queries
-        self._begin_anew()
+        self._reset()
         try:
             load_state(read_records(chunks), self._store, self._nodes, self._rules, self._clock)
         except BaseException:

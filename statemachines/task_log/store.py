@@ -182,7 +182,7 @@ class TaskStore:
         """Replace ``old``, the current version of a task, with ``new``."""
         created = old.created
         if self._captures:
-            self._hand_over(old)
+            self._save_for_captures(old)
         self._leave(old)
         self._tasks[created] = new
         if old.state != new.state:
@@ -208,7 +208,7 @@ class TaskStore:
         """Remove a task that is ``forgettable``."""
         created = task.created
         if self._captures:
-            self._hand_over(task)
+            self._save_for_captures(task)
         self._leave(task)
         del self._tasks[created], self._created[task.spec.id]
         self._order.remove(created)
@@ -314,7 +314,7 @@ class TaskStore:
         self._captures.append(weakref.ref(capture, self._captures.remove))
         return capture
 
-    def _hand_over(self, task: Task) -> None:
+    def _save_for_captures(self, task: Task) -> None:
         for reference in tuple(self._captures):
             capture = reference()
             if capture is not None:
