@@ -49,14 +49,14 @@ REPORTS_APART_S: Final = 0.1
 REPLAN_S_MAX: Final = 60.0
 """The maximum seconds between an idle worker's replan requests."""
 
-ASIDE_S_FIRST: Final = 1.0
-ASIDE_S_MAX: Final = 60.0
+PAUSE_S_FIRST: Final = 1.0
+PAUSE_S_MAX: Final = 60.0
 """The first and the longest pause, in seconds, after ``NodeUnable``.
 
 The pause doubles each time.
 """
 
-FAILURES_UNHEARD: Final = 2
+FAILURES_TOLERATED: Final = 2
 """The number of consecutive task failures that are attributed to the tasks themselves.
 
 Further failures suggest a faulty node, so the worker reports an increasing load, and placement
@@ -190,7 +190,7 @@ class TaskWorker:
                 await self._register()
                 nursery.start_soon(self._keep_leases)
                 nursery.start_soon(self._keep_time)
-                nursery.start_soon(self._relieve_others)
+                nursery.start_soon(self._rebalance)
                 await self._claim_until_stopped()
                 await self._wait_quiet()
                 await self._leave()
@@ -313,8 +313,8 @@ class TaskWorker:
                     self._lose(token)
 
     async def _report(self, registration: int) -> None:
-        capacity, heard = self._node.capacity, max(0, self._failures - FAILURES_UNHEARD)
-        load = max(self._load(), capacity - (capacity >> heard))
+        capacity, excess = self._node.capacity, max(0, self._failures - FAILURES_TOLERATED)
+        load = max(self._load(), capacity - (capacity >> excess))
         reported = await self._log.report(self._node.name, registration, load)
         now, due = reported.until - self._node.lease, reported.next_due
         self._note_due(None if due is None else due - now)
@@ -346,7 +346,7 @@ class TaskWorker:
         running = [(run.claim.task.id, token) for token, run in self._running.items()]
         return running + [(each.task, token) for token, each in self._reports.pending.items()]
 
-    async def _relieve_others(self) -> None:
+    async def _rebalance(self) -> None:
         """Request replans while this node is idle and other nodes have queued tasks.
 
         Placed tasks move only on request, so a new or fast node would otherwise stay idle. The
@@ -390,7 +390,7 @@ class TaskWorker:
         more = False  # whether the last claim was full, so that more tasks may be queued
         while not self._stopped:
             if self._unable:
-                await self._stand_aside()
+                await self._pause()
                 continue
             room = self._room()
             if room < 1:
@@ -417,11 +417,11 @@ class TaskWorker:
                 for claim in claimed.claims:
                     self._begin(claim)
 
-    async def _stand_aside(self) -> None:
+    async def _pause(self) -> None:
         """Deregister so that other nodes take the tasks, pause, then register again."""
         await self._wait_quiet()
         await self._leave()
-        pause_s = min(ASIDE_S_FIRST * 2**self._tries, ASIDE_S_MAX)
+        pause_s = min(PAUSE_S_FIRST * 2**self._tries, PAUSE_S_MAX)
         self._tries += 1
         self._observe(WorkerEvent("unable", detail=f"{self._unable}; next try in {pause_s:g} s"))
         await self._until_stop(trio.sleep, pause_s)
