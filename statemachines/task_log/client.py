@@ -155,7 +155,7 @@ class TaskLogClient:
         """Claim at most ``count`` tasks that are placed on a node, for the duration ``lease``.
 
         After an unknown outcome, tasks may have been claimed without the caller's knowledge; those
-        claims expire. A cancelled call gives its tasks back if the response arrives within a second.
+        claims expire. A cancelled call releases its tasks if the response arrives within a second.
         """
 
         def give_back(answer: bytes) -> list[bytes]:

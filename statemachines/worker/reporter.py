@@ -16,7 +16,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import RequestInvalid
 from statemachines.task_log.responses import TaskUnknown, TokenInvalid
-from statemachines.worker.events import Notifier, Contact, Observer, WorkerEvent
+from statemachines.worker.events import Contact, Notifier, Observer, WorkerEvent
 from statemachines.worker.outbox import Done, Failed, Outbox, Report
 
 

@@ -32,7 +32,7 @@ from statemachines.task_log import format as form
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec
 from statemachines.task_log.responses import Claim, RegistrationInvalid, TaskUnknown, TokenInvalid
-from statemachines.worker.events import RETRY_S, Notifier, Contact, Observer, WorkerEvent
+from statemachines.worker.events import RETRY_S, Contact, Notifier, Observer, WorkerEvent
 from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, Work
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
 from statemachines.worker.reporter import GivenBack, Reports
@@ -146,7 +146,7 @@ class TaskWorker:
         )
         self._due_at = math.inf  # when the task log's next timer is due, on trio's clock
         self._stopped = False
-        self._idle = trio.CancelScope()  # cancelled by stop(); covers waits, never commands
+        self._idle = trio.CancelScope()  # stop() cancels waits here, never commands
         self._work_wait = trio.CancelScope()  # cancelled when the registration is lost
         self._slot_freed = Notifier()
         self._work_ended = Notifier()

@@ -162,7 +162,7 @@ def test_outbox_whose_disk_failed_once_takes_nothing_more() -> None:
     disk.fail_sync()
     with pytest.raises(OutboxFailed, match="Input/output error"):
         box.write([done(2)])
-    with pytest.raises(OutboxFailed, match="failed before"):
+    with pytest.raises(OutboxFailed, match="has already failed"):
         box.write([done(3)])
     disk.power_cut()
     assert opened(disk).pending == (done(1),)
@@ -206,7 +206,7 @@ def test_outbox_of_another_owner_or_format_is_refused(monkeypatch: pytest.Monkey
         opened(disk, "cluster/edge-2")
     with monkeypatch.context() as later:
         later.setattr(task_outbox, "FORMAT", 2)
-        with pytest.raises(OutboxDamaged, match="its format is not the one"):
+        with pytest.raises(OutboxDamaged, match="unsupported format; this version"):
             opened(disk)
     assert opened(disk).pending == (done(1),)  # and was left as it was, for nobody holds it
 
