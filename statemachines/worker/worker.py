@@ -147,7 +147,7 @@ class TaskWorker:
         self._due_at = math.inf  # when the task log's next timer is due, on trio's clock
         self._stopped = False
         self._idle = trio.CancelScope()  # stop() cancels waits here, never commands
-        self._work_wait = trio.CancelScope()  # cancelled when the registration is lost
+        self._work_wait = trio.CancelScope()  # cancelled if the registration is lost
         self._slot_freed = Notifier()
         self._work_ended = Notifier()
         self._due_changed = Notifier()
@@ -170,7 +170,7 @@ class TaskWorker:
     async def run(self) -> None:
         """Run tasks until ``stop`` is called.
 
-        Cancelling this method acts like a crash. Running handlers are cancelled, and their tasks are
+        Cancelling this method acts like a crash. Running handlers stop, and their tasks are
         reassigned when the leases expire. The next worker that opens the outbox reports the results
         left in it.
 
