@@ -17,12 +17,10 @@ from typing import TYPE_CHECKING, Any
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, refusal
 from paxos.core.administration import Administration
 from paxos.core.agreement import Agreement, Learned
-from paxos.core.backpressure import SMALL_ANSWER_BYTES_MAX, Backpressure
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.catching_up import CatchingUp
 from paxos.core.client_routing import ClientRouting
 from paxos.core.config import (
-    FEATURE_AGES,
     FEATURE_COPIES,
     FEATURE_RIGHTS,
     Configuration,
@@ -65,19 +63,14 @@ from paxos.core.messages import (
     CatchUp,
     Compacted,
     Decided,
-    FreshAnswer,
-    FreshRead,
     GaveResults,
     Heartbeat,
     HeartbeatAnswer,
-    Level,
     LogEnd,
     Nack,
     Overloaded,
     Prepare,
     Promise,
-    Read,
-    ReadAnswer,
     Reconfigure,
     Redirect,
     Result,
@@ -91,12 +84,11 @@ from paxos.core.messages import (
     Status,
     TakeOver,
     TakeSnapshot,
-    Watch,
 )
 from paxos.core.peer_log_positions import PeerLogs
 from paxos.core.proposer import Phase
-from paxos.core.reads.barrier import Question, ReadBarrier
-from paxos.core.reads.staleness import Staleness, TakenRead, arrived
+from paxos.core.reads.handler import ReadHandler
+from paxos.core.reads.staleness import Staleness
 from paxos.core.records import Recovered
 from paxos.core.snapshots.coordinator import Snapshots
 from paxos.core.state_machine import StateMachine
@@ -234,19 +226,28 @@ class Replica:
             timing=timing,
             recovered=recovered,
         )
-        self.barrier = ReadBarrier()
-        self.ages = Staleness(self.elector.number, timing)
         timeout_s = timing.election_timeout_s
         self.administration = Administration(me, accepts, self.agreement, self.elector, timeout_s)
         self.peer_logs = PeerLogs(recovered.peer_logs)
         self._repeated_at: Slot = recovered.compacted_through  # when peer_logs was last rewritten
         self._catching_up = CatchingUp(me, self.agreement, self.elector)
         self._clients = ClientRouting(limits)
-        self.backpressure = Backpressure()
+        self.reads = ReadHandler(
+            me,
+            self.agreement,
+            self.elector,
+            self.executor,
+            self.snapshots,
+            self._clients,
+            executes=self._executes,
+            timing=timing,
+            send_heartbeats=self._send_heartbeats,
+            redirect=self._redirect,
+        )
+        self.backpressure = self.reads.backpressure
         self._unapplied: list[tuple[Slot, Value]] = []  # ready slots, left for ``execute``
         self._results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
         self._opened: list[tuple[ClientId, SessionOpened]] = []
-        self._judged = (self.executor.rights.grants, 0)  # ACL and slot of the last watch poll
         self._on_event = self._event_handlers()
         self._on_message = self._message_handlers()
         self._take(self.agreement.recall(recovered.held), now, [])
@@ -254,9 +255,9 @@ class Replica:
 
     def _event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
         return {
-            ReadsRequested: self._on_reads,
-            WatchRequested: self._on_watch,
-            WatchCancelled: self._on_watch_cancelled,
+            ReadsRequested: self.reads.on_reads,
+            WatchRequested: self.reads.on_watch,
+            WatchCancelled: self.reads.on_watch_cancelled,
             ClientProved: self._on_client_proved,
             ClientGone: self._on_client_gone,
             PeerConnected: self._on_peer_connected,
@@ -352,19 +353,19 @@ class Replica:
             else:
                 self._apply_all(now, out)  # the permission check needs the current ACL
                 self._propose_changing(now, out)
-            if self.barrier.wants_round:
-                self._begin_round(now, out)
+            if self.reads.barrier.wants_round:
+                self.reads.begin_round(now, out)
         elif phase is Phase.READING:
-            if self.barrier.wants_round:
-                self._begin_round(now, out)
+            if self.reads.barrier.wants_round:
+                self.reads.begin_round(now, out)
         elif self.elector.waiting:
             self._consider_campaign(now, out)
         # This follows proposing, because an Accept makes a separate watermark heartbeat
         # unnecessary.
         if self.learner.decided_through > before and not self._unapplied:
             self._after_deciding(now, out)
-        if self.ages.wants_barrier:
-            self._ask_for_barrier(now, out)
+        if self.reads.ages.wants_barrier:
+            self.reads.request_barrier(now, out)
         # Finally, emit any captured snapshot, and the records that piggyback on other writes.
         self.snapshots.flush(out)
         if self.peer_logs.unwritten:
@@ -409,6 +410,15 @@ class Replica:
     def leader(self, now: Instant) -> NodeId:
         """Return the presumed leader, or 0 if none is known."""
         return self._leader(now).node
+
+    @property
+    def ages(self) -> Staleness:
+        """The tracker of the state's staleness. An edge replaces it with one for its own copy."""
+        return self.reads.ages
+
+    @ages.setter
+    def ages(self, ages: Staleness) -> None:
+        self.reads.ages = ages
 
     def is_waiting(self, client: ClientId) -> bool:
         """Whether the client has a pending read or watch."""
@@ -553,7 +563,7 @@ class Replica:
         self._check_preempted(m.promised, m.leader, now, out)
         # A restarted node may receive responses to heartbeats from before the restart.
         if self.proposer.confirms and self.elector.has_sent(m.number):
-            self._confirm(sender, m.number, now, out)
+            self.reads.confirm(sender, m.number, now, out)
         self._compare(sender, m, now, out)
         self._catching_up.heard(sender, m.decided_through, now, out)
 
@@ -646,9 +656,9 @@ class Replica:
             self._results = {}
         self.snapshots.caught_up()
         if self._clients.waiting:
-            self._answer_ready(out)
+            self.reads.serve_ready(out)
         if self._clients.watching:
-            self._try_watches(out)
+            self.reads.poll_watches(out)
 
     # --- proposing and leading ---
 
@@ -678,10 +688,7 @@ class Replica:
     def _stop_proposing(self, now: Instant, out: list[Effect]) -> None:
         """Abandon the current ballot, and redirect the waiting clients."""
         self.agreement.stop()
-        waiting = [*self._clients.routed(), *self.administration.stop()]
-        for client, _ in self.barrier.abandon():
-            self._clients.release_read(client)
-            waiting.append(client)
+        waiting = [*self._clients.routed(), *self.administration.stop(), *self.reads.abandon()]
         self._redirect(waiting, now, out)
 
     def _consider_campaign(self, now: Instant, out: list[Effect]) -> None:
@@ -726,42 +733,6 @@ class Replica:
         out.extend(heartbeats)
         self.proposer.told(through)
 
-    def _begin_round(self, now: Instant, out: list[Effect]) -> None:
-        if not self.proposer.may_read(self.learner.decided_through):
-            return  # an earlier ballot may have chosen values that are not yet known here
-        through = self.learner.decided_through
-        asked = None
-        if self.proposer.leading:
-            asked = self.elector.ask_enough(
-                self.proposer.ballot,
-                through,
-                now,
-                snapshot=self.snapshots.digest,
-                results=self.snapshots.results,
-            )
-        if asked is None:
-            self._send_heartbeats(now, out)
-        else:
-            out.extend(asked)
-        self.barrier.begin(self.elector.number, through)
-        self._confirm(self._me, self.elector.number, now, out)
-
-    def _confirm(self, voter: Voter, number: int, now: Instant, out: list[Effect]) -> None:
-        live = self._configurations.live(self.learner.decided_through)
-        required, served = self.barrier.confirm(voter, number, live)
-        if not served:
-            return
-        self.elector.confirmed(now)
-        for each in served:
-            if isinstance(each, Question):
-                answer = BarrierAnswer(each.number, self.proposer.ballot, required)
-                out.append(Send(each.node, answer))
-            else:
-                self._clients.await_slot(required, *each)
-        self._answer_ready(out)
-        if self.barrier.wants_round:
-            self._begin_round(now, out)
-
     # --- follower reads ---
 
     def _on_barrier_request(
@@ -769,60 +740,17 @@ class Replica:
     ) -> None:
         self.elector.saw_promise(m.promised)
         self._check_preempted(m.promised, BALLOT_ZERO, now, out)
-        through = self.learner.decided_through
-        if not self.proposer.confirms:
-            self._drop("asked for a barrier, and does not lead")
-        elif self.proposer.may_read(through) and all(
-            # The sender read its promise after it recorded the request time, so the promise
-            # confirms this request. It does not confirm other reads, which may have arrived later.
-            configuration.quorums.is_phase2({self._me, sender})
-            for configuration in self._configurations.live(through)
-        ):
-            out.append(Send(sender.node, BarrierAnswer(m.number, self.proposer.ballot, through)))
+        if self.proposer.confirms:
+            self.reads.on_barrier_request(sender, m, out)
         else:
-            self.barrier.ask(Question(sender.node, m.number))
+            self._drop("asked for a barrier, and does not lead")
 
     def _on_barrier_answer(
         self, sender: Voter, m: BarrierAnswer, now: Instant, out: list[Effect]
     ) -> None:
         self._take(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
         self._catching_up.heard(sender, m.decided_through, now, out)
-        for client, read in self.ages.answered(m.number, m.decided_through):
-            self._clients.await_slot(max(m.decided_through, read.at_least), client, read)
-        self._answer_ready(out)
-
-    def _ask_for_barrier(self, now: Instant, out: list[Effect]) -> None:
-        """Request a barrier from the leader, which may be this node, or fail the waiting reads."""
-        leader = self._me.node if self.proposer.confirms else self.elector.leader(now).node
-        may_ask = leader == self._me.node or self._tells_ages
-        if leader and may_ask and not self.ages.is_overdue(now):
-            out.extend(self.ages.ask(leader, self.acceptor.promised, now))
-            return
-        trouble = self.ages.trouble(leader, now, self.executor.applied_through)
-        why = f"n{self._me.node} {trouble}".encode()
-        for client, read in self.ages.abandon():
-            self._clients.release_read(client)
-            if may_ask:
-                self._refuse(client, read.number, why, out)
-            else:
-                self._redirect([client], now, out)
-
-    @property
-    def _tells_ages(self) -> bool:
-        return self._configurations.latest.feature >= FEATURE_AGES
-
-    def _on_fresh_read(
-        self, client: ClientId, read: FreshRead, now: Instant, out: list[Effect]
-    ) -> None:
-        """Serve a read from the local state once that state is known to be fresh enough."""
-        applied = self.executor.applied_through
-        taken = arrived(read, now)
-        if self.ages.suffices(taken, applied) and read.at_least <= applied:
-            self._answer(client, taken, out)
-        elif self._clients.admit_read(client):
-            self.ages.wait(client, taken)
-        else:
-            self._refuse(client, read.number, b"too many reads of this client wait", out)
+        self.reads.on_barrier_answer(m, out)
 
     # --- membership ---
 
@@ -920,48 +848,9 @@ class Replica:
         governing = self._configurations.at(self.learner.decided_through + 1)
         return governing.feature >= FEATURE_RIGHTS
 
-    def _on_reads(self, event: ReadsRequested, now: Instant, out: list[Effect]) -> None:
-        redirected: list[ClientId] = []
-        for client, read in event.reads:
-            is_fresh = type(read) is FreshRead and (self._tells_ages or self.proposer.confirms)
-            linearizable = read.level is Level.LINEARIZABLE and not is_fresh
-            if linearizable and not self.proposer.confirms:
-                redirected.append(client)
-            elif not self._executes:
-                self._send_elsewhere(client, read.number, now, out)
-            elif isinstance(read, FreshRead):
-                self._on_fresh_read(client, read, now, out)
-            elif not linearizable and self._is_fresh_enough(read):
-                self._answer(client, read, out)
-            elif not self._clients.admit_read(client):
-                self._refuse(client, read.number, b"too many reads of this client wait", out)
-            elif linearizable:
-                self.barrier.add((client, read))
-            else:
-                self._clients.await_slot(read.at_least, client, read)
-        self._redirect(redirected, now, out)
-
-    def _is_fresh_enough(self, read: Read) -> bool:
-        return read.level is Level.LOCAL or read.at_least <= self.executor.applied_through
-
-    def _on_watch(self, event: WatchRequested, now: Instant, out: list[Effect]) -> None:
-        client, watch = event.client, event.watch
-        if not self._executes:
-            self._send_elsewhere(client, watch.number, now, out)
-        elif self._clients.add_watch(client, watch):
-            self._try_watch(client, watch, True, out)
-        else:
-            self._refuse(client, watch.number, b"too many watches of this client wait", out)
-
-    def _on_watch_cancelled(self, event: WatchCancelled, now: Instant, out: list[Effect]) -> None:
-        self._clients.drop_watch(event.client, event.number)
-        self.backpressure.cancel(event.client, event.number)
-
     def _on_client_gone(self, event: ClientGone, now: Instant, out: list[Effect]) -> None:
         self._clients.gone(event.client)
-        self.backpressure.forget(event.client)
-        self.barrier.forget(event.client)
-        self.ages.forget(event.client)
+        self.reads.client_gone(event.client)
         self.proposer.forget(event.client)
         self.administration.client_gone(event.client)
         self.snapshots.client_gone(event.client)
@@ -970,72 +859,6 @@ class Replica:
         """Redirect each client once to the presumed leader."""
         hint = Redirect(self._leader(now).node)
         out.extend(Reply(client, hint) for client in dict.fromkeys(clients))
-
-    def _answer_ready(self, out: list[Effect]) -> None:
-        """Serve the waiting reads whose required slot is applied."""
-        for client, read in self._clients.reads_at(self.executor.applied_through):
-            self._answer(client, read, out)
-
-    def _answer(self, client: ClientId, read: Read, out: list[Effect]) -> None:
-        if client in self.backpressure.congested:
-            self.backpressure.defer(client, read)
-            return
-        name = ""
-        if self.executor.rights.grants or read.machine == ACCESS:
-            name = self._clients.name(client)
-        status, data = self.executor.query(read.machine, read.query, name)
-        slot = self.executor.applied_through
-        if len(data) > SMALL_ANSWER_BYTES_MAX:
-            self.backpressure.count(client, len(data))
-        answer = ReadAnswer(read.number, status, slot, data)
-        if isinstance(read, TakenRead):
-            answer = FreshAnswer(read.number, status, slot, data, self.ages.age(read.at, slot))
-        out.append(Reply(client, answer))
-
-    def _try_watches(self, out: list[Effect]) -> None:
-        """Poll the watches that may have new events."""
-        (grants, through), present = self._judged, self.executor.rights.grants
-        self._judged = (present, self.executor.applied_through)
-        quiet, clients = self.executor.quiet(), self._clients
-        if (
-            present is grants
-            and clients.watched_from <= through
-            and clients.watched.keys() <= quiet
-        ):
-            return  # fast path: this runs for every slot, and there may be many watches
-        for client, watch in clients.watches():
-            is_new = present is not grants or watch.at_least > through
-            if is_new or watch.machine not in quiet:
-                self._try_watch(client, watch, is_new, out)
-
-    def _try_watch(self, client: ClientId, watch: Watch, is_new: bool, out: list[Effect]) -> None:
-        slot = self.executor.applied_through
-        if slot < watch.at_least:
-            return
-        if client in self.backpressure.congested:
-            self._clients.drop_watch(client, watch.number)
-            self.backpressure.defer(client, watch)
-            return
-        name = self._clients.name(client) if self.executor.rights.grants else ""
-        answer = self.executor.watch(watch.machine, watch.query, name, is_new=is_new)
-        if answer is not None:
-            self._clients.drop_watch(client, watch.number)
-            if len(answer[1]) > SMALL_ANSWER_BYTES_MAX:
-                self.backpressure.count(client, len(answer[1]))
-            out.append(Reply(client, ReadAnswer(watch.number, answer[0], slot, answer[1])))
-
-    def _send_elsewhere(
-        self, client: ClientId, number: int, now: Instant, out: list[Effect]
-    ) -> None:
-        """Redirect a read or watch on a node without state, or refuse it if this node leads."""
-        if self.proposer.leading:
-            self._refuse(client, number, b"this node runs no state machine", out)
-        else:
-            self._redirect([client], now, out)
-
-    def _refuse(self, client: ClientId, number: int, why: bytes, out: list[Effect]) -> None:
-        slot = self.executor.applied_through
-        out.append(Reply(client, ReadAnswer(number, Status.REFUSED, slot, why)))
 
     # --- connections, time, disk ---
 
@@ -1051,7 +874,7 @@ class Replica:
     ) -> None:
         self.elector.handle_disconnected(event.peer, now)
         self.administration.disconnected(event.peer)
-        if self.barrier.in_round:
+        if self.reads.barrier.in_round:
             self._send_heartbeats(now, out)  # the barrier may be waiting for this peer, so ask all
         reached = sorted(voter for voter in self.elector.reached(now) if voter != event.peer)
         self.snapshots.on_disconnected(event.peer, reached, now, out)
@@ -1079,7 +902,7 @@ class Replica:
             self.acceptor.promised,
             self.learner.decided_through,
             self.proposer.has_work,
-            len(self.barrier) > 0,
+            len(self.reads.barrier) > 0,
             now,
             full=self.agreement.disk_full,
         )

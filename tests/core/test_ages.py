@@ -366,3 +366,16 @@ def test_barrier_answers_only_the_last_question_of_each_replica() -> None:
     assert barrier.confirm(voter, 1, alone) == (5, [Question(2, 8), Question(3, 7)])
     assert barrier.abandon() == []
     assert len(barrier) == 0
+
+
+def test_reads_use_the_staleness_tracker_assigned_to_the_replica() -> None:
+    class FixedAge(Staleness):
+        def age(self, at: int, applied_through: int) -> int:
+            return 7
+
+    cluster, _, follower, _ = written()
+    replica, tracker = cluster.replicas[follower], FixedAge(0)
+    replica.ages = tracker
+    cluster.handle(follower, ReadsRequested([(5, fresh(1, max_age=1000))]))
+    assert replica.ages is tracker
+    assert [m.age for _, _, m in answers(cluster, FreshAnswer)] == [7]

@@ -1,0 +1,325 @@
+"""Read and watch handling for one replica.
+
+``ReadHandler`` serves a read once the local state satisfies its consistency level:
+
+- A local read is served at once, and a session read once slot ``at_least`` is applied.
+- A linearizable read waits for the leader's read barrier (ReadIndex). See ``barrier``.
+- A bounded-staleness or follower read waits until the state is known to be fresh enough. See
+  ``staleness``.
+
+Watches are polled after slots are applied. Responses to both are subject to backpressure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from paxos.core.acl import ACCESS
+from paxos.core.agreement import Agreement
+from paxos.core.backpressure import SMALL_ANSWER_BYTES_MAX, Backpressure
+from paxos.core.client_routing import ClientRouting
+from paxos.core.config import (
+    FEATURE_AGES,
+)
+from paxos.core.effects import Effect, Reply, Send
+from paxos.core.elector import Elector
+from paxos.core.events import (
+    ReadsRequested,
+    WatchCancelled,
+    WatchRequested,
+)
+from paxos.core.executor import Executor
+from paxos.core.ids import ClientId, Instant, Voter
+from paxos.core.limits import Timing
+from paxos.core.messages import (
+    BarrierAnswer,
+    BarrierRequest,
+    FreshAnswer,
+    FreshRead,
+    Level,
+    Read,
+    ReadAnswer,
+    Status,
+    Watch,
+)
+from paxos.core.reads.barrier import Question, ReadBarrier
+from paxos.core.reads.staleness import Staleness, TakenRead, arrived
+from paxos.core.snapshots.coordinator import Snapshots
+
+
+class ReadHandler:
+    """The reads and watches of one replica's clients.
+
+    Args:
+        me: This node.
+        agreement: Provides the ballots, the decided prefix and the configurations.
+        elector: Provides the leader, and numbers the heartbeats.
+        executor: Runs queries and watches.
+        snapshots: Provides the digests for heartbeats.
+        clients: Holds the pending watches, and the reads that wait for a slot.
+        executes: Whether this node runs state machines.
+        timing: Timeouts and intervals.
+        send_heartbeats: Sends the next heartbeat to all members.
+        redirect: Redirects clients to the presumed leader.
+
+    Attributes:
+        barrier: The reads that wait for a quorum to confirm this node's leadership.
+        ages: The known age of the state, and the reads that wait for a fresher one.
+        backpressure: The requests that are deferred until their client reads its responses.
+    """
+
+    def __init__(
+        self,
+        me: Voter,
+        agreement: Agreement,
+        elector: Elector,
+        executor: Executor,
+        snapshots: Snapshots,
+        clients: ClientRouting,
+        *,
+        executes: bool,
+        timing: Timing,
+        send_heartbeats: Callable[[Instant, list[Effect]], None],
+        redirect: Callable[[list[ClientId], Instant, list[Effect]], None],
+    ) -> None:
+        self._me = me
+        self._configurations = agreement.configurations
+        self._acceptor = agreement.acceptor
+        self._learner = agreement.learner
+        self._proposer = agreement.proposer
+        self._elector = elector
+        self._executor = executor
+        self._snapshots = snapshots
+        self._clients = clients
+        self._executes = executes
+        self._send_heartbeats = send_heartbeats
+        self._redirect = redirect
+        self.barrier = ReadBarrier()
+        self.ages = Staleness(elector.number, timing)
+        self.backpressure = Backpressure()
+        self._last_poll = (executor.rights.grants, 0)  # the ACL and slot of the last watch poll
+
+    # --- client requests ---
+
+    def on_reads(self, event: ReadsRequested, now: Instant, out: list[Effect]) -> None:
+        """Serve, queue, redirect or refuse each read, according to its consistency level."""
+        redirected: list[ClientId] = []
+        for client, read in event.reads:
+            is_fresh = type(read) is FreshRead and (
+                self._has_follower_reads or self._proposer.confirms
+            )
+            linearizable = read.level is Level.LINEARIZABLE and not is_fresh
+            if linearizable and not self._proposer.confirms:
+                redirected.append(client)
+            elif not self._executes:
+                self._redirect_or_refuse(client, read.number, now, out)
+            elif isinstance(read, FreshRead):
+                self._on_fresh_read(client, read, now, out)
+            elif not linearizable and self._is_fresh_enough(read):
+                self._serve(client, read, out)
+            elif not self._clients.admit_read(client):
+                self._refuse(client, read.number, b"too many reads of this client wait", out)
+            elif linearizable:
+                self.barrier.add((client, read))
+            else:
+                self._clients.await_slot(read.at_least, client, read)
+        self._redirect(redirected, now, out)
+
+    def _is_fresh_enough(self, read: Read) -> bool:
+        return read.level is Level.LOCAL or read.at_least <= self._executor.applied_through
+
+    def _on_fresh_read(
+        self, client: ClientId, read: FreshRead, now: Instant, out: list[Effect]
+    ) -> None:
+        """Serve a read from the local state once that state is known to be fresh enough."""
+        applied = self._executor.applied_through
+        taken = arrived(read, now)
+        if self.ages.suffices(taken, applied) and read.at_least <= applied:
+            self._serve(client, taken, out)
+        elif self._clients.admit_read(client):
+            self.ages.wait(client, taken)
+        else:
+            self._refuse(client, read.number, b"too many reads of this client wait", out)
+
+    def client_gone(self, client: ClientId) -> None:
+        """Drop the deferred requests of a disconnected client, and its reads at a barrier."""
+        self.backpressure.forget(client)
+        self.barrier.forget(client)
+        self.ages.forget(client)
+
+    # --- the read barrier, on the leader ---
+
+    def begin_round(self, now: Instant, out: list[Effect]) -> None:
+        """Send a heartbeat that confirms leadership for all reads that are waiting."""
+        if not self._proposer.may_read(self._learner.decided_through):
+            return  # an earlier ballot may have chosen values that are not yet known here
+        through = self._learner.decided_through
+        asked = None
+        if self._proposer.leading:
+            asked = self._elector.ask_enough(
+                self._proposer.ballot,
+                through,
+                now,
+                snapshot=self._snapshots.digest,
+                results=self._snapshots.results,
+            )
+        if asked is None:
+            self._send_heartbeats(now, out)
+        else:
+            out.extend(asked)
+        self.barrier.begin(self._elector.number, through)
+        self.confirm(self._me, self._elector.number, now, out)
+
+    def confirm(self, voter: Voter, number: int, now: Instant, out: list[Effect]) -> None:
+        """Count a voter's confirmation of heartbeat ``number``, and serve reads on a quorum."""
+        live = self._configurations.live(self._learner.decided_through)
+        required, served = self.barrier.confirm(voter, number, live)
+        if not served:
+            return
+        self._elector.confirmed(now)
+        for each in served:
+            if isinstance(each, Question):
+                answer = BarrierAnswer(each.number, self._proposer.ballot, required)
+                out.append(Send(each.node, answer))
+            else:
+                self._clients.await_slot(required, *each)
+        self.serve_ready(out)
+        if self.barrier.wants_round:
+            self.begin_round(now, out)
+
+    def on_barrier_request(self, sender: Voter, m: BarrierRequest, out: list[Effect]) -> None:
+        """Respond to a barrier request, or queue it for the next round.
+
+        The caller must have checked that this node can confirm reads, and that ``m.promised`` does
+        not preempt its ballot.
+        """
+        through = self._learner.decided_through
+        if self._proposer.may_read(through) and all(
+            # The sender read its promise after it recorded the request time, so the promise
+            # confirms this request. It does not confirm other reads, which may have arrived later.
+            configuration.quorums.is_phase2({self._me, sender})
+            for configuration in self._configurations.live(through)
+        ):
+            out.append(Send(sender.node, BarrierAnswer(m.number, self._proposer.ballot, through)))
+        else:
+            self.barrier.ask(Question(sender.node, m.number))
+
+    def abandon(self) -> list[ClientId]:
+        """Reset the barrier after losing leadership, and return the clients to redirect."""
+        clients = [client for client, _ in self.barrier.abandon()]
+        for client in clients:
+            self._clients.release_read(client)
+        return clients
+
+    # --- follower reads ---
+
+    def request_barrier(self, now: Instant, out: list[Effect]) -> None:
+        """Request a barrier from the leader, which may be this node, or fail the waiting reads."""
+        leader = self._me.node if self._proposer.confirms else self._elector.leader(now).node
+        may_ask = leader == self._me.node or self._has_follower_reads
+        if leader and may_ask and not self.ages.is_overdue(now):
+            out.extend(self.ages.ask(leader, self._acceptor.promised, now))
+            return
+        trouble = self.ages.trouble(leader, now, self._executor.applied_through)
+        why = f"n{self._me.node} {trouble}".encode()
+        for client, read in self.ages.abandon():
+            self._clients.release_read(client)
+            if may_ask:
+                self._refuse(client, read.number, why, out)
+            else:
+                self._redirect([client], now, out)
+
+    def on_barrier_answer(self, m: BarrierAnswer, out: list[Effect]) -> None:
+        """Serve the reads that waited for this response, once its slot is applied."""
+        for client, read in self.ages.answered(m.number, m.decided_through):
+            self._clients.await_slot(max(m.decided_through, read.at_least), client, read)
+        self.serve_ready(out)
+
+    @property
+    def _has_follower_reads(self) -> bool:
+        return self._configurations.latest.feature >= FEATURE_AGES
+
+    # --- watches ---
+
+    def on_watch(self, event: WatchRequested, now: Instant, out: list[Effect]) -> None:
+        """Register a watch and poll it once."""
+        client, watch = event.client, event.watch
+        if not self._executes:
+            self._redirect_or_refuse(client, watch.number, now, out)
+        elif self._clients.add_watch(client, watch):
+            self._poll_watch(client, watch, True, out)
+        else:
+            self._refuse(client, watch.number, b"too many watches of this client wait", out)
+
+    def on_watch_cancelled(self, event: WatchCancelled, now: Instant, out: list[Effect]) -> None:
+        """Drop a pending or deferred watch."""
+        self._clients.drop_watch(event.client, event.number)
+        self.backpressure.cancel(event.client, event.number)
+
+    def poll_watches(self, out: list[Effect]) -> None:
+        """Poll the watches that may have new events."""
+        (grants, through), present = self._last_poll, self._executor.rights.grants
+        self._last_poll = (present, self._executor.applied_through)
+        quiet, clients = self._executor.quiet(), self._clients
+        if (
+            present is grants
+            and clients.watched_from <= through
+            and clients.watched.keys() <= quiet
+        ):
+            return  # fast path: this runs for every slot, and there may be many watches
+        for client, watch in clients.watches():
+            is_new = present is not grants or watch.at_least > through
+            if is_new or watch.machine not in quiet:
+                self._poll_watch(client, watch, is_new, out)
+
+    def _poll_watch(self, client: ClientId, watch: Watch, is_new: bool, out: list[Effect]) -> None:
+        slot = self._executor.applied_through
+        if slot < watch.at_least:
+            return
+        if client in self.backpressure.congested:
+            self._clients.drop_watch(client, watch.number)
+            self.backpressure.defer(client, watch)
+            return
+        name = self._clients.name(client) if self._executor.rights.grants else ""
+        answer = self._executor.watch(watch.machine, watch.query, name, is_new=is_new)
+        if answer is not None:
+            self._clients.drop_watch(client, watch.number)
+            if len(answer[1]) > SMALL_ANSWER_BYTES_MAX:
+                self.backpressure.count(client, len(answer[1]))
+            out.append(Reply(client, ReadAnswer(watch.number, answer[0], slot, answer[1])))
+
+    # --- responses ---
+
+    def serve_ready(self, out: list[Effect]) -> None:
+        """Serve the waiting reads whose required slot is applied."""
+        for client, read in self._clients.reads_at(self._executor.applied_through):
+            self._serve(client, read, out)
+
+    def _serve(self, client: ClientId, read: Read, out: list[Effect]) -> None:
+        if client in self.backpressure.congested:
+            self.backpressure.defer(client, read)
+            return
+        name = ""
+        if self._executor.rights.grants or read.machine == ACCESS:
+            name = self._clients.name(client)
+        status, data = self._executor.query(read.machine, read.query, name)
+        slot = self._executor.applied_through
+        if len(data) > SMALL_ANSWER_BYTES_MAX:
+            self.backpressure.count(client, len(data))
+        answer = ReadAnswer(read.number, status, slot, data)
+        if isinstance(read, TakenRead):
+            answer = FreshAnswer(read.number, status, slot, data, self.ages.age(read.at, slot))
+        out.append(Reply(client, answer))
+
+    def _redirect_or_refuse(
+        self, client: ClientId, number: int, now: Instant, out: list[Effect]
+    ) -> None:
+        """Redirect a read or watch on a node without state, or refuse it if this node leads."""
+        if self._proposer.leading:
+            self._refuse(client, number, b"this node runs no state machine", out)
+        else:
+            self._redirect([client], now, out)
+
+    def _refuse(self, client: ClientId, number: int, why: bytes, out: list[Effect]) -> None:
+        slot = self._executor.applied_through
+        out.append(Reply(client, ReadAnswer(number, Status.REFUSED, slot, why)))
