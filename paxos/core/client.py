@@ -75,17 +75,24 @@ _SIGN_OF_LIFE = 0
 """The read number of a keepalive probe. It is lower than every token."""
 
 
-# Plain integers, because comparing enum members is slower and this happens for every command.
-_DONE, _FAILED = Status.DONE.value, Status.FAILED.value
-
-_APPLIED = (_DONE, _FAILED)
-
 _LINEARIZABLE = Level.LINEARIZABLE
 
 
 _sent = attrgetter("sent")
 
 _token_of = attrgetter("token")
+
+
+def _failed(slot: Slot, data: bytes) -> Failed:
+    return Failed(slot, _text(data))
+
+
+# The outcome for each status that means "applied". A table instead of a function, because this is
+# used for every command and a lookup adds no call.
+_APPLIED: dict[int, Callable[[Slot, bytes], Done | Failed]] = {
+    Status.DONE.value: Done,
+    Status.FAILED.value: _failed,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -512,8 +519,7 @@ class Client:
             if status in _APPLIED:
                 token = request.token
                 del sent[number], entered[token]
-                outcome = Done(slot, data) if status == _DONE else Failed(slot, _text(data))
-                out.append(Ended(token, outcome))
+                out.append(Ended(token, _APPLIED[status](slot, data)))
             elif request.frame or request.doubtful:
                 self._not_applied(request, status, _text(data), expired, out)
         self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in message.results]])
@@ -592,8 +598,7 @@ class Client:
             if message.slot > self._seen_through:
                 self._seen_through = message.slot
             del self._open[token]
-            slot, data = message.slot, message.data
-            outcome = Done(slot, data) if status == _DONE else Failed(slot, _text(data))
+            outcome = _APPLIED[status](message.slot, message.data)
             if isinstance(asked, FreshRead) and isinstance(outcome, Done):
                 told = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
                 outcome.age = told + now + self._slept - question.sent_at
@@ -754,10 +759,8 @@ class Client:
             idle, unwatched = answer_due == math.inf, not self._watches
             self._send(now, out)
             if idle and (unwatched or self._answer_due() != math.inf):
-                self._quiet_since, self._called_at = (
-                    now,
-                    math.inf,
-                )  # No response was due until now, so the silence does not count.
+                # No response was due until now, so the silence does not count.
+                self._quiet_since, self._called_at = now, math.inf
             elif now >= self._call_at(self._answer_due()):
                 self._called_at = now
                 out.append(Transmit(Read(_SIGN_OF_LIFE, Level.LOCAL, "", b"", 0)))
