@@ -99,7 +99,7 @@ class Attempt:
     unknown: dict[Voter, tuple[tuple[Slot, Slot], ...]] = field(default_factory=dict)
     compacted_through: Slot = 0
     lacking: bool = False
-    sought: Configuration | None = None
+    pending_configuration: Configuration | None = None
     reports: dict[Slot, Report] = field(default_factory=dict)
     highest_reported: Slot = 0
     next_slot: Slot = 0
@@ -310,7 +310,7 @@ class Proposer:
             Whether a phase-1 quorum of ``configuration`` has already promised.
         """
         attempt = self._attempt
-        attempt.sought = configuration
+        attempt.pending_configuration = configuration
         if configuration is None:
             return False
         attempt.lacking = self._lacks(decided_through)
@@ -575,8 +575,8 @@ class Proposer:
     def _voters(self, decided_through: Slot) -> list[Voter]:
         """Return the voters of the live configurations and of the pending configuration."""
         wanted = self._configurations.live(decided_through)
-        if self._attempt.sought is not None:
-            wanted = (*wanted, self._attempt.sought)
+        if self._attempt.pending_configuration is not None:
+            wanted = (*wanted, self._attempt.pending_configuration)
         return sorted({voter for configuration in wanted for voter in configuration.voters})
 
     def _has_promises(self, decided_through: Slot) -> bool:
@@ -588,8 +588,10 @@ class Proposer:
 
     def _lacks(self, decided_through: Slot) -> bool:
         """Whether promises are missing for a live configuration or the pending one."""
-        sought = self._attempt.sought
-        lacks = sought is not None and not sought.quorums.is_phase1(self._attempt.promised)
+        pending_configuration = self._attempt.pending_configuration
+        lacks = pending_configuration is not None and not pending_configuration.quorums.is_phase1(
+            self._attempt.promised
+        )
         has = self._has_promises(decided_through) and self._can_tell(decided_through)
         return lacks or not has
 
