@@ -306,19 +306,19 @@ def no_rights(name: str) -> NotAllowed:
     )
 
 
-def refusal(name: str, lacking: Grant) -> NotAllowed:
+def refusal(name: str, missing: Grant) -> NotAllowed:
     """Return the error for a missing permission, including the command that grants it."""
     if not name:
         return no_rights(name)
     name = plain(name)
-    lacking = lacking._replace(who=name)
-    what = f"{lacking.right} {lacking.path}".strip()
-    where = f" in {lacking.machine}" if lacking.machine else ""
-    if lacking.path:
-        lacking = lacking._replace(machine="")  # the path is rarely used in another machine
+    missing = missing._replace(who=name)
+    what = f"{missing.right} {missing.path}".strip()
+    where = f" in {missing.machine}" if missing.machine else ""
+    if missing.path:
+        missing = missing._replace(machine="")  # the path is rarely used in another machine
     return NotAllowed(
         f"{NOT_ALLOWED}{name} may not {what}{where}; an administrator can allow it:"
-        f" paxos access grant {lacking}"
+        f" paxos access grant {missing}"
     )
 
 

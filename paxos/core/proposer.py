@@ -98,7 +98,7 @@ class Attempt:
     promised: set[Voter] = field(default_factory=set)
     unknown: dict[Voter, tuple[tuple[Slot, Slot], ...]] = field(default_factory=dict)
     compacted_through: Slot = 0
-    lacking: bool = False
+    missing_promises: bool = False
     pending_configuration: Configuration | None = None
     reports: dict[Slot, Report] = field(default_factory=dict)
     highest_reported: Slot = 0
@@ -245,7 +245,7 @@ class Proposer:
         self.ballot = self._issued
         self.phase = Phase.PREPARING
         self._attempt.began = now
-        self._issuing = self._attempt.lacking = True
+        self._issuing = self._attempt.missing_promises = True
         for slot, value in ahead.items():
             self._merge(Report(slot, None, value))
         sends = self._prepares(decided_through, now)
@@ -288,7 +288,7 @@ class Proposer:
         reports = [report for part in parts for report in part.reports]
         for report in reports:
             self._merge(report)
-        attempt.lacking = self._lacks(decided_through)
+        attempt.missing_promises = self._promises_missing(decided_through)
         return [report for report in reports if report.ballot is None]
 
     def note_compacted(self, through: Slot) -> None:
@@ -313,14 +313,14 @@ class Proposer:
         attempt.pending_configuration = configuration
         if configuration is None:
             return False
-        attempt.lacking = self._lacks(decided_through)
+        attempt.missing_promises = self._promises_missing(decided_through)
         return configuration.quorums.is_phase1(attempt.promised)
 
     def reach_out(self, decided_through: Slot, now: Instant) -> list[Effect]:
         """Send Prepare to the live and pending configurations' voters that have not promised."""
         if self.phase is Phase.IDLE or self._issuing:
             return []
-        self._attempt.lacking = self._lacks(decided_through)
+        self._attempt.missing_promises = self._promises_missing(decided_through)
         return self._repeat_prepare(decided_through, now)
 
     def start_leading(self, decided_through: Slot) -> bool:
@@ -335,7 +335,7 @@ class Proposer:
         if decided_through < attempt.compacted_through or not self._has_promises(decided_through):
             return False
         self.phase = Phase.LEADING
-        attempt.lacking = False
+        attempt.missing_promises = False
         attempt.next_slot = decided_through + 1
         attempt.reports = {s: r for s, r in attempt.reports.items() if s > decided_through}
         attempt.told_through = 0
@@ -430,7 +430,7 @@ class Proposer:
             configuration = self._configurations.at(slot)
             counting = self._counting(slot)
             if slot <= attempt.compacted_through or not configuration.quorums.is_phase1(counting):
-                attempt.lacking = True
+                attempt.missing_promises = True
                 break
             batch = None
             if report is not None:
@@ -512,7 +512,7 @@ class Proposer:
         attempt = self._attempt
         interval = self._timing.resend_interval_s
         due = attempt.notice_at
-        if attempt.lacking and not self._issuing:
+        if attempt.missing_promises and not self._issuing:
             due = min(due, attempt.prepared.monotonic + interval)
         if attempt.in_flight:
             oldest = min(map(_sent_at, attempt.in_flight.values()))
@@ -541,7 +541,7 @@ class Proposer:
         interval = self._timing.resend_interval_s
         sends: list[Effect] = []
         due = now.monotonic >= attempt.prepared.monotonic + interval
-        if attempt.lacking and not self._issuing and due:
+        if attempt.missing_promises and not self._issuing and due:
             sends.extend(self._repeat_prepare(decided_through, now))
         for slot, flight in attempt.in_flight.items():
             if now.monotonic >= flight.sent_at + interval:
@@ -558,7 +558,7 @@ class Proposer:
         attempt = self._attempt
         sends: list[Effect] = []
         missing = peer in self._voters(decided_through) and peer not in attempt.promised
-        if attempt.lacking and missing and not self._issuing:
+        if attempt.missing_promises and missing and not self._issuing:
             prepare = Send(peer.node, Prepare(self.ballot, decided_through))
             sends.append(Persist((), (prepare,)))
         for slot, flight in attempt.in_flight.items():
@@ -586,14 +586,15 @@ class Proposer:
             configuration.quorums.is_phase1(self._attempt.promised) for configuration in live
         )
 
-    def _lacks(self, decided_through: Slot) -> bool:
+    def _promises_missing(self, decided_through: Slot) -> bool:
         """Whether promises are missing for a live configuration or the pending one."""
         pending_configuration = self._attempt.pending_configuration
-        lacks = pending_configuration is not None and not pending_configuration.quorums.is_phase1(
-            self._attempt.promised
+        pending_incomplete = (
+            pending_configuration is not None
+            and not pending_configuration.quorums.is_phase1(self._attempt.promised)
         )
         has = self._has_promises(decided_through) and self._can_tell(decided_through)
-        return lacks or not has
+        return pending_incomplete or not has
 
     def _can_tell(self, decided_through: Slot) -> bool:
         """Whether corruption leaves every slot in the window with a phase-1 quorum.

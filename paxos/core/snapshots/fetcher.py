@@ -54,7 +54,9 @@ class Fetcher:
         self._waited_s = self._flowed_s = 0.0
         self._flows_since: float | None = None
         self._tolerated = WAITS_TOLERATED
-        self._lacking: list[Voter] = []  # peers that reported not having the snapshot
+        self._peers_without_snapshot: list[
+            Voter
+        ] = []  # peers that reported not having the snapshot
         self._not_before = -math.inf
         self._fetched = 0  # total bytes of all downloads
 
@@ -103,8 +105,8 @@ class Fetcher:
             self._begin(name)
         if self._name != name:
             return []
-        if sender in self._lacking:
-            self._lacking.remove(sender)
+        if sender in self._peers_without_snapshot:
+            self._peers_without_snapshot.remove(sender)
         return self._ask(sender, now) if self._helper is None else []
 
     def handle_chunk(
@@ -124,7 +126,7 @@ class Fetcher:
         if not chunk.data:
             if sender != self._helper or chunk.offset != self._offset:
                 return []
-            self._lacking.append(sender)
+            self._peers_without_snapshot.append(sender)
             return self._ask_another(others, now)
         if chunk.offset != self._offset or len(chunk.data) > name.size - self._offset:
             return []
@@ -153,7 +155,7 @@ class Fetcher:
 
     def handle_alive(self, peer: Voter, now: Instant) -> list[Effect]:
         """Request the next chunk from a live peer if the download has no helper."""
-        if self._name is None or self._helper is not None or peer in self._lacking:
+        if self._name is None or self._helper is not None or peer in self._peers_without_snapshot:
             return []
         return self._ask(peer, now)
 
@@ -178,7 +180,7 @@ class Fetcher:
         self._name, self._offset, self._helper, self._stalled = None, 0, None, False
         self._waited_s = self._flowed_s = 0.0
         self._flows_since = None
-        self._lacking.clear()
+        self._peers_without_snapshot.clear()
 
     def _gives_way_to(self, sender: Voter, name: SnapshotName) -> bool:
         """Whether to abandon the current download for the snapshot that ``sender`` offers."""
@@ -221,7 +223,7 @@ class Fetcher:
         If there is none, the download waits for a peer to return, or is replaced by the next offer.
         """
         for other in others:
-            if other not in self._lacking:
+            if other not in self._peers_without_snapshot:
                 return self._ask(other, now)
         self._helper = None
         return []
