@@ -68,8 +68,8 @@ class Administration:
         self._configurations = agreement.configurations
         self._proposer = agreement.proposer
         self._elector = elector
-        self._patience_s = PATIENCE_TIMEOUTS * election_timeout_s
-        self._membership = Membership(self._patience_s)
+        self._request_timeout_s = PATIENCE_TIMEOUTS * election_timeout_s
+        self._membership = Membership(self._request_timeout_s)
         self._timeout_s = election_timeout_s
         self._by = ""  # the requester of the current change, in a cluster with ACLs
         self._handover: Handover | None = None
@@ -274,7 +274,7 @@ class Administration:
         if to is None or text:
             return [Reply(client, AdminAnswer(number, Status.REFUSED, self._decided_through, text))]
         if self._handover is None:
-            self._handover = Handover(to, now.monotonic + self._patience_s, [])
+            self._handover = Handover(to, now.monotonic + self._request_timeout_s, [])
         self._handover.askers.append((client, number))
         return self.hand_over(now)
 

@@ -12,7 +12,7 @@ from paxos.core.elector import Elector
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import CatchUp
 
-CATCH_UP_PATIENCE = 3
+CATCH_UP_SWITCH_AFTER = 3
 """Another peer may be asked after the current one sends this many messages but no values."""
 
 CATCH_UP_REPEAT = 2
@@ -48,19 +48,19 @@ class CatchingUp:
         """
         if through <= self._learner.decided_through or sender == self._me:
             if sender == self._asked:
-                self._signs = CATCH_UP_PATIENCE  # this peer has nothing more, so allow another
+                self._signs = CATCH_UP_SWITCH_AFTER  # this peer has nothing more, so allow another
             return
         leader = self._elector.leader(now)
         held = self._acceptor.held(self._learner.decided_through + 1)
         if held is not None and held.ballot == leader and leader.node != sender.node:
             return
-        patience = CATCH_UP_PATIENCE
+        threshold = CATCH_UP_SWITCH_AFTER
         if sender == self._asked:
             self._signs += 1
-            patience += CATCH_UP_REPEAT
+            threshold += CATCH_UP_REPEAT
         elif self._asked not in self._elector.reached(now):
-            self._signs = CATCH_UP_PATIENCE
-        if self._signs >= patience:
+            self._signs = CATCH_UP_SWITCH_AFTER
+        if self._signs >= threshold:
             self._ask(sender, out)
 
     def heard_in_passing(self, sender: Voter, through: Slot, out: list[Effect]) -> None:

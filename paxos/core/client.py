@@ -263,7 +263,7 @@ class Client:
         self._slept = 0.0  # this machine's total suspended time, as last reported
         self._leads = False  # whether the replica is presumed to lead; cleared by a refused read
         self._setbacks = 0  # failed connections since the last response
-        self._patience_s = options.silence_timeout_s  # the current response timeout
+        self._response_timeout_s = options.silence_timeout_s  # the current response timeout
         self._bounces = 0  # consecutive redirects without progress
         self._shunned = ""  # the last failed endpoint; redirects to it are ignored for a while
         self._shunned_why = ""
@@ -581,7 +581,7 @@ class Client:
     def _handle_read_answer(self, message: ReadAnswer, now: float, out: list[ClientEffect]) -> None:
         token, status = message.number, message.status
         if token == _SIGN_OF_LIFE:
-            self._patience_s = self._options.silence_timeout_s
+            self._response_timeout_s = self._options.silence_timeout_s
             return
         question = self._reads.pop(token, None) or self._watches.pop(token, None)
         if question is None and status in _APPLIED:
@@ -594,7 +594,7 @@ class Client:
         if status in _APPLIED:
             if linearizable and not isinstance(message, FreshAnswer):
                 self._progressed()
-            self._patience_s = self._options.silence_timeout_s
+            self._response_timeout_s = self._options.silence_timeout_s
             if message.slot > self._seen_through:
                 self._seen_through = message.slot
             del self._open[token]
@@ -658,7 +658,7 @@ class Client:
         """Reset the retry state after a response that only a leader sends."""
         self._leads = True
         self._bounces = 0
-        self._patience_s = self._options.silence_timeout_s
+        self._response_timeout_s = self._options.silence_timeout_s
         self._obstacle = "too much was waiting before it"
 
     def _answer_due(self) -> float:
@@ -667,9 +667,9 @@ class Client:
         if self._link is _Link.DIALLING:
             return quiet + self._options.silence_timeout_s
         if self._link is _Link.UP and self._reads:
-            return quiet + self._patience_s
+            return quiet + self._response_timeout_s
         if self._link is _Link.UP and (self._opening or self._awaits_results()):
-            return max(quiet, self._submit_after) + self._patience_s
+            return max(quiet, self._submit_after) + self._response_timeout_s
         return math.inf
 
     def _awaits_results(self) -> bool:
@@ -690,7 +690,7 @@ class Client:
 
     @property
     def _half_watch_silence_s(self) -> float:
-        return max(self._options.watch_silence_timeout_s, self._patience_s) / 2
+        return max(self._options.watch_silence_timeout_s, self._response_timeout_s) / 2
 
     def _bear_longer(self) -> None:
         """Double the response timeout, with jitter, up to ``silence_timeout_max_s``.
@@ -698,9 +698,9 @@ class Client:
         A timeout may mean that the whole cluster is overloaded, so the next replica gets more time.
         """
         options = self._options
-        longest = min(2.0 * self._patience_s, options.silence_timeout_max_s)
+        longest = min(2.0 * self._response_timeout_s, options.silence_timeout_max_s)
         spread = longest * (1.0 - self._rng.random() / 2)
-        self._patience_s = max(spread, options.silence_timeout_s)
+        self._response_timeout_s = max(spread, options.silence_timeout_s)
 
     def _try_next(self, now: float, why: str = "") -> None:
         """Fail over to the next endpoint: immediately the first time, then with backoff."""

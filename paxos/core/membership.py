@@ -173,8 +173,8 @@ class Membership:
         timeout_s: How long a change waits for its voters before it is refused, in seconds.
     """
 
-    def __init__(self, patience_s: float) -> None:
-        self._patience_s = patience_s
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
         self._wanted: Configuration | None = None  # requested and not yet decided
         self._until = 0.0  # the deadline for proposing it
         self._askers: dict[int, list[Asker]] = {}  # waiting clients, by configuration version
@@ -228,7 +228,7 @@ class Membership:
         self._askers[wanted.version] = [*askers, asker]
         if wanted != latest and self._wanted is None:
             self._wanted = wanted
-            self._until = now.monotonic + self._patience_s
+            self._until = now.monotonic + self._timeout_s
         return None
 
     def give_up(self, reasons: list[str], slot: Slot, now: Instant) -> list[Answer]:

@@ -15,7 +15,7 @@ from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import SnapshotName
 from paxos.core.quorum import Quorums
-from paxos.core.snapshots.compaction import PIN_PATIENCE_S, Compaction, covered_by_voters
+from paxos.core.snapshots.compaction import PIN_TIMEOUT_S, Compaction, covered_by_voters
 
 LIMITS = Limits(snapshot_log_bytes=1000, snapshot_entries=10)
 VOTERS = [Voter(n, 100 + n) for n in (1, 2, 3)]
@@ -111,7 +111,7 @@ def test_peer_that_fetches_an_earlier_snapshot_holds_the_next_but_one_up() -> No
     compaction.saved(name(20), 20, 20)
     assert due(compaction, 30, first=21) == []
     compaction.unpin(VOTERS[1])
-    assert compaction.pinned(at(PIN_PATIENCE_S + 0.1)) is None
+    assert compaction.pinned(at(PIN_TIMEOUT_S + 0.1)) is None
     assert due(compaction, 40, first=31) == [40]
 
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 import pytest
 
 from paxos.core.divergence.result_diff import (
-    PATIENCE,
+    EXCHANGE_MESSAGES_MAX,
     RESULT_BYTES_MAX,
-    TOLD_ENOUGH,
+    RESULT_REPEATS,
     Difference,
     Differences,
 )
@@ -53,7 +53,7 @@ def test_both_nodes_learn_the_first_command_that_differs_and_both_results(
 ) -> None:
     other_results = [*GAVE[:position], b"x" * 2 * RESULT_BYTES_MAX, *GAVE[position + 1 :]]
     one, other = node(*GAVE), node(*other_results)
-    assert talk(one, other) <= 2 * TOLD_ENOUGH + 2
+    assert talk(one, other) <= 2 * RESULT_REPEATS + 2
     there = b"x" * RESULT_BYTES_MAX
     assert one.found == {B: Difference(8, name, command, GAVE[position], there)}
     assert other.found == {A: Difference(8, name, command, there, GAVE[position])}
@@ -87,8 +87,8 @@ def test_node_that_has_forgotten_its_results_is_not_waited_for() -> None:
 
 def test_silent_node_is_waited_for_for_so_many_heartbeats_and_no_longer() -> None:
     target = node(*GAVE)
-    said = [target.tell(B, 8) for _ in range(PATIENCE + 5)]
-    assert sum(each is not None for each in said) == PATIENCE
+    said = [target.tell(B, 8) for _ in range(EXCHANGE_MESSAGES_MAX + 5)]
+    assert sum(each is not None for each in said) == EXCHANGE_MESSAGES_MAX
     assert not target.wait()
 
 

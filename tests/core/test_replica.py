@@ -10,7 +10,7 @@ import pytest
 from benchmarks.call_counter import CallCounter
 from paxos.codec import unpack_batch
 from paxos.core.ballot import BALLOT_ZERO, Ballot
-from paxos.core.catching_up import CATCH_UP_PATIENCE, CATCH_UP_REPEAT
+from paxos.core.catching_up import CATCH_UP_REPEAT, CATCH_UP_SWITCH_AFTER
 from paxos.core.config import Configuration, Configurations
 from paxos.core.effects import Effect, Persist, Reply, Send
 from paxos.core.events import (
@@ -290,16 +290,16 @@ def test_catch_up_asks_again_only_after_patience_or_a_broken_connection() -> Non
     cluster.messages.clear()
     hear(other)
     assert asked() == [other]
-    for _ in range(CATCH_UP_PATIENCE):
+    for _ in range(CATCH_UP_SWITCH_AFTER):
         hear(other)
     assert asked() == []
     hear(leader)  # whoever is the next to know more
     assert asked() == [leader]
-    for _ in range(CATCH_UP_PATIENCE):
+    for _ in range(CATCH_UP_SWITCH_AFTER):
         hear(leader)
     hear(other)
     assert asked() == [other]
-    for _ in range(CATCH_UP_PATIENCE + CATCH_UP_REPEAT - 1):
+    for _ in range(CATCH_UP_SWITCH_AFTER + CATCH_UP_REPEAT - 1):
         hear(other)
     assert asked() == []
     hear(other)  # nobody else does

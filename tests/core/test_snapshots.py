@@ -71,7 +71,7 @@ from paxos.core.messages import (
 from paxos.core.quorum import Quorums
 from paxos.core.records import AcceptedRecord, DecidedRecord, WatermarkRecord
 from paxos.core.snapshot import Snapshot
-from paxos.core.snapshots.compaction import PIN_PATIENCE_S
+from paxos.core.snapshots.compaction import PIN_TIMEOUT_S
 from paxos.core.snapshots.coordinator import REQUESTS_MAX
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.core.value import Value
@@ -419,7 +419,7 @@ def test_compaction_does_not_wait_for_ever_for_a_peer_that_no_longer_asks() -> N
     helper = fetching(world, node)
     fetched = world.replicas[node].snapshots.fetcher.name
     assert fetched is not None
-    world.run(PIN_PATIENCE_S + 1, lambda t: node not in (t.source, t.target), step=0.1)
+    world.run(PIN_TIMEOUT_S + 1, lambda t: node not in (t.source, t.target), step=0.1)
     world.put(30, without=node)
     assert world.replicas[helper].acceptor.compacted_through > fetched.through
 

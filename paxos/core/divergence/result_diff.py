@@ -25,10 +25,10 @@ RESULT_BYTES_MAX = 1024
 RESULTS_MAX = 16 * 1024
 """The maximum number of results compared in one slot."""
 
-TOLD_ENOUGH = 3
+RESULT_REPEATS = 3
 """How often the result is sent. Messages can be lost, or still be queued when the node stops."""
 
-PATIENCE = 20
+EXCHANGE_MESSAGES_MAX = 20
 """The maximum number of messages to one peer, and of heartbeats for which a stop is delayed."""
 
 
@@ -69,8 +69,8 @@ class _Exchange:
 
     @property
     def goes_on(self) -> bool:
-        has_told = self.told >= TOLD_ENOUGH if self.position else self.said > 0
-        return not (self.is_over and has_told) and self.said < PATIENCE
+        has_told = self.told >= RESULT_REPEATS if self.position else self.said > 0
+        return not (self.is_over and has_told) and self.said < EXCHANGE_MESSAGES_MAX
 
 
 class Differences:
@@ -103,7 +103,9 @@ class Differences:
         It should while an exchange is unfinished, up to a limit. Each call counts as one heartbeat.
         """
         self._waited += 1
-        return self._waited <= PATIENCE and any(each.goes_on for each in self._exchanges.values())
+        return self._waited <= EXCHANGE_MESSAGES_MAX and any(
+            each.goes_on for each in self._exchanges.values()
+        )
 
     def tell(self, voter: Voter, slot: Slot) -> GaveResults | None:
         """Return the next message for a peer whose results first differ in ``slot``, if any."""

@@ -62,7 +62,7 @@ class Staleness:
     def __init__(self, number: int, timing: Timing = DEFAULT_TIMING) -> None:
         self._number = number  # of the last request sent
         self._resend_s = timing.resend_interval_s
-        self._patience_us = int(timing.election_timeout_s * 1e6)
+        self._timeout_us = int(timing.election_timeout_s * 1e6)
         self._leader: NodeId = 0  # its recipient
         self._asked_at = -math.inf  # its send time, in monotonic seconds
         self._notes: dict[int, int] = {}  # the note of each unanswered request, by number
@@ -80,7 +80,7 @@ class Staleness:
 
     def is_overdue(self, now: Instant) -> bool:
         """Whether a read has waited for a barrier for more than an election timeout."""
-        return bool(self._waiting) and now.elapsed - self._waiting[0][2].at > self._patience_us
+        return bool(self._waiting) and now.elapsed - self._waiting[0][2].at > self._timeout_us
 
     def age(self, at: int, applied_through: Slot) -> int:
         """Return an upper bound on the age of the state at time ``at``, both in microseconds."""
@@ -118,8 +118,8 @@ class Staleness:
             promised: This node's promised ballot as of ``now``.
             now: This node's clocks.
         """
-        patient = now.monotonic - self._asked_at < self._resend_s
-        if self._notes and patient and leader == self._leader:
+        is_recent = now.monotonic - self._asked_at < self._resend_s
+        if self._notes and is_recent and leader == self._leader:
             return []
         if len(self._notes) == QUESTIONS_MAX:
             del self._notes[next(iter(self._notes))]

@@ -14,7 +14,7 @@ from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import SnapshotName
 
-PIN_PATIENCE_S = 60.0
+PIN_TIMEOUT_S = 60.0
 """A peer that requests no chunk for this many seconds no longer blocks compaction."""
 
 SNAPSHOTS_KEPT = 2
@@ -132,7 +132,7 @@ class Compaction:
 
     def pinned(self, now: Instant) -> Slot | None:
         """Expire idle pins, and return the lowest pinned slot, or None."""
-        since = now.monotonic - PIN_PATIENCE_S
+        since = now.monotonic - PIN_TIMEOUT_S
         for peer in [peer for peer, (_, asked_at) in self._pins.items() if asked_at < since]:
             del self._pins[peer]
         return min((through for through, _ in self._pins.values()), default=None)

@@ -44,7 +44,7 @@ from paxos.core.messages import (
 from paxos.core.records import Recovered
 from paxos.core.snapshot import Snapshot, SnapshotHead
 from paxos.core.snapshots.compaction import Compaction, covered_by_voters
-from paxos.core.snapshots.fetcher import CHUNK_PATIENCE_TIMEOUTS, Fetcher
+from paxos.core.snapshots.fetcher import CHUNK_RETRY_TIMEOUTS, Fetcher
 
 REQUESTS_MAX = 64
 """The maximum number of administrative requests that wait for a snapshot."""
@@ -107,7 +107,7 @@ class Snapshots:
         self._compaction = Compaction(limits, name, log_bytes)
         if not self._executes:
             self._compaction.cover(recovered.compacted_through)
-        self._fetcher = Fetcher(CHUNK_PATIENCE_TIMEOUTS * timing.election_timeout_s)
+        self._fetcher = Fetcher(CHUNK_RETRY_TIMEOUTS * timing.election_timeout_s)
         self._divergence = Divergence(executing, name)
         self._differences = Differences(executor.recent_results_at, self._submissions_at)
 

@@ -15,7 +15,7 @@ from paxos.core.effects import Effect, Send, StoreChunk
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotRequest
 
-CHUNK_PATIENCE_TIMEOUTS = 10
+CHUNK_RETRY_TIMEOUTS = 10
 """A chunk is requested again after this many election timeouts, preferably from another peer.
 
 This is longer than a large chunk takes on a shared 1 Mbit/s link.
@@ -42,8 +42,8 @@ class Fetcher:
         timeout_s: How long to wait for a chunk, in seconds.
     """
 
-    def __init__(self, patience_s: float) -> None:
-        self._patience_s = patience_s
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
         self._name: SnapshotName | None = None
         self._offset = 0  # the number of bytes received
         self._helper: Voter | None = None  # the peer that was asked for the next chunk
@@ -89,7 +89,7 @@ class Fetcher:
         """Return when ``repeat`` is due, in monotonic seconds."""
         if self._name is None or self.is_whole or self._helper is None:
             return math.inf
-        return self._asked_at + self._patience_s
+        return self._asked_at + self._timeout_s
 
     def handle_offer(
         self, sender: Voter, name: SnapshotName, decided_through: Slot, now: Instant
@@ -194,7 +194,7 @@ class Fetcher:
 
     def _hardly_flows(self) -> bool:
         """Whether the download is mostly stalled and has used up its stall allowance."""
-        too_long = self._waited_s >= self._tolerated * self._patience_s
+        too_long = self._waited_s >= self._tolerated * self._timeout_s
         return too_long and self._waited_s >= WAIT_SHARE * self._flowed_s
 
     def _note_wait(self, now: Instant) -> None:
@@ -208,7 +208,7 @@ class Fetcher:
         self._flowed_s += now.monotonic - self._asked_at
         if self._flows_since is None:
             self._flows_since = now.monotonic
-        elif now.monotonic >= self._flows_since + self._patience_s:
+        elif now.monotonic >= self._flows_since + self._timeout_s:
             self._waited_s = self._flowed_s = 0.0
 
     def _ask(self, helper: Voter, now: Instant) -> list[Effect]:
