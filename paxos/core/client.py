@@ -692,7 +692,7 @@ class Client:
     def _half_watch_silence_s(self) -> float:
         return max(self._options.watch_silence_timeout_s, self._response_timeout_s) / 2
 
-    def _bear_longer(self) -> None:
+    def _back_off_timeout(self) -> None:
         """Double the response timeout, with jitter, up to ``silence_timeout_max_s``.
 
         A timeout may mean that the whole cluster is overloaded, so the next replica gets more time.
@@ -753,7 +753,7 @@ class Client:
         answer_due = self._answer_due()
         if now >= self._silent_at(answer_due):
             if self._link is _Link.UP and now >= answer_due:
-                self._bear_longer()
+                self._back_off_timeout()
             self._try_next(now)
         if self._link is _Link.UP:
             idle, unwatched = answer_due == math.inf, not self._watches
