@@ -262,9 +262,9 @@ class Client:
         self._feature = FEATURE  # the connected replica's highest feature level
         self._slept = 0.0  # this machine's total suspended time, as last reported
         self._leads = False  # whether the replica is presumed to lead; cleared by a refused read
-        self._setbacks = 0  # failed connections since the last response
+        self._consecutive_failures = 0  # failed connections since the last response
         self._response_timeout_s = options.silence_timeout_s  # the current response timeout
-        self._bounces = 0  # consecutive redirects without progress
+        self._consecutive_redirects = 0  # consecutive redirects without progress
         self._shunned = ""  # the last failed endpoint; redirects to it are ignored for a while
         self._shunned_why = ""
         self._shunned_until = -math.inf
@@ -460,11 +460,11 @@ class Client:
                 self._handle_redirect(leader_url, now)
             case Answered(message=message):
                 self._quiet_since, self._called_at = now, math.inf
-                self._setbacks = 0
+                self._consecutive_failures = 0
                 self._answers[type(message)](message, now, out)
             case ReadsAnswered(messages=messages):
                 self._quiet_since, self._called_at = now, math.inf
-                self._setbacks = 0
+                self._consecutive_failures = 0
                 for message in messages:
                     self._handle_read_answer(message, now, out)
             case Connected(endpoint=endpoint, feature=feature):
@@ -629,7 +629,7 @@ class Client:
     def _handle_redirect(self, leader_url: str | None, now: float) -> None:
         if self._link is not _Link.UP:
             return  # From the previous connection, whose redirect was already followed.
-        self._setbacks = 0
+        self._consecutive_failures = 0
         if leader_url is None:
             self._obstacle = "no replica led"
         elif leader_url == self._shunned and self._shunned_why:
@@ -642,8 +642,8 @@ class Client:
             target, at_once = self._next_endpoint(), False
         else:
             assert leader_url is not None
-            target, at_once = leader_url, self._bounces == 0
-        self._bounces += 1
+            target, at_once = leader_url, self._consecutive_redirects == 0
+        self._consecutive_redirects += 1
         self._leave(target, now if at_once else now + self._pause(0))
 
     # --- connection management ---
@@ -657,7 +657,7 @@ class Client:
     def _progressed(self) -> None:
         """Reset the retry state after a response that only a leader sends."""
         self._leads = True
-        self._bounces = 0
+        self._consecutive_redirects = 0
         self._response_timeout_s = self._options.silence_timeout_s
         self._obstacle = "too much was waiting before it"
 
@@ -704,12 +704,12 @@ class Client:
 
     def _try_next(self, now: float, why: str = "") -> None:
         """Fail over to the next endpoint: immediately the first time, then with backoff."""
-        setbacks = self._setbacks
-        self._setbacks += 1
+        failures = self._consecutive_failures
+        self._consecutive_failures += 1
         self._obstacle = "no replica answered"
         self._shunned, self._shunned_why = self._here, why
         self._shunned_until = now + self._options.silence_timeout_s
-        pause = self._pause((setbacks - 1) // len(self._endpoints)) if setbacks else 0.0
+        pause = self._pause((failures - 1) // len(self._endpoints)) if failures else 0.0
         self._leave(self._next_endpoint(), now + pause)
 
     def _next_endpoint(self) -> str:
