@@ -71,7 +71,7 @@ MACHINE_NAME_LENGTH_MAX = 255
 """The maximum length of a state machine name, in characters."""
 
 
-_SIGN_OF_LIFE = 0
+_KEEPALIVE = 0
 """The read number of a keepalive probe. It is lower than every token."""
 
 
@@ -258,7 +258,7 @@ class Client:
         self._position = 0  # the index in _endpoints of the last one tried
         self._dial_at = -math.inf
         self._quiet_since = -math.inf  # when the last message arrived, or the wait began
-        self._called_at = math.inf  # when a keepalive probe was sent since then
+        self._probed_at = math.inf  # when a keepalive probe was sent since then
         self._feature = FEATURE  # the connected replica's highest feature level
         self._slept = 0.0  # this machine's total suspended time, as last reported
         self._leads = False  # whether the replica is presumed to lead; cleared by a refused read
@@ -459,11 +459,11 @@ class Client:
             case Answered(message=Redirect(), leader_url=leader_url):
                 self._handle_redirect(leader_url, now)
             case Answered(message=message):
-                self._quiet_since, self._called_at = now, math.inf
+                self._quiet_since, self._probed_at = now, math.inf
                 self._consecutive_failures = 0
                 self._answers[type(message)](message, now, out)
             case ReadsAnswered(messages=messages):
-                self._quiet_since, self._called_at = now, math.inf
+                self._quiet_since, self._probed_at = now, math.inf
                 self._consecutive_failures = 0
                 for message in messages:
                     self._handle_read_answer(message, now, out)
@@ -490,7 +490,7 @@ class Client:
                 if pause != -math.inf:
                     due = min(due, pause)
         answer_due = self._answer_due()
-        return min(due, self._silent_at(answer_due), self._call_at(answer_due))
+        return min(due, self._silent_at(answer_due), self._probe_at(answer_due))
 
     # --- responses ---
 
@@ -580,7 +580,7 @@ class Client:
 
     def _handle_read_answer(self, message: ReadAnswer, now: float, out: list[ClientEffect]) -> None:
         token, status = message.number, message.status
-        if token == _SIGN_OF_LIFE:
+        if token == _KEEPALIVE:
             self._response_timeout_s = self._options.silence_timeout_s
             return
         question = self._reads.pop(token, None) or self._watches.pop(token, None)
@@ -652,7 +652,7 @@ class Client:
         if endpoint == self._here and self._link is _Link.DIALLING:
             self._link = _Link.UP
             self._leads = True
-            self._quiet_since, self._called_at = now, math.inf
+            self._quiet_since, self._probed_at = now, math.inf
 
     def _progressed(self) -> None:
         """Reset the retry state after a response that only a leader sends."""
@@ -679,12 +679,12 @@ class Client:
     def _silent_at(self, answer_due: float) -> float:
         """Return when a silent connection is abandoned, or infinity if never."""
         if answer_due == math.inf and self._watches:
-            return self._called_at + self._half_watch_silence_s
+            return self._probed_at + self._half_watch_silence_s
         return answer_due
 
-    def _call_at(self, answer_due: float) -> float:
+    def _probe_at(self, answer_due: float) -> float:
         """Return when to send a keepalive probe, or infinity if none is needed."""
-        if answer_due == math.inf and self._watches and self._called_at == math.inf:
+        if answer_due == math.inf and self._watches and self._probed_at == math.inf:
             return self._quiet_since + self._half_watch_silence_s
         return math.inf
 
@@ -760,10 +760,10 @@ class Client:
             self._send(now, out)
             if idle and (unwatched or self._answer_due() != math.inf):
                 # No response was due until now, so the silence does not count.
-                self._quiet_since, self._called_at = now, math.inf
-            elif now >= self._call_at(self._answer_due()):
-                self._called_at = now
-                out.append(Transmit(Read(_SIGN_OF_LIFE, Level.LOCAL, "", b"", 0)))
+                self._quiet_since, self._probed_at = now, math.inf
+            elif now >= self._probe_at(self._answer_due()):
+                self._probed_at = now
+                out.append(Transmit(Read(_KEEPALIVE, Level.LOCAL, "", b"", 0)))
         elif self._link is _Link.AWAY and self._open and now >= self._dial_at:
             self._link = _Link.DIALLING
             self._quiet_since = now
