@@ -265,9 +265,9 @@ class Client:
         self._consecutive_failures = 0  # failed connections since the last response
         self._response_timeout_s = options.silence_timeout_s  # the current response timeout
         self._consecutive_redirects = 0  # consecutive redirects without progress
-        self._shunned = ""  # the last failed endpoint; redirects to it are ignored for a while
-        self._shunned_why = ""
-        self._shunned_until = -math.inf
+        self._last_failed = ""  # the last failed endpoint; redirects to it are ignored for a while
+        self._last_failure = ""
+        self._avoid_until = -math.inf
         self._obstacle = "no replica answered"  # the cause of the delay, for error messages
         self._answers: dict[type[ClientAnswer], Callable[[Any, float, list[ClientEffect]], None]]
         self._answers = {
@@ -632,12 +632,12 @@ class Client:
         self._consecutive_failures = 0
         if leader_url is None:
             self._obstacle = "no replica led"
-        elif leader_url == self._shunned and self._shunned_why:
-            self._obstacle = f"the leader could not be used: {self._shunned_why}"
+        elif leader_url == self._last_failed and self._last_failure:
+            self._obstacle = f"the leader could not be used: {self._last_failure}"
         else:
             self._obstacle = f"the leader, said to be at {leader_url}, did not take it"
         if leader_url in (None, self._here) or (
-            leader_url == self._shunned and now < self._shunned_until
+            leader_url == self._last_failed and now < self._avoid_until
         ):
             target, at_once = self._next_endpoint(), False
         else:
@@ -707,8 +707,8 @@ class Client:
         failures = self._consecutive_failures
         self._consecutive_failures += 1
         self._obstacle = "no replica answered"
-        self._shunned, self._shunned_why = self._here, why
-        self._shunned_until = now + self._options.silence_timeout_s
+        self._last_failed, self._last_failure = self._here, why
+        self._avoid_until = now + self._options.silence_timeout_s
         pause = self._pause((failures - 1) // len(self._endpoints)) if failures else 0.0
         self._leave(self._next_endpoint(), now + pause)
 
