@@ -183,7 +183,7 @@ class _Request:
         return None if self.session is None else RequestName(self.session.id, self.number)
 
 
-class _Question:
+class _Query:
     """One read or watch. Its token is also its number on the wire."""
 
     __slots__ = ("message", "reason", "sent_at", "token")
@@ -235,7 +235,7 @@ class Client:
         # Tokens below _flushed may be sent. The rest wait for flush().
         self._next_token = 1
         self._flushed = 1
-        self._open: dict[int, _Request | _Question] = {}  # every token that has not ended
+        self._open: dict[int, _Request | _Query] = {}  # every token that has not ended
         self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
         self._late: list[ClientEffect] = []  # effects for the next flush() or handle()
         # Each request is either in _unsent, by token, or in its session's `sent`.
@@ -247,9 +247,9 @@ class Client:
         self._resend = False  # whether a numbered request may need to be sent on this connection
         self._submit_after = -math.inf  # after Overloaded, submit nothing before this time
         # Unfinished reads and watches, by token. Each is in exactly one of these three.
-        self._unasked: dict[int, _Question] = {}
-        self._reads: dict[int, _Question] = {}  # sent on this connection
-        self._watches: dict[int, _Question] = {}  # sent on this connection
+        self._unasked: dict[int, _Query] = {}
+        self._reads: dict[int, _Query] = {}  # sent on this connection
+        self._watches: dict[int, _Query] = {}  # sent on this connection
         self._unwatched: list[int] = []  # canceled watches whose CancelWatch is not yet sent
         self._ask_after = -math.inf  # after a refused read, send no read before this time
         # The connection.
@@ -583,13 +583,13 @@ class Client:
         if token == _KEEPALIVE:
             self._response_timeout_s = self._options.silence_timeout_s
             return
-        question = self._reads.pop(token, None) or self._watches.pop(token, None)
-        if question is None and status in _APPLIED:
+        pending = self._reads.pop(token, None) or self._watches.pop(token, None)
+        if pending is None and status in _APPLIED:
             # The read was requeued for another reason, but this response is still valid.
-            question = self._unasked.pop(token, None)
-        if question is None:
+            pending = self._unasked.pop(token, None)
+        if pending is None:
             return
-        asked = question.message
+        asked = pending.message
         linearizable = isinstance(asked, Read) and asked.level is _LINEARIZABLE
         if status in _APPLIED:
             if linearizable and not isinstance(message, FreshAnswer):
@@ -601,11 +601,11 @@ class Client:
             outcome = _APPLIED[status](message.slot, message.data)
             if isinstance(asked, FreshRead) and isinstance(outcome, Done):
                 told = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
-                outcome.age = told + now + self._slept - question.sent_at
+                outcome.age = told + now + self._slept - pending.sent_at
             out.append(Ended(token, outcome))
         elif linearizable:
-            question.reason = _text(message.data)
-            self._unasked[token] = question
+            pending.reason = _text(message.data)
+            self._unasked[token] = pending
             self._ask_later(now)
         else:
             del self._open[token]
@@ -787,21 +787,21 @@ class Client:
                 if entry is not None:
                     self._end(entry, self._overdue(entry), out)
 
-    def _overdue(self, entry: _Request | _Question) -> Refused | Unknown:
-        if isinstance(entry, _Question):
+    def _overdue(self, entry: _Request | _Query) -> Refused | Unknown:
+        if isinstance(entry, _Query):
             return Refused(entry.reason or f"no answer before the deadline: {self._obstacle}")
         if entry.frame or entry.doubtful:
             return Unknown("it was sent, and no answer came before the deadline", entry.name)
         return Refused(f"it was not taken before the deadline: {self._obstacle}")
 
-    def _end(self, entry: _Request | _Question, outcome: Outcome, out: list[ClientEffect]) -> None:
+    def _end(self, entry: _Request | _Query, outcome: Outcome, out: list[ClientEffect]) -> None:
         self._forget(entry)
         out.append(Ended(entry.token, outcome))
 
-    def _forget(self, entry: _Request | _Question) -> None:
+    def _forget(self, entry: _Request | _Query) -> None:
         token = entry.token
         del self._open[token]
-        if isinstance(entry, _Question):
+        if isinstance(entry, _Query):
             self._unasked.pop(token, None)
             self._reads.pop(token, None)
             if self._watches.pop(token, None) is not None:
@@ -839,7 +839,7 @@ class Client:
                 text = f"a query may have {longest} bytes, not {len(message.query)}"
                 self._late.append(Ended(message.number, Refused(text)))
             else:
-                entered[message.number] = unasked[message.number] = _Question(message)
+                entered[message.number] = unasked[message.number] = _Query(message)
         for token in tokens[room:]:
             self._late.append(Ended(token, self._too_many()))
         if room:
@@ -859,20 +859,20 @@ class Client:
         if now >= self._ask_after:
             self._ask_after = -math.inf
             if self._unasked:
-                self._send_questions(now, out)
+                self._send_queries(now, out)
         if now >= self._submit_after:
             self._submit_after = -math.inf
             self._send_requests(out)
 
-    def _send_questions(self, now: float, out: list[ClientEffect]) -> None:
-        left: dict[int, _Question] = {}
-        for token, question in self._unasked.items():
+    def _send_queries(self, now: float, out: list[ClientEffect]) -> None:
+        left: dict[int, _Query] = {}
+        for token, pending in self._unasked.items():
             if token >= self._flushed:
-                left[token] = question
+                left[token] = pending
                 continue
-            message = question.message
-            (self._reads if isinstance(message, Read) else self._watches)[token] = question
-            question.sent_at = now + self._slept
+            message = pending.message
+            (self._reads if isinstance(message, Read) else self._watches)[token] = pending
+            pending.sent_at = now + self._slept
             if isinstance(message, FreshRead) and self._feature < FEATURE_AGES:
                 message = Read(token, message.level, message.machine, message.query, 0)
             out.append(Transmit(message))

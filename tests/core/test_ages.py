@@ -21,8 +21,8 @@ from paxos.core.messages import (
     Status,
 )
 from paxos.core.quorum import Quorums
-from paxos.core.reads.barrier import Question, ReadBarrier
-from paxos.core.reads.staleness import NEVER, NOTES_MAX, QUESTIONS_MAX, Staleness, TakenRead
+from paxos.core.reads.barrier import ReadBarrier, RemoteRequest
+from paxos.core.reads.staleness import BARRIER_REQUESTS_MAX, NEVER, NOTES_MAX, Staleness, TakenRead
 from paxos.core.replica import Role
 from paxos.testing.stepped import Stepped, Transit
 from tests.core.test_replica import answers, machines, others, put
@@ -334,7 +334,7 @@ def test_notes_of_a_replica_that_stays_behind_are_bounded_and_the_oldest_still_c
 def test_questions_without_an_answer_are_bounded() -> None:
     ages = Staleness(0)
     ages.wait(5, taken(1))
-    numbers = [asked(ages, float(second)) for second in range(QUESTIONS_MAX + 1)]
+    numbers = [asked(ages, float(second)) for second in range(BARRIER_REQUESTS_MAX + 1)]
     first, second, *_ = numbers
     assert first is not None and second is not None
     assert ages.answered(first, 0) == []
@@ -357,13 +357,13 @@ def test_text_of_what_travels_about_ages_is_short(message: object, text: str) ->
 def test_barrier_answers_only_the_last_question_of_each_replica() -> None:
     """One that is answered late serves all reads that waited for an earlier one as well."""
     voter, barrier = Voter(1, 101), ReadBarrier()
-    for question in (Question(2, 7), Question(3, 7), Question(2, 8)):
+    for question in (RemoteRequest(2, 7), RemoteRequest(3, 7), RemoteRequest(2, 8)):
         barrier.ask(question)
     assert (len(barrier), barrier.wants_round) == (2, True)
     barrier.begin(1, 5)
-    barrier.ask(Question(3, 8))
+    barrier.ask(RemoteRequest(3, 8))
     alone = (Configuration(1, Quorums.majority([voter])),)
-    assert barrier.confirm(voter, 1, alone) == (5, [Question(2, 8), Question(3, 7)])
+    assert barrier.confirm(voter, 1, alone) == (5, [RemoteRequest(2, 8), RemoteRequest(3, 7)])
     assert barrier.abandon() == []
     assert len(barrier) == 0
 

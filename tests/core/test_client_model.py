@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from paxos.core.client import Client, _Question, _Request, _Session
+from paxos.core.client import Client, _Query, _Request, _Session
 from paxos.core.client_events import ClientEffect, Refused, Unknown
 from paxos.core.messages import Results
 from tests.core.client_model import ClientMachine
@@ -36,7 +36,7 @@ class AnswersWithAnothersReply(Client):
 class CallsUnknownFailed(Client):
     """A command that was sent and has no answer is reported as refused."""
 
-    def _overdue(self, entry: _Request | _Question) -> Refused | Unknown:
+    def _overdue(self, entry: _Request | _Query) -> Refused | Unknown:
         return Refused("no answer")
 
 

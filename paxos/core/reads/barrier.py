@@ -24,7 +24,7 @@ from paxos.core.messages import Read
 Reader = tuple[ClientId, Read]
 
 
-class Question(NamedTuple):
+class RemoteRequest(NamedTuple):
     """A barrier request from a replica that serves its reads itself."""
 
     node: NodeId
@@ -40,14 +40,14 @@ class ReadBarrier:
         self._readers: list[Reader] = []  # served by the current round
         # Barrier requests from replicas, for the next round and the current round. One per node is
         # enough, because the response to a later request also serves the earlier ones.
-        self._questions: dict[NodeId, Question] = {}
-        self._asked: dict[NodeId, Question] = {}
+        self._requests: dict[NodeId, RemoteRequest] = {}
+        self._asked: dict[NodeId, RemoteRequest] = {}
         self._required: Slot = 0  # the slot that the current round's reads must reflect
         self._confirmed: set[Voter] = set()
 
     def __len__(self) -> int:
         reads = len(self._waiting) + len(self._readers)
-        return reads + len(self._questions) + len(self._asked)
+        return reads + len(self._requests) + len(self._asked)
 
     @property
     def in_round(self) -> bool:
@@ -57,26 +57,26 @@ class ReadBarrier:
     @property
     def wants_round(self) -> bool:
         """Whether reads are waiting and no round is in progress."""
-        return self._round is None and bool(self._waiting or self._questions)
+        return self._round is None and bool(self._waiting or self._requests)
 
     def add(self, reader: Reader) -> None:
         """Queue a read for the next round."""
         self._waiting.append(reader)
 
-    def ask(self, question: Question) -> None:
+    def ask(self, request: RemoteRequest) -> None:
         """Queue a replica's barrier request for the next round."""
-        self._questions[question.node] = question
+        self._requests[request.node] = request
 
     def begin(self, number: int, required: Slot) -> None:
         """Begin a round with heartbeat ``number``, which must not have been sent earlier."""
         self._round, self._required = number, required
         self._readers, self._waiting = self._waiting, []
-        self._asked, self._questions = self._questions, {}
+        self._asked, self._requests = self._requests, {}
         self._confirmed = set()
 
     def confirm(
         self, voter: Voter, number: int, live: tuple[Configuration, ...]
-    ) -> tuple[Slot, list[Reader | Question]]:
+    ) -> tuple[Slot, list[Reader | RemoteRequest]]:
         """Count a voter that responded to heartbeat ``number`` and has promised no higher ballot.
 
         Returns:
@@ -88,7 +88,7 @@ class ReadBarrier:
         self._confirmed.add(voter)
         if not all(c.quorums.is_phase2(self._confirmed) for c in live):
             return 0, []
-        served: list[Reader | Question] = [*self._readers, *self._asked.values()]
+        served: list[Reader | RemoteRequest] = [*self._readers, *self._asked.values()]
         self._readers, self._asked, self._round = [], {}, None
         return self._required, served
 
@@ -103,6 +103,6 @@ class ReadBarrier:
         Barrier requests are dropped. Their senders retry with the next leader.
         """
         readers = self._readers + self._waiting
-        self._questions, self._asked = {}, {}
+        self._requests, self._asked = {}, {}
         self._waiting, self._readers, self._round = [], [], None
         return readers

@@ -42,7 +42,7 @@ from paxos.core.messages import (
     Status,
     Watch,
 )
-from paxos.core.reads.barrier import Question, ReadBarrier
+from paxos.core.reads.barrier import ReadBarrier, RemoteRequest
 from paxos.core.reads.staleness import Staleness, TakenRead, arrived
 from paxos.core.snapshots.coordinator import Snapshots
 
@@ -178,7 +178,7 @@ class ReadHandler:
             return
         self._elector.confirmed(now)
         for each in served:
-            if isinstance(each, Question):
+            if isinstance(each, RemoteRequest):
                 answer = BarrierAnswer(each.number, self._proposer.ballot, required)
                 out.append(Send(each.node, answer))
             else:
@@ -202,7 +202,7 @@ class ReadHandler:
         ):
             out.append(Send(sender.node, BarrierAnswer(m.number, self._proposer.ballot, through)))
         else:
-            self.barrier.ask(Question(sender.node, m.number))
+            self.barrier.ask(RemoteRequest(sender.node, m.number))
 
     def abandon(self) -> list[ClientId]:
         """Reset the barrier after losing leadership, and return the clients to redirect."""

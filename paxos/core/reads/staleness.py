@@ -23,7 +23,7 @@ from paxos.core.ids import ClientId, Instant, NodeId, Slot
 from paxos.core.limits import DEFAULT_TIMING, Timing
 from paxos.core.messages import BarrierRequest, FreshRead
 
-QUESTIONS_MAX = 16
+BARRIER_REQUESTS_MAX = 16
 """The maximum number of unanswered barrier requests to track.
 
 A request is retried with a new number after ``Timing.resend_interval_s``. On a slower link, the
@@ -121,7 +121,7 @@ class Staleness:
         is_recent = now.monotonic - self._asked_at < self._resend_s
         if self._notes and is_recent and leader == self._leader:
             return []
-        if len(self._notes) == QUESTIONS_MAX:
+        if len(self._notes) == BARRIER_REQUESTS_MAX:
             del self._notes[next(iter(self._notes))]
         self._number += 1
         self._notes[self._number] = now.elapsed
