@@ -197,12 +197,12 @@ class _Query:
         """When it was sent on the current connection, on a clock that includes suspended time."""
 
 
-class _Link(Enum):
+class _ConnectionState(Enum):
     """The state of the client's connection."""
 
-    AWAY = "away"
+    DISCONNECTED = "away"
     """Disconnected. The client connects to ``_here`` at ``_dial_at`` if it has work by then."""
-    DIALLING = "dialling"
+    CONNECTING = "dialling"
     UP = "up"
 
 
@@ -253,7 +253,7 @@ class Client:
         self._unwatched: list[int] = []  # canceled watches whose CancelWatch is not yet sent
         self._ask_after = -math.inf  # after a refused read, send no read before this time
         # The connection.
-        self._link = _Link.AWAY
+        self._state = _ConnectionState.DISCONNECTED
         self._here = self._endpoints[0]  # the current endpoint, or the next to connect to
         self._position = 0  # the index in _endpoints of the last one tried
         self._dial_at = -math.inf
@@ -471,7 +471,7 @@ class Client:
                 self._feature = feature
                 self._handle_connected(endpoint, now)
             case Disconnected(endpoint=endpoint, why=why):
-                if endpoint == self._here and self._link is not _Link.AWAY:
+                if endpoint == self._here and self._state is not _ConnectionState.DISCONNECTED:
                     self._try_next(now, why)
             case DeadlinePassed():
                 pass  # Timers are checked after every event.
@@ -482,9 +482,9 @@ class Client:
     def next_deadline(self) -> float:
         """Return when the next ``DeadlinePassed`` event is due, or infinity if none is."""
         due = self._deadlines[0][0] if self._deadlines else math.inf
-        if self._link is _Link.AWAY:
+        if self._state is _ConnectionState.DISCONNECTED:
             return min(due, self._dial_at) if self._open else due
-        if self._link is _Link.UP:
+        if self._state is _ConnectionState.UP:
             # _settle() has already reset any expired pause to -inf.
             for pause in (self._submit_after, self._ask_after):
                 if pause != -math.inf:
@@ -627,7 +627,7 @@ class Client:
         """Ignore a response to a kind of request that this client never sends."""
 
     def _handle_redirect(self, leader_url: str | None, now: float) -> None:
-        if self._link is not _Link.UP:
+        if self._state is not _ConnectionState.UP:
             return  # From the previous connection, whose redirect was already followed.
         self._consecutive_failures = 0
         if leader_url is None:
@@ -649,8 +649,8 @@ class Client:
     # --- connection management ---
 
     def _handle_connected(self, endpoint: str, now: float) -> None:
-        if endpoint == self._here and self._link is _Link.DIALLING:
-            self._link = _Link.UP
+        if endpoint == self._here and self._state is _ConnectionState.CONNECTING:
+            self._state = _ConnectionState.UP
             self._leads = True
             self._quiet_since, self._probed_at = now, math.inf
 
@@ -664,11 +664,11 @@ class Client:
     def _answer_due(self) -> float:
         """Return when the response timeout expires, or infinity if no response is due."""
         quiet = self._quiet_since
-        if self._link is _Link.DIALLING:
+        if self._state is _ConnectionState.CONNECTING:
             return quiet + self._options.silence_timeout_s
-        if self._link is _Link.UP and self._reads:
+        if self._state is _ConnectionState.UP and self._reads:
             return quiet + self._response_timeout_s
-        if self._link is _Link.UP and (self._opening or self._awaits_results()):
+        if self._state is _ConnectionState.UP and (self._opening or self._awaits_results()):
             return max(quiet, self._submit_after) + self._response_timeout_s
         return math.inf
 
@@ -737,7 +737,7 @@ class Client:
         self._unwatched.clear()
         self._submit_after = self._ask_after = -math.inf
         self._leads = False
-        self._link = _Link.AWAY
+        self._state = _ConnectionState.DISCONNECTED
         self._here = endpoint
         self._dial_at = dial_at
 
@@ -752,10 +752,10 @@ class Client:
         self._expire(now, out)
         answer_due = self._answer_due()
         if now >= self._silent_at(answer_due):
-            if self._link is _Link.UP and now >= answer_due:
+            if self._state is _ConnectionState.UP and now >= answer_due:
                 self._back_off_timeout()
             self._try_next(now)
-        if self._link is _Link.UP:
+        if self._state is _ConnectionState.UP:
             idle, unwatched = answer_due == math.inf, not self._watches
             self._send(now, out)
             if idle and (unwatched or self._answer_due() != math.inf):
@@ -764,8 +764,8 @@ class Client:
             elif now >= self._probe_at(self._answer_due()):
                 self._probed_at = now
                 out.append(Transmit(Read(_KEEPALIVE, Level.LOCAL, "", b"", 0)))
-        elif self._link is _Link.AWAY and self._open and now >= self._dial_at:
-            self._link = _Link.DIALLING
+        elif self._state is _ConnectionState.DISCONNECTED and self._open and now >= self._dial_at:
+            self._state = _ConnectionState.CONNECTING
             self._quiet_since = now
             out.append(Connect(self._here))
         return out
