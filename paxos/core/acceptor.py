@@ -134,7 +134,7 @@ class Acceptor:
         else:
             self._held[slot] = Held(ballot, value, held.decided)
         if self._unknown:
-            self._mend(slot)
+            self._clear_unknown(slot)
         self._promised = ballot
         self.note_watermark(ballot, accept.decided_through)
         records: tuple[Record, ...] = (*self._unrecorded, AcceptedRecord(ballot, slot, value))
@@ -190,7 +190,7 @@ class Acceptor:
             return True  # relearned after a lost snapshot, so there is nothing to store
         self._undecided.pop(slot, None)
         if self._unknown:
-            self._mend(slot)
+            self._clear_unknown(slot)
         held = self._held.get(slot)
         if held is None:
             self._held[slot] = Held(BALLOT_ZERO, value, True)
@@ -274,7 +274,7 @@ class Acceptor:
     def _is_unknown(self, slot: Slot) -> bool:
         return any(first <= slot <= last for first, last in self._unknown)
 
-    def _mend(self, slot: Slot) -> None:
+    def _clear_unknown(self, slot: Slot) -> None:
         self._unknown = without(self._unknown, slot, slot)
 
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from paxos.core.effects import Effect, Send, StoreChunk
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotRequest
-from paxos.core.snapshots.fetcher import SPOILT_PAUSE_S, Fetcher
+from paxos.core.snapshots.fetcher import FAILURE_PAUSE_S, Fetcher
 
 PATIENCE_S = 5.0
 A, B, C = Voter(1, 1), Voter(2, 2), Voter(3, 3)
@@ -229,7 +229,7 @@ def test_spoilt_snapshot_is_not_fetched_again_at_once() -> None:
     assert fetcher.name == NAME
     fetcher.handle_spoilt(NAME, at(0.1))
     assert fetcher.handle_offer(B, NAME, 0, at(0.2)) == []
-    assert fetcher.handle_offer(B, NAME, 0, at(0.1 + SPOILT_PAUSE_S)) == [request(B, 0)]
+    assert fetcher.handle_offer(B, NAME, 0, at(0.1 + FAILURE_PAUSE_S)) == [request(B, 0)]
 
 
 def test_whole_snapshot_waits_for_its_check_whatever_happens_to_the_helper() -> None:

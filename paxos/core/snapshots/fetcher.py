@@ -31,7 +31,7 @@ The allowance then doubles, so that a download eventually finishes even if every
 WAIT_SHARE = 4
 """A download is mostly stalled if its stall time is at least this multiple of its transfer time."""
 
-SPOILT_PAUSE_S = 5.0
+FAILURE_PAUSE_S = 5.0
 """The pause in seconds after a download was corrupt or did not fit on disk."""
 
 
@@ -163,7 +163,7 @@ class Fetcher:
         """Abandon a download that is corrupt or does not fit on disk, and pause."""
         if name == self._name:
             self.drop()
-            self._not_before = now.monotonic + SPOILT_PAUSE_S
+            self._not_before = now.monotonic + FAILURE_PAUSE_S
 
     def drop(self) -> None:
         """End the download, because the snapshot is installed or no longer needed."""
