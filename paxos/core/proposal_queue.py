@@ -63,10 +63,10 @@ class ProposalQueue:
         """Reset the queue, for example after losing leadership."""
         self.waiting_bytes = 0
         self._waiting: dict[ClientId, deque[bytes]] = {}  # in round-robin order
-        self._under_way: dict[ClientId, int] = {}  # bytes queued or in undecided slots
-        self._much: dict[ClientId, float] = {}  # heavy writers, and when that status expires
-        self._little_until = -math.inf  # a light writer counts as active until this time
-        self._little: ClientId = 0  # the most recent light writer
+        self._outstanding: dict[ClientId, int] = {}  # bytes queued or in undecided slots
+        self._heavy: dict[ClientId, float] = {}  # heavy writers, and when that status expires
+        self._light_until = -math.inf  # a light writer counts as active until this time
+        self._last_light: ClientId = 0  # the most recent light writer
         self._large: Batch | None = None  # the last heavy batch, until it is decided
         self._ended: Batch | None = None  # a decided shared batch that is not yet measured
         self._share = SHARE_BYTES  # the current size limit of the shared slot
@@ -83,7 +83,7 @@ class ProposalQueue:
         waiting.append(submission)
         size = len(submission)
         self.waiting_bytes += size
-        self._under_way[client] = self._under_way.get(client, 0) + size
+        self._outstanding[client] = self._outstanding.get(client, 0) + size
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over all queued submissions."""
@@ -94,33 +94,33 @@ class ProposalQueue:
         size = sum(map(len, self._waiting.pop(client, ())))
         self.waiting_bytes -= size
         self._leave(client, size)
-        self._much.pop(client, None)
+        self._heavy.pop(client, None)
 
     def is_due(self, now: float) -> bool:
         """Whether the next batch may be built now."""
         if self._ended is not None:
             self._judge(self._ended, now)
             self._ended = None
-        if self._large is None or now >= self._little_until:
+        if self._large is None or now >= self._light_until:
             return True
-        return any(not self._has_much(client, now) for client in self._waiting)
+        return any(not self._is_heavy(client, now) for client in self._waiting)
 
     def take(self, now: float) -> Batch:
         """Build the next batch. The queue must not be empty."""
-        much: list[ClientId] = []
-        little: list[ClientId] = []
+        heavy: list[ClientId] = []
+        light: list[ClientId] = []
         for client in self._waiting:
-            (much if self._has_much(client, now) else little).append(client)
-        if little:
-            self._little_until, self._little = now + MEMORY_S, little[-1]
-        batch = Batch([], {}, now, is_shared=now < self._little_until)
-        if much and (self._large is None or not batch.is_shared or not little):
+            (heavy if self._is_heavy(client, now) else light).append(client)
+        if light:
+            self._light_until, self._last_light = now + MEMORY_S, light[-1]
+        batch = Batch([], {}, now, is_shared=now < self._light_until)
+        if heavy and (self._large is None or not batch.is_shared or not light):
             # Heavy writers go first, or a submission that fills a slot alone would starve.
             self._large = batch
             most = self._share if batch.is_shared else self._batch_bytes_max
-            self._fill(batch, much, min(most, self._batch_bytes_max))
-        if little:
-            self._fill(batch, little, self._batch_bytes_max)
+            self._fill(batch, heavy, min(most, self._batch_bytes_max))
+        if light:
+            self._fill(batch, light, self._batch_bytes_max)
         return batch
 
     def decided(self, batch: Batch) -> None:
@@ -131,18 +131,18 @@ class ProposalQueue:
             self._large = None
             self._ended = batch if batch.is_shared else None
 
-    def _has_much(self, client: ClientId, now: float) -> bool:
-        if self._under_way.get(client, 0) > SHARE_BYTES:
-            self._much[client] = now + MEMORY_S
-            if client == self._little:
-                self._little_until = -math.inf  # the light writer was a heavy one starting up
+    def _is_heavy(self, client: ClientId, now: float) -> bool:
+        if self._outstanding.get(client, 0) > SHARE_BYTES:
+            self._heavy[client] = now + MEMORY_S
+            if client == self._last_light:
+                self._light_until = -math.inf  # the light writer was a heavy one starting up
             return True
-        until = self._much.get(client)
+        until = self._heavy.get(client)
         if until is None:
             return False
         if now < until:
             return True
-        del self._much[client]
+        del self._heavy[client]
         return False
 
     def _fill(self, batch: Batch, clients: Collection[ClientId], bytes_max: int) -> None:
@@ -175,11 +175,11 @@ class ProposalQueue:
                 all_waiting[client] = all_waiting.pop(client)
 
     def _leave(self, client: ClientId, size: int) -> None:
-        left = self._under_way.get(client, 0) - size
+        left = self._outstanding.get(client, 0) - size
         if left > 0:
-            self._under_way[client] = left
+            self._outstanding[client] = left
         else:
-            self._under_way.pop(client, None)
+            self._outstanding.pop(client, None)
 
     def _judge(self, batch: Batch, now: float) -> None:
         """Adapt the size of the shared slot to the latency of the last one."""

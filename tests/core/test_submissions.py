@@ -132,5 +132,5 @@ def test_connection_that_is_gone_leaves_nothing_behind() -> None:
     submissions.forget(OTHER)
     assert (submissions.waiting_bytes, bool(submissions)) == (0, False)
     submissions.decided(batch)
-    assert not submissions._under_way
-    assert not submissions._much
+    assert not submissions._outstanding
+    assert not submissions._heavy
