@@ -182,7 +182,7 @@ class Administration:
         self._elector.handle_connected(now)
         return self._proposer.reach_out(self._decided_through, now)
 
-    def judge(self, rights: AccessControlList) -> list[Effect]:
+    def authorize_change(self, rights: AccessControlList) -> list[Effect]:
         """Refuse the requested change if the current ACL does not permit its requester."""
         wanted = self._membership.wanted
         if wanted is None or self._proposer.is_changing or rights.administers(self._by):

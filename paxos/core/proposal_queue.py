@@ -99,7 +99,7 @@ class ProposalQueue:
     def is_due(self, now: float) -> bool:
         """Whether the next batch may be built now."""
         if self._ended is not None:
-            self._judge(self._ended, now)
+            self._adapt_share(self._ended, now)
             self._ended = None
         if self._large is None or now >= self._light_until:
             return True
@@ -181,7 +181,7 @@ class ProposalQueue:
         else:
             self._outstanding.pop(client, None)
 
-    def _judge(self, batch: Batch, now: float) -> None:
+    def _adapt_share(self, batch: Batch, now: float) -> None:
         """Adapt the size of the shared slot to the latency of the last one."""
         took_s = now - batch.at
         if self._share == SHARE_BYTES:

@@ -665,7 +665,7 @@ class Replica:
     def _propose_changing(self, now: Instant, out: list[Effect]) -> None:
         """Propose while a membership change is requested or not yet settled."""
         if self.executor.rights.grants:
-            out.extend(self.administration.judge(self.executor.rights))
+            out.extend(self.administration.authorize_change(self.executor.rights))
         out.extend(self.administration.advance(now))
         self.agreement.propose(self.executor.time, now, out)
         self._ask_settling(False, now, out)

@@ -66,7 +66,7 @@ class Divergence:
         """Record this node's new durable snapshot, and compare it with the peers' snapshots."""
         _remember(self._mine, name.through, name.digest)
         for voter, theirs in self._theirs.items():
-            self._judge(voter, theirs)
+            self._compare_snapshots(voter, theirs)
 
     def heard(
         self, voter: Voter, snapshot: StateDigest, results: StateDigest, at: ResultsAt
@@ -80,7 +80,7 @@ class Divergence:
             theirs = self._theirs.setdefault(voter, {})
             if theirs.get(snapshot.slot) != snapshot.digest:
                 _remember(theirs, snapshot.slot, snapshot.digest)
-                self._judge(voter, theirs)
+                self._compare_snapshots(voter, theirs)
         mine = at(results.slot) if results.slot else None
         if mine is not None:
             known, agreed = self._differing.get(voter), self._agreed.get(voter, 0)
@@ -93,7 +93,7 @@ class Divergence:
             self._compared += 1
         return voter in self._differing or voter in self._unlike
 
-    def _judge(self, voter: Voter, theirs: Mapping[Slot, bytes]) -> None:
+    def _compare_snapshots(self, voter: Voter, theirs: Mapping[Slot, bytes]) -> None:
         """Compare a peer's snapshot digests with this node's, after either has changed."""
         if any(digest != self._mine.get(slot, digest) for slot, digest in theirs.items()):
             self._unlike.add(voter)
