@@ -92,7 +92,7 @@ class Learner:
         self._votes.pop(slot, None)
         self._values.pop(slot, None)
         self._ahead[slot] = value
-        return self._run_on()
+        return self._advance()
 
     def install(self, through: Slot) -> list[tuple[Slot, Value]]:
         """Advance to an installed snapshot, which covers every slot up to ``through``.
@@ -105,9 +105,9 @@ class Learner:
         for known in (self._ahead, self._votes, self._values):
             for slot in [slot for slot in known if slot <= through]:
                 del known[slot]
-        return self._run_on()
+        return self._advance()
 
-    def _run_on(self) -> list[tuple[Slot, Value]]:
+    def _advance(self) -> list[tuple[Slot, Value]]:
         """Advance ``decided_through`` to the next gap, and return the entries passed."""
         ready: list[tuple[Slot, Value]] = []
         following = self.decided_through + 1

@@ -179,7 +179,7 @@ def replay(
                 held[slot] = Held(BALLOT_ZERO if known is None else known.ballot, value, True)
                 undecided.discard(slot)
             case WatermarkRecord(ballot, through):
-                undecided -= _believed(held, undecided, ballot, through)
+                undecided -= _apply_watermark(held, undecided, ballot, through)
             case PeerLogRecord(peer, end):
                 state.peer_logs[peer] = end
             case _:
@@ -188,14 +188,14 @@ def replay(
     return state
 
 
-def _believed(
+def _apply_watermark(
     held: dict[Slot, Held], undecided: set[Slot], ballot: Ballot, through: Slot
 ) -> set[Slot]:
     """Mark the slots that a watermark covers as decided, and return them."""
-    believed = {slot for slot in undecided if slot <= through and held[slot].ballot == ballot}
-    for slot in sorted(believed):
+    covered = {slot for slot in undecided if slot <= through and held[slot].ballot == ballot}
+    for slot in sorted(covered):
         held[slot].decided = True
-    return believed
+    return covered
 
 
 def without(

@@ -546,13 +546,13 @@ class Replica:
             self.snapshots.results(sender),
         )
         out.append(Send(sender.node, answer))
-        if m.log_end.batch and self._remembers_logs:
+        if m.log_end.batch and self._tracks_peer_logs:
             self.peer_logs.heard(sender, m.log_end)
         self._compare(sender, m, now, out)
         self._catching_up.heard(sender, m.decided_through, now, out)
 
     @property
-    def _remembers_logs(self) -> bool:
+    def _tracks_peer_logs(self) -> bool:
         return self._configurations.latest.feature >= FEATURE_COPIES
 
     def _on_heartbeat_answer(
@@ -728,7 +728,7 @@ class Replica:
             snapshot=self.snapshots.digest,
             results=self.snapshots.results(None),
             invited=self.administration.invited,
-            log_end=log_end if self._remembers_logs else NO_LOG_END,
+            log_end=log_end if self._tracks_peer_logs else NO_LOG_END,
         )
         out.extend(heartbeats)
         self.proposer.told(through)
@@ -826,7 +826,7 @@ class Replica:
                 out.append(Reply(client, Overloaded(session, first, 0, text)))
                 continue
             if has_rights or submission.needs_name:
-                if not self._knows_rights:
+                if not self._supports_acl:
                     text = f"rights come with feature version {FEATURE_RIGHTS}: run `paxos upgrade`"
                     out.append(Reply(client, Overloaded(session, first, 0, text)))
                     continue
@@ -843,7 +843,7 @@ class Replica:
                 out.append(Reply(client, Overloaded(session, first, 100, text)))
 
     @property
-    def _knows_rights(self) -> bool:
+    def _supports_acl(self) -> bool:
         """Whether the next slot's feature level supports sender names in the log."""
         governing = self._configurations.at(self.learner.decided_through + 1)
         return governing.feature >= FEATURE_RIGHTS

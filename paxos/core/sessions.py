@@ -87,14 +87,14 @@ class SessionTable:
         owner with the most sessions loses one, so that one client cannot displace the others.
         """
         if len(self._sessions) >= self._sessions_max:
-            of = self._greediest() if owner else None
+            of = self._owner_to_evict() if owner else None
             sessions = self._sessions.items()
             del self._sessions[next(i for i, s in sessions if of is None or s.owner == of)]
         self._last_id += 1
         self._sessions[self._last_id] = Session(0, owner)
         return self._last_id
 
-    def _greediest(self) -> str:
+    def _owner_to_evict(self) -> str:
         counts = Counter(map(_owner_of, self._sessions.values()))
         return "" if "" in counts else max(counts, key=lambda owner: (counts[owner], owner))
 

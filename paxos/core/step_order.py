@@ -90,7 +90,7 @@ class StepOrder:
                 self._post(send)
             if self._to_self:
                 self._now = self._read_clocks()  # the write may have been slow
-                self._hear_itself()
+                self._deliver_to_self()
             self._flush()
         self._apply(False)
         return bool(released)
@@ -99,16 +99,16 @@ class StepOrder:
         effects = self._execute(self._now, early)
         if effects:
             self._carry_out(effects)
-            self._hear_itself()
+            self._deliver_to_self()
             self._flush()
 
     def _handle(self, event: Event) -> None:
         """Pass one event to the replica, followed by the messages that it sends to itself."""
         self._carry_out(self._react(event, self._now))
         if self._to_self:
-            self._hear_itself()
+            self._deliver_to_self()
 
-    def _hear_itself(self) -> None:
+    def _deliver_to_self(self) -> None:
         while self._to_self:
             message = self._to_self.popleft()
             self._carry_out(self._react(Received(self._me, message), self._now))

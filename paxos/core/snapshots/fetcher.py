@@ -172,7 +172,7 @@ class Fetcher:
 
     def _begin(self, name: SnapshotName) -> None:
         """Replace the current download with ``name``, starting at offset 0."""
-        tolerated = 2 * self._tolerated if self._hardly_flows() else self._tolerated
+        tolerated = 2 * self._tolerated if self._is_mostly_stalled() else self._tolerated
         self._clear()
         self._name, self._tolerated = name, tolerated
 
@@ -190,9 +190,9 @@ class Fetcher:
         if self._helper is None or self._stalled:
             return True
         is_newer = name.through > self._name.through
-        return is_newer and sender != self._helper and self._hardly_flows()
+        return is_newer and sender != self._helper and self._is_mostly_stalled()
 
-    def _hardly_flows(self) -> bool:
+    def _is_mostly_stalled(self) -> bool:
         """Whether the download is mostly stalled and has used up its stall allowance."""
         too_long = self._waited_s >= self._tolerated * self._timeout_s
         return too_long and self._waited_s >= WAIT_SHARE * self._flowed_s
