@@ -254,7 +254,7 @@ class AccessControlList:
                 slot, calendar, by, what = fields
                 self.did.append(Did(int(slot), int(calendar), by, what))
             else:
-                ensure(kind == _OWNS, f"the rights in the snapshot hold {kind!r}")
+                ensure(kind == _OWNS, f"the snapshot's ACL has an unknown entry type {kind!r}")
                 *name, session = fields
                 owners[int(session)] = PROVED_BY.join(name)
         self._take(grants)

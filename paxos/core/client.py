@@ -200,9 +200,9 @@ class _Query:
 class _ConnectionState(Enum):
     """The state of the client's connection."""
 
-    DISCONNECTED = "away"
-    """Disconnected. The client connects to ``_here`` at ``_dial_at`` if it has work by then."""
-    CONNECTING = "dialling"
+    DISCONNECTED = "disconnected"
+    """The client connects to ``_here`` at ``_dial_at`` if it has work by then."""
+    CONNECTING = "connecting"
     UP = "up"
 
 

@@ -134,15 +134,15 @@ class Configuration:
         if len(set(nodes)) != len(nodes):
             raise ConfigurationInvalid(f"two members share a node id: {sorted(nodes)}")
         if nodes != sorted(nodes) or nodes[0] < 1:
-            raise ConfigurationInvalid(f"members stand in order of their ids, from 1: {nodes}")
+            raise ConfigurationInvalid(f"members must be in order of their ids, from 1: {nodes}")
         if len(nodes) > NODES_MAX:
             raise ConfigurationInvalid(f"{len(nodes)} members; at most {NODES_MAX} are supported")
         if {member.voter for member in self.members if member.part} != self.quorums.voters:
-            raise ConfigurationInvalid("the quorums are not those of the members that vote")
+            raise ConfigurationInvalid("the quorums' voters do not match the voting members")
         if not self.quorums.is_phase2(self.full_voters):
             raise ConfigurationInvalid(
-                "the full voters (without the witnesses) hold no phase-2 quorum, so that nobody"
-                " might have the state of what is decided; add a full voter"
+                "the full voters (excluding witnesses) do not form a phase-2 quorum, so a decided"
+                " value might reach no node that keeps the state; add a full voter"
             )
         if not self.next_node:
             object.__setattr__(self, "next_node", nodes[-1] + 1)

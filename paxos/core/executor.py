@@ -103,9 +103,9 @@ RESULTS_WINDOW_SLOTS = 65_536
 ANY_SIZE = sys.maxsize
 """A size limit that no state reaches."""
 
-_FOUNDED_WITH = (
-    "every node runs the state machines that the cluster was founded with; to add one, found a new"
-    " cluster from a backup, with `paxos restore --like`"
+_SAME_MACHINES_HINT = (
+    "every node must run the state machines that the cluster was bootstrapped with; to add one,"
+    " restore a backup into a new cluster with `paxos restore --like`"
 )
 
 _RESULTS_BYTES = 8  # the length of the digest prefix kept for each slot
@@ -421,7 +421,7 @@ class Executor:
                 raise ConfigurationInvalid(
                     f"the snapshot at slot {head.through} holds state of {section!r}, which this"
                     f" node does not run (it runs: {', '.join(self._machines) or 'nothing'}):"
-                    f" {_FOUNDED_WITH}"
+                    f" {_SAME_MACHINES_HINT}"
                 )
             text = f"the snapshot at slot {head.through} holds {section!r} twice"
             ensure(section in missing, text)
@@ -456,7 +456,7 @@ class Executor:
         except Exception as error:
             raise ConfigurationInvalid(
                 f"the snapshot at slot {through} holds no state of {name!r}, which this node runs:"
-                f" {_FOUNDED_WITH}"
+                f" {_SAME_MACHINES_HINT}"
             ) from error
 
     def _restore_section(self, section: str, chunks: Iterable[bytes]) -> None:

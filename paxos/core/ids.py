@@ -41,7 +41,7 @@ class RequestName(NamedTuple):
             ValueError: ``text`` is not a valid request name.
         """
         if not _NAME.fullmatch(text) or max(name := cls(*map(int, text.split(".")))) >> 63:
-            raise ValueError(f"{text!r} names no request: errors show names like 17.42")
+            raise ValueError(f"{text!r} is not a request name: use the form 17.42, as in errors")
         return name
 
 

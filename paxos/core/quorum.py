@@ -42,7 +42,7 @@ class Quorums:
         if self.phase1 + self.phase2 <= n:
             raise ConfigurationInvalid(
                 f"a phase-1 quorum of {self.phase1} and a phase-2 quorum of {self.phase2} among"
-                f" {n} voters need not meet: their sizes must add up to more than {n}"
+                f" {n} voters might not intersect: their sizes must add up to more than {n}"
             )
 
     @classmethod
@@ -89,7 +89,7 @@ class QuorumSets:
             strangers = set(quorum) - self.voters
             if strangers:
                 raise ConfigurationInvalid(
-                    f"the quorum {_names(quorum)} holds {_names(sorted(strangers))},"
+                    f"the quorum {_names(quorum)} contains {_names(sorted(strangers))},"
                     " which does not vote"
                 )
         # Bit masks keep this fast: a reconfiguration request can contain very many pairs.
@@ -101,7 +101,7 @@ class QuorumSets:
                 if not members & others:
                     raise ConfigurationInvalid(
                         f"the phase-1 quorum {_names(first)} and the phase-2 quorum"
-                        f" {_names(second)} do not meet"
+                        f" {_names(second)} do not intersect"
                     )
 
     def is_phase1(self, answered: Set[Voter]) -> bool:

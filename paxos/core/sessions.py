@@ -169,7 +169,7 @@ class SessionTable:
             for _ in range(results):
                 request, status, slot, length = _RESULT.unpack(reader.take(_RESULT.size))
                 session.results[request] = Result(request, status, slot, reader.take(length))
-        ensure(reader.at_end(), "the session table in the snapshot is longer than it says")
+        ensure(reader.at_end(), "the session table in the snapshot has trailing bytes")
         ensure(len(self._sessions) == count, "the session table in the snapshot repeats a session")
 
     def forget_all(self, skip: int) -> None:
@@ -240,7 +240,7 @@ class _Reader:
             pieces, missing = [self._held[self._at :]], end - len(self._held)
             while missing > 0:
                 piece = next(self._chunks, None)
-                ensure(piece is not None, "the session table in the snapshot ends early")
+                ensure(piece is not None, "the session table in the snapshot is truncated")
                 assert piece is not None
                 pieces.append(piece)
                 missing -= len(piece)

@@ -63,4 +63,4 @@ def test_one_request_is_explained_and_unknown_has_its_exit_status(
     assert (objects(found), found.exit_code) == ([expected], 0)
     assert told("unknown").exit_code == 3
     wrong = paxos("explain", "17", "--endpoints", "tcp://127.0.0.1:7001")
-    assert (wrong.exit_code, "names no request" in wrong.output) == (2, True)
+    assert (wrong.exit_code, "is not a request name" in wrong.output) == (2, True)

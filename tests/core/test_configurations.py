@@ -137,7 +137,10 @@ def test_configuration_names_its_members_by_their_parts() -> None:
         (lambda: dataclasses.replace(FOUNDING, feature=0), "numbered from 1"),
         (lambda: dataclasses.replace(FOUNDING, next_node=3), "above every member"),
         (lambda: Configuration(1, FOUNDING.quorums, FOUNDING.members[::-1]), "order of their ids"),
-        (lambda: Configuration(1, FOUNDING.quorums, FOUNDING.members[:2]), "not those of"),
+        (
+            lambda: Configuration(1, FOUNDING.quorums, FOUNDING.members[:2]),
+            "do not match the voting",
+        ),
         (
             lambda: Configuration(
                 1, FOUNDING.quorums, (Member(*A), *(Member(*v, Part.WITNESS) for v in (B, C)))
@@ -182,7 +185,7 @@ def test_named_quorums_are_refused_exactly_when_two_do_not_meet(
             assert system.is_phase1(answered) == any(each <= answered for each in phase1)
             assert system.is_phase2(answered) == any(each <= answered for each in phase2)
     else:
-        with pytest.raises(ConfigurationInvalid, match="do not meet"):
+        with pytest.raises(ConfigurationInvalid, match="do not intersect"):
             QuorumSets(frozenset(VOTERS), phase1, phase2)
 
 
@@ -193,8 +196,8 @@ def test_named_quorums_are_refused_exactly_when_two_do_not_meet(
         (VOTERS, sets(), sets((A,)), "at least one quorum"),
         (VOTERS, sets((A,)), sets(), "at least one quorum"),
         (VOTERS, sets(()), sets((A,)), "a quorum needs at least one voter"),
-        (VOTERS, sets((A,)), sets((A, Voter(9, 9))), "{1, 9} holds {9}, which does not vote"),
-        (VOTERS, sets((A, B)), sets((C,)), "{1, 2} and the phase-2 quorum {3} do not meet"),
+        (VOTERS, sets((A,)), sets((A, Voter(9, 9))), "{1, 9} contains {9}, which does not vote"),
+        (VOTERS, sets((A, B)), sets((C,)), "{1, 2} and the phase-2 quorum {3} do not intersect"),
     ],
 )
 def test_named_quorums_that_make_no_sense_are_refused(

@@ -41,7 +41,7 @@ def test_state_that_a_quorum_contradicts_stops_the_node_and_one_voter_does_not()
     assert told(target, B, 10, b"bad!")
     assert target.contradiction(THREE) == ""
     assert told(target, C, 10, b"bad!")
-    assert "at slot 10 is not that of nodes 2, 3" in target.contradiction(THREE)
+    assert "at slot 10 differs from that of nodes 2, 3" in target.contradiction(THREE)
 
 
 def test_fewer_than_a_quorum_contradict_nobody_even_if_nobody_else_is_heard() -> None:
@@ -187,7 +187,7 @@ def test_one_other_that_differs_stops_a_node_once_a_third_forgot_its_votes() -> 
     told(target, B, 10, b"bad!")
     why = target.contradiction(THREE)
     assert "node 3 went back to an older copy" in why
-    assert "node 2 decided otherwise" in why
+    assert "node 2 decided values that conflict" in why
 
 
 def test_first_slot_that_differs_is_told_once_the_one_before_is_known_to_agree() -> None:

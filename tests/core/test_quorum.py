@@ -47,7 +47,7 @@ def test_quorums_are_refused_exactly_when_two_need_not_meet(n: int, q1: int, q2:
 @pytest.mark.parametrize(
     ("phase1", "phase2", "complaint"),
     [
-        (2, 2, "quorum of 2 and a phase-2 quorum of 2 among 4 voters need not meet"),
+        (2, 2, "quorum of 2 and a phase-2 quorum of 2 among 4 voters might not intersect"),
         (5, 1, "sizes 5 and 1 must lie between 1 and 4 voters"),
         (4, 0, "sizes 4 and 0 must lie between 1 and 4 voters"),
     ],

@@ -106,5 +106,5 @@ def test_name_of_a_request_is_read_as_it_is_shown() -> None:
     name = RequestName(17, 42)
     assert RequestName.read(str(name)) == name
     for text in ("", "17", "17.", ".42", "17.x", "-1.2", "1.2.3", f"{2**63}.1", "9" * 50 + ".1"):
-        with pytest.raises(ValueError, match="names no request"):
+        with pytest.raises(ValueError, match="is not a request name"):
             RequestName.read(text)

@@ -244,5 +244,5 @@ def test_snapshot_is_of_its_moment_and_restores_all() -> None:
 
 
 def test_snapshot_that_holds_something_else_is_refused() -> None:
-    with pytest.raises(InvariantBroken, match="hold 'what'"):
+    with pytest.raises(InvariantBroken, match="unknown entry type 'what'"):
         AccessControlList().restore([b"what\tis\tthis"])

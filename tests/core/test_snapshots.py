@@ -965,7 +965,9 @@ def test_node_whose_state_alone_differs_stops_at_the_next_snapshot() -> None:
     world = World()
     world.put(4)
     spoil(world, world.follower)
-    with pytest.raises(InvariantBroken, match=r"at slot 10 .* though all results"):
+    with pytest.raises(
+        InvariantBroken, match=r"at slot 10 .* although all retained command results"
+    ):
         world.put(10)
 
 

@@ -112,7 +112,7 @@ def test_quorums_by_name_are_those_voters() -> None:
 
 
 def test_quorums_that_need_not_meet_are_refused() -> None:
-    with pytest.raises(ConfigurationInvalid, match="need not meet"):
+    with pytest.raises(ConfigurationInvalid, match="might not intersect"):
         plans.with_changed(THREE, (), QuorumChoice(sizes=(1, 1)))
     with pytest.raises(PlanRefused, match="names node 9"):
         plans.with_changed(THREE, (), QuorumChoice(phase1_sets=((9,),), phase2_sets=((1,),)))

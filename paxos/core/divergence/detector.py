@@ -183,16 +183,19 @@ class Divergence:
         if not unlike:
             return ""
         return (
-            f"node {gone} went back to an older copy of its data directory, or its disk lost what"
-            f" it had synced; with its help node {unlike} decided otherwise than this node knows"
+            f"node {gone} went back to an older copy of its data directory, or its disk lost"
+            f" fsynced writes; with its votes, node {unlike} decided values that conflict with this"
+            " node's"
         )
 
     def _text(self, against: Iterable[Voter], slot: Slot) -> str:
         nodes = ", ".join(str(voter.node) for voter in against)
-        text = f"the state of this node at slot {slot} is not that of nodes {nodes}, which agree"
+        text = (
+            f"the state of this node at slot {slot} differs from that of nodes {nodes}, which agree"
+        )
         doubt = self._doubt(against)
         if doubt is None:
-            return f"{text}, though all results that are still known are the same"
+            return f"{text}, although all retained command results match"
         if doubt[0] < doubt[1]:
             return f"{text}; one of the slots {doubt[0]} to {doubt[1]} is the first to differ"
         return f"{text}; slot {doubt[0]} is the first to differ"

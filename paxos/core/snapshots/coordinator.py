@@ -50,8 +50,8 @@ REQUESTS_MAX = 64
 """The maximum number of administrative requests that wait for a snapshot."""
 
 KEEP = (
-    "Keep the data directory: `paxos member replace` puts a new node beside this one, and if others"
-    " were put back from older copies, only this one has what they lost"
+    "Keep the data directory: if other nodes were restored from older copies, only this node has"
+    " the data that they lost. Use `paxos member replace` to add a replacement node"
 )
 """The advice for the operator in a divergence error."""
 
