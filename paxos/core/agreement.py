@@ -14,6 +14,10 @@ rejected the lower ballot. Its promise therefore reports the slot, at the decidi
 higher one. The proposer must propose the reported value with the highest ballot. By induction over
 ballots, every higher ballot proposes the same value, so no other value can be decided.
 
+A voter that already knows the slot is decided reports it as decided or compacted, and the proposer
+then learns the value instead of proposing one. A voter whose entry for the slot is corrupt does not
+count toward the phase-1 quorum for that slot.
+
 Each step of the argument is enforced in one file. Read them in this order:
 
 1. ``ballot``: no two nodes have the same ballot.

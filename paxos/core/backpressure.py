@@ -56,7 +56,7 @@ class Backpressure:
         self.deferred.setdefault(client, deque()).append(request)
 
     def cancel(self, client: ClientId, number: int) -> None:
-        """Drop a deferred watch that its client has cancelled."""
+        """Drop a deferred watch that its client has canceled."""
         if client in self.deferred:
             self.deferred[client] = deque(
                 each for each in self.deferred[client] if each.number != number

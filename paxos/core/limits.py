@@ -67,8 +67,9 @@ class Timing:
 
     Attributes:
         heartbeat_interval_s: The time between a node's heartbeats.
-        election_timeout_s: A node may campaign after a random one to two times this duration
-            without a connected leader. Set it well above the slowest fsync and round trip.
+        election_timeout_s: A node may campaign after this long without a connected leader, plus
+            random jitter of up to the same duration. Set it well above the slowest fsync and round
+            trip.
         resend_interval_s: An unanswered Prepare or Accept is resent after this long.
         notice_interval_s: How long the leader waits for an Accept to carry a decision to the
             followers, before it sends a heartbeat instead.
