@@ -73,7 +73,7 @@ def read_value(text: str, start: int) -> tuple[Any, int]:
 
 def _value(text: str, token: Token | None, depth: int) -> tuple[Any, int]:
     if token is None:
-        raise Unclosed("no value, or one that is not closed")
+        raise Unclosed("missing or unterminated value")
     kind, word, end = token.lastgroup, token[token.lastindex or 0], token.end()
     if kind == "word":
         return _word(word, depth), end
@@ -82,11 +82,11 @@ def _value(text: str, token: Token | None, depth: int) -> tuple[Any, int]:
     if kind == "letter":
         return _letter(word[1:]), end
     if kind == "close":
-        raise ValueError(f"no value at column {end}")
+        raise ValueError(f"unexpected closing bracket at column {end}")
     if word.startswith("##"):  # ##NaN and ##Inf: JSON has no such numbers
         return word, end
     if depth == DEPTH_MAX:
-        raise ValueError("nested too deep")
+        raise ValueError("nested too deeply")
     return (_tagged if kind == "tag" else _collection)(text, word, end, depth + 1)
 
 
@@ -98,7 +98,7 @@ def _word(word: str, depth: int) -> Any:
     number = NUMBER.fullmatch(word)
     if number is None:
         if depth == 0:
-            raise ValueError(f"{word!r} is not understood")
+            raise ValueError(f"invalid value {word!r}")
         return f"'{word}"
     if number[1]:
         return int(number[1])
@@ -112,7 +112,7 @@ def _letter(name: str) -> str:
         return chr(int(name[1:], 16))
     letter = LETTERS.get(name, name)
     if len(letter) != 1:
-        raise ValueError(f"no letter is called \\{name}")
+        raise ValueError(f"unknown character literal \\{name}")
     return letter
 
 
@@ -149,13 +149,13 @@ def _collection(text: str, opening: str, start: int, depth: int) -> tuple[Any, i
     if opening != "{":
         return values, token.end()
     if len(values) % 2:
-        raise ValueError("a map without pairs of a name and a value")
+        raise ValueError("map has a key without a value")
     names = values[::2]
     if any(type(name) is not str for name in names):
         names = [_as_text(name) if isinstance(name, list | dict) else name for name in names]
     fields = dict(zip(names, values[1::2], strict=True))
     if len(fields) < len(names):
-        raise ValueError("a map with one name twice")
+        raise ValueError("map has a duplicate key")
     return fields, token.end()
 
 

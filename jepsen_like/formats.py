@@ -95,5 +95,7 @@ def _named(path: Path) -> list[str]:
     found = [name for name, each in FORMATS.items() if each.suffix == suffix]
     if not found:
         known = ", ".join(f"{each.suffix} ({name})" for name, each in FORMATS.items())
-        raise HistoryError(f"{path}: no format for {plain.suffix!r}; known are {known}", 0)
+        raise HistoryError(
+            f"{path}: unknown file extension {plain.suffix!r}; supported: {known}", 0
+        )
     return found

@@ -189,7 +189,7 @@ def parse_line(text: str) -> Entry:
     try:
         fields = _DECODER.decode(text)
     except RecursionError:
-        raise ValueError("nested too deep") from None
+        raise ValueError("nested too deeply") from None
     except json.JSONDecodeError as error:
         raise ValueError(f"not JSON: {error.msg} at column {error.colno}") from None
     if not isinstance(fields, dict):
@@ -208,12 +208,12 @@ def parse_line(text: str) -> Entry:
 
 
 MEANING: Final = {
-    "process": "an integer or the text 'nemesis'",
+    "process": "an integer or the string 'nemesis'",
     "type": "invoke, ok, fail or info",
-    "f": "a text",
-    "key": "a text or null",
+    "f": "a string",
+    "key": "a string or null",
     "time": "an integer",
-    "error": "a text or null",
+    "error": "a string or null",
 }
 
 
@@ -238,7 +238,7 @@ def _nemesis_entry(fields: dict[str, Any]) -> Entry:
 
 
 def _refuse_constant(name: str) -> Any:
-    raise ValueError(f"{name} is no number of JSON")
+    raise ValueError(f"{name} is not a valid JSON number")
 
 
 def _members(members: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -246,7 +246,7 @@ def _members(members: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(fields) < len(members):
         names = [name for name, _ in members]
         twice = next(name for name in names if names.count(name) > 1)
-        raise ValueError(f"{twice!r} stands twice in one object")
+        raise ValueError(f"duplicate key {twice!r} in an object")
     return fields
 
 
@@ -281,9 +281,9 @@ def _in_order_of_time(file: HistoryFile) -> HistoryFile:
         if own and entry.time < entries[own[-1]].time and entry.process != NEMESIS:
             before = entries[own[-1]].time
             raise InputInvalid(
-                f"time goes back from {before} to {entry.time} for process {entry.process}, so that"
-                " nobody can tell in which order things happened: write each line when it happens,"
-                " with the time of one monotonic clock",
+                f"time goes back from {before} to {entry.time} for process {entry.process}, so the"
+                " order of events is unknown; write each entry when it happens, with timestamps"
+                " from one monotonic clock",
                 lines[position],
             )
         own.append(position)
@@ -312,14 +312,14 @@ class _Order:
             return
         if type_ == "invoke":
             if process in self._asking:
-                raise ValueError(f"process {process} invokes, and its last is not answered")
+                raise ValueError(f"process {process} invokes while it has a pending operation")
             if process in self._gone:
-                raise ValueError(f"process {process} invokes after info, when nobody knows its end")
+                raise ValueError(f"process {process} invokes after info; use a new process ID")
             self._asking[process] = (f, key)
             return
         asked = self._asking.pop(process, None)
         if asked is None:
-            raise ValueError(f"{type_} of process {process}, which has not invoked anything")
+            raise ValueError(f"{type_} of process {process} has no matching invoke")
         if asked != (f, key):
             raise ValueError(f"{type_} of process {process} is for {(f, key)}, not {asked}")
         if type_ == "info" and not self._process_reused:

@@ -84,7 +84,7 @@ class _Operations:
                 entry = self._clock.read(fields)
             except Unclosed:
                 if len(text) - start > OPERATION_CHARACTERS_MAX:
-                    raise InputInvalid("the operation that begins here has no end", at) from None
+                    raise InputInvalid("unterminated operation starts here", at) from None
                 break
             except ValueError as error:
                 raise InputInvalid(str(error), at) from None
@@ -97,7 +97,7 @@ class _Operations:
     def end(self) -> None:
         """Raise ``InputInvalid`` if the input ended in the middle of a value."""
         if self._lines or self._in_vector:
-            text = "the file is cut off: what begins here is not closed"
+            text = "the file is truncated: the value that starts here is not closed"
             raise InputInvalid(text, self._first)
 
 
@@ -173,7 +173,7 @@ def _log_entries(lines: Lines) -> Entries:
             # Only logs with timestamps contain multi-line messages.
             if dated or not text or text.isspace():
                 continue
-            raise InputInvalid(f"no line of a log: {text[:40]!r}", number)
+            raise InputInvalid(f"not a log line: {text[:40]!r}", number)
         dated = dated or line["date"] is not None
         if line["logger"] == JEPSEN_LOGGER and (not dated or COLUMNS_BEGIN.match(line["text"])):
             yield number, _columns(line["text"], number)
@@ -186,7 +186,7 @@ def _columns(text: str, number: int) -> Entry:
         for name in COLUMNS:
             if blank_end(text, end) == len(text):
                 wanted = "process, type, f, value"
-                raise ValueError(f"{len(fields)} columns, not {wanted}: {text[:40]!r}")
+                raise ValueError(f"expected columns {wanted}; found {len(fields)}: {text[:40]!r}")
             fields[name], end = read_value(text, end)
     except ValueError as error:
         raise InputInvalid(str(error), number) from None

@@ -107,7 +107,9 @@ class Queue:
         """Return the action for an operation; see ``Model.action``."""
         if f == "enqueue":
             if argument is None:
-                raise BadOperation("null cannot be enqueued: it is the answer of an empty queue")
+                raise BadOperation(
+                    "null cannot be enqueued: dequeue returns null for an empty queue"
+                )
             last = (key_of(argument),)
             return Action(lambda state: state + last, Kind.BLIND)
         if not known:

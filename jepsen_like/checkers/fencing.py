@@ -44,8 +44,8 @@ class Fence:
             later = bisect_left(self.taken, revision) - 1
             if later >= 0 and self.taken[later] > token:
                 return (
-                    f"a write with the token {token} went through at revision {revision},"
-                    f" though the lock was taken at {self.taken[later]}"
+                    f"a write with the token {token} succeeded at revision {revision},"
+                    f" although the lock was acquired again at revision {self.taken[later]}"
                 )
         return ""
 
@@ -64,5 +64,5 @@ def check_fencing(history: Sequence[Entry]) -> Judgement:
     if trouble:
         return Judgement("no", trouble)
     if not fence.written:
-        return Judgement("unknown", "no holder wrote anything")
-    return Judgement("yes", "nobody wrote behind the next holder's back")
+        return Judgement("unknown", "no lock holder made a successful write")
+    return Judgement("yes", "no write with a stale fencing token succeeded")

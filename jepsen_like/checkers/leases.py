@@ -30,14 +30,14 @@ def check_leases(history: Sequence[Entry]) -> Judgement:
             due = renewed[lease] + believed_ns[lease]
             if ended.time < min(due, given_up.get(lease, due)):
                 early = (due - ended.time) / 1e9
-                return Judgement("no", f"lease {lease} ran out {early:.3f} s early", position)
+                return Judgement("no", f"lease {lease} expired {early:.3f} s early", position)
         elif began.f == "renew":
             if over.get(lease, began.time) < began.time:
-                return Judgement("no", f"lease {lease} was renewed after its end", position)
+                return Judgement("no", f"lease {lease} was renewed after it ended", position)
             renewed[lease] = max(renewed[lease], began.time)
     if not over:
-        return Judgement("unknown", "no lease ran out")
-    return Judgement("yes", f"none of {len(renewed)} leases ran out early, or came back")
+        return Judgement("unknown", "no lease expired")
+    return Judgement("yes", f"none of {len(renewed)} leases expired early or was revived")
 
 
 def _gives_up(entry: Entry) -> bool:
@@ -62,5 +62,5 @@ def check_elections(history: Sequence[Entry]) -> Judgement:
             return Judgement("no", f"{who} leads in term {term}, after term {later}", position)
         known.note(ended.time, term)
     if len(leaders) < 2 or not looks:
-        return Judgement("unknown", "nobody saw one leader follow another")
-    return Judgement("yes", f"each of {len(leaders)} terms had one leader, and all saw their order")
+        return Judgement("unknown", "no leader change was observed")
+    return Judgement("yes", f"each of {len(leaders)} terms had one leader, observed in order")

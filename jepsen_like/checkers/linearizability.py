@@ -157,9 +157,9 @@ def _without_collector() -> Iterator[None]:
 
 def _judge(recorded: Recorded, table: Table, meter: Meter, patience: Patience) -> _Finding:
     if not recorded.operations:
-        return _Finding("unknown", "the history is empty: it shows nothing")
+        return _Finding("unknown", "the history is empty")
     if not recorded.answered:
-        return _Finding("unknown", "no operation was answered: the history shows nothing")
+        return _Finding("unknown", "the history has no successful operation")
     decide = DECIDERS.get(type(table.model))
     contests = []
     for key, operations in recorded.keys.items():
@@ -177,8 +177,8 @@ def _judge(recorded: Recorded, table: Table, meter: Meter, patience: Patience) -
 def _refuted(history: Sequence[Entry], key: str | None, entry: int) -> _Finding:
     process, _, f, _, value, _, _ = history[entry]
     where = "" if key is None else f"key {key!r}: "
-    answer = f"the {f} of process {process} was answered {json.dumps(value)[:80]}"
-    reason = f"{where}{answer} (entry {entry + 1}), and no order explains that and all before it"
+    answer = f"the {f} of process {process} returned {json.dumps(value)[:80]}"
+    reason = f"{where}{answer} (entry {entry + 1}), which cannot be linearized"
     return _Finding("no", reason, key, entry)
 
 
@@ -222,11 +222,13 @@ def _take_turns(history: Sequence[Entry], contests: list[Contest], patience: Pat
             return _undecided("memory", waiting)
         if waiting and patience.time_is_out:
             return _undecided("time", waiting)
-    return _Finding("yes", "an order explains every answer")
+    return _Finding("yes", "a valid order of all operations exists")
 
 
 def _undecided(means: str, waiting: Collection[Contest]) -> _Finding:
     hardest = max(waiting, key=lambda contest: len(contest.operations.answered))
-    keys = "it" if hardest.key is None else f"{len(waiting)} keys, {hardest.key!r} among them,"
-    reason = f"the {means} of its budget ran out before {keys} could be decided"
+    keys = (
+        "the history" if hardest.key is None else f"{len(waiting)} keys, including {hardest.key!r},"
+    )
+    reason = f"the {means} limit was reached before {keys} could be checked"
     return _Finding("unknown", reason)

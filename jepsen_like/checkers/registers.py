@@ -75,7 +75,7 @@ class TextRegister:
             read = read_of(text)
             return Action(read.step, Kind.READ, text.startswith)
         if not isinstance(argument, str):
-            raise BadOperation(f"{f} takes a text, not {argument!r}")
+            raise BadOperation(f"{f} takes a string, not {argument!r}")
         if f == "put":
             return overwrite_by(argument)
         return Action(lambda state: state + argument, Kind.BLIND)

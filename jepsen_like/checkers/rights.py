@@ -60,7 +60,7 @@ class Charter:
             who, right, path = needed
             holding = [each for each in given.get(who, ()) if covers(each.right, needed)]
             if was_allowed and slot > began and not any(each.may_stand(slot) for each in holding):
-                return f"{who} did {right} {path!r} in slot {slot}, which nobody had allowed"
+                return f"{who} did {right} {path!r} in slot {slot}, without permission"
             if was_allowed:
                 continue
             for each in holding:
@@ -70,7 +70,7 @@ class Charter:
                         f" {each.right.right} {each.right.path!r}"
                     )
             if slot < began and not self.doubtful:
-                why = "there were no rights yet"
+                why = "there were no grants yet"
                 return f"{who} was refused {right} {path!r} in slot {slot}, though {why}"
         return ""
 

@@ -56,7 +56,7 @@ def check_ages(history: Sequence[Entry]) -> Judgement:
             aged += 1
             age = min(began.value["max_age"], ended.value["age"])
             if revision < (due := acknowledged.before(began.time - age * 1e9)):
-                why = f"an answer lacks revision {due}, which is older than the {age:.3f} s it says"
+                why = f"a read with age {age:.3f} s misses revision {due}, which is older than that"
                 return Judgement("no", why, position)
         if (edge := began.value["edge"]) is not None:
             if revision < (had := shown[edge].before(began.time)):
@@ -64,15 +64,15 @@ def check_ages(history: Sequence[Entry]) -> Judgement:
                 return Judgement("no", why, position)
             shown[edge].note(ended.time, revision)
     if not aged:
-        return Judgement("unknown", "no answer said how old it is")
-    return Judgement("yes", f"none of {aged} answers is older than it says")
+        return Judgement("unknown", "no read reported its age")
+    return Judgement("yes", f"none of {aged} reads is staler than its reported age")
 
 
 def check_outboxes(history: Sequence[Entry]) -> Judgement:
     """Check that each accepted edge write was applied or saved as a conflict, exactly once."""
     found = next((e.value for e in history if (e.process, e.f) == (NEMESIS, ARRIVED)), None)
     if found is None:
-        return Judgement("unknown", "the edges did not get all their writes to the cluster")
+        return Judgement("unknown", "the edges did not upload all their pending writes")
     times = Counter(found["applied"] + found["kept"])
     allowed = {"ok": (1,), "fail": (0,), "info": (0, 1)}
     for position, each in enumerate(history):
@@ -84,4 +84,6 @@ def check_outboxes(history: Sequence[Entry]) -> Judgement:
     if not times:
         return Judgement("unknown", "nothing was written at an edge")
     applied, kept = len(found["applied"]), len(found["kept"])
-    return Judgement("yes", f"{applied} writes at edges were applied once, {kept} kept aside")
+    return Judgement(
+        "yes", f"{applied} writes at edges were applied once, {kept} saved as conflicts"
+    )

@@ -76,7 +76,9 @@ class StateMachineModel:
         try:
             said = verb.encode(argument)
         except (TypeError, ValueError, KeyError, AttributeError) as error:
-            raise BadOperation(f"{f} cannot be said of {argument!r}: {error!r}") from error
+            raise BadOperation(
+                f"cannot encode {f} with argument {argument!r}: {error!r}"
+            ) from error
         if verb.is_query and not known:
             return None
         expected = key_of(result)

@@ -29,7 +29,7 @@ def submitted_first(records: Records) -> Wrong | None:
         seen += [each.spell for each in task.shows if each.state is not None]
         for spell in seen:
             if spell.answered < asked:
-                return f"{id_!r} was told of before it was submitted", spell
+                return f"{id_!r} was observed before it was submitted", spell
     return None
 
 
@@ -70,7 +70,9 @@ def leases_last(records: Records) -> Wrong | None:
             if later.until is None or _until(task, first, later) <= _time(later):
                 continue
             if first.node not in records.unsteady and not _let_go(records, task, first, later):
-                reason = f"{id_!r} was given away while the lease of token {first.token} lasted"
+                reason = (
+                    f"{id_!r} was claimed again before the lease of token {first.token} expired"
+                )
                 return reason, later.spell
     return None
 
@@ -161,7 +163,7 @@ def _unfit(asked: Submitted, claimed: Claimed, times: _Times) -> str:
     if asked.node is not None and claimed.node != asked.node:
         return f"for node {claimed.node}, which cannot run it"
     if asked.attempts is not None and claimed.attempt > asked.attempts:
-        return f"{claimed.attempt} times, and {asked.attempts} are allowed"
+        return f"{claimed.attempt} times, but the limit is {asked.attempts}"
     if claimed.until is None:
         return ""
     begin: float = asked.not_before
@@ -171,7 +173,7 @@ def _unfit(asked: Submitted, claimed: Claimed, times: _Times) -> str:
     if asked.deadline_in:
         deadline = min(deadline, times.latest(asked.spell) + asked.deadline_in)
     if _time(claimed) < begin:
-        return "before its time"
+        return "before its start time"
     return "after its deadline" if deadline <= _time(claimed) else ""
 
 
@@ -191,7 +193,7 @@ def registrations_fence(records: Records) -> Wrong | None:
                 continue
             later, answered = node[at]
             if claimed.token > later:
-                return f"{id_!r} was claimed with a registration that was over", claimed.spell
+                return f"{id_!r} was claimed with a superseded registration", claimed.spell
             for told in (*task.holds, *task.completes, *task.fails):
                 first = told.revision is not None and told.revision > later
                 outlived = told.token == claimed.token and told.taken

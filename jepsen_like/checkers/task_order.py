@@ -58,7 +58,7 @@ class _Queue:
             while queue and queue[0].taken < token:
                 heappop(queue)
             if queue and queue[0].place < place and queue[0].id != id_:
-                return f"{id_!r} was claimed before {queue[0].id!r}, which stood before it", spell
+                return f"{id_!r} was claimed before {queue[0].id!r}, which was ahead of it", spell
         return None
 
 

@@ -251,7 +251,9 @@ class Records:
                 continue
             begin = opened.pop(entry.process, None)
             if begin is None:
-                raise HistoryError(f"{entry.type} of process {entry.process} unasked", position)
+                raise HistoryError(
+                    f"{entry.type} of process {entry.process} without invoke", position
+                )
             if entry.type == "ok":
                 self.answered += 1
                 self._read(Spell(begin[0], position), begin[1], entry.value)
@@ -263,7 +265,7 @@ class Records:
     def task(self, id_: str) -> Task:
         """Return the records of a task, creating them if necessary."""
         if type(id_) is not str:
-            raise TypeError(f"{id_!r} is no id")
+            raise TypeError(f"{id_!r} is not a task ID")
         found = self.tasks.get(id_)
         if found is None:
             found = self.tasks[id_] = Task()
@@ -273,10 +275,12 @@ class Records:
         read = _READERS.get(asked.f)
         try:
             if read is None:
-                raise ValueError(f"no operation {asked.f!r}")
+                raise ValueError(f"unknown operation {asked.f!r}")
             read(self, spell, asked.value, answer)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
-            text = f"{asked.f} was asked {asked.value!r} and answered {answer!r}: {error!r}"
+            text = (
+                f"invalid {asked.f} with argument {asked.value!r} and result {answer!r}: {error!r}"
+            )
             raise HistoryError(text, spell.invoked) from None
 
 
@@ -349,7 +353,7 @@ def _extend(records: Records, spell: Spell, asked: Argument, answer: Answer) -> 
     kept, lost, until = answer["kept"], answer["lost"], answer.get("until")
     for id_, token in asked["claims"]:
         if id_ not in kept and id_ not in lost:
-            raise ValueError(f"nothing is said of {id_!r}")
+            raise ValueError(f"{id_!r} is in neither kept nor lost")
         held = Told(spell, token, id_ in kept, until=until, node=asked["node"])
         records.task(id_).holds.append(held)
 

@@ -39,13 +39,13 @@ def counter_rises(records: Records) -> Wrong | None:
     made = sorted(_made(records))
     for (revision, _), (other, spell) in pairwise(made):
         if revision == other:
-            return f"token or revision {revision} was given twice", spell
+            return f"token or revision {revision} was issued twice", spell
     ranked = [Ranked(2 * revision, *spell) for revision, spell in made]
     ranked += [Ranked(2 * revision + 1, *spell) for revision, spell in _reflected(records)]
     late = out_of_rank(ranked)
     if late is None:
         return None
-    reason = f"revision {int(late.rank) // 2} was answered before a lower one was asked for"
+    reason = f"revision {int(late.rank) // 2} was returned before a lower one was requested"
     return reason, Spell(late.invoked, late.answered)
 
 
@@ -56,7 +56,7 @@ def tokens_known(records: Records) -> Wrong | None:
         used = [told for told in _accepted(task) if told[0] not in given]
         for token, spell in used:
             if not any(lost.invoked < spell.answered for lost in records.lost_claims):
-                return f"{id_!r} has token {token}, which no claim gave", spell
+                return f"{id_!r} has token {token}, which no claim returned", spell
     return None
 
 
@@ -80,9 +80,7 @@ def reads_reflect(records: Records) -> Wrong | None:
             return f"{id_!r} was changed before it was created", known[0].spell
         for shown in records.tasks[id_].shows:
             if shown.revision is not None and _denied(known, created, shown, shown.revision):
-                text = (
-                    f"{id_!r} was {shown.state} at revision {shown.revision}: it cannot have been"
-                )
+                text = f"{id_!r} cannot have been {shown.state} at revision {shown.revision}"
                 return text, shown.spell
     return None
 
@@ -113,7 +111,7 @@ def claims_whole(records: Records) -> Wrong | None:
         while at < len(known) and known[at][0] < max(tokens):
             revision, other = known[at]
             if other != spell:
-                return f"revision {revision} lies in the midst of a claim", other
+                return f"revision {revision} falls inside a multi-task claim", other
             at += 1
     return None
 
@@ -131,14 +129,14 @@ def lists_whole(records: Records) -> Wrong | None:
     for page in records.pages:
         for id_, at in page.ids.items():
             if not page.after < at <= (inf if page.through is None else page.through):
-                return f"a list shows {id_!r}, which stands elsewhere", page.spell
+                return f"a list contains {id_!r}, which is outside the page's range", page.spell
         revision = -1 if page.revision is None else page.revision
         for created, id_, spell in known[bisect_right(known, page.after, key=_revision) :]:
             if page.through is not None and created > page.through:
                 break
             due = spell.answered < page.spell.invoked or created <= revision
             if due and page.ids.get(id_) != created:
-                return f"a list leaves out {id_!r}, which was submitted", page.spell
+                return f"a list omits {id_!r}, which was submitted", page.spell
     return None
 
 

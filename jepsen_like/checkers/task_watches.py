@@ -44,7 +44,7 @@ def _gap(delivery: Delivery) -> str | None:
         return None
     missing = set(range(delivery.after + 1, delivery.through + 1)) - set(revisions)
     if missing:
-        return f"a watch leaves out revision {min(missing)}"
+        return f"a watch omits revision {min(missing)}"
     return f"a watch of {delivery.after + 1} to {delivery.through} repeats or adds a revision"
 
 
@@ -52,7 +52,7 @@ def _tell(delivery: Delivery, story: dict[int, Event]) -> str | None:
     for revision, id_, state, token in delivery.events:
         told = (id_, state, token)
         if story.setdefault(revision, told) != told:
-            return f"watches told {story[revision]} and {told} of revision {revision}"
+            return f"watches delivered both {story[revision]} and {told} for revision {revision}"
     return None
 
 
@@ -63,7 +63,7 @@ def _denied(delivery: Delivery, known: Mapping[int, Change]) -> str | None:
             continue
         same = id_ == change.id and state in change.states
         if not same or (change.token is not None and token != change.token):
-            return f"a watch told {id_!r} {state} of revision {revision}, which was {change.id!r}"
+            return f"a watch saw {id_!r} {state} at revision {revision}, which was {change.id!r}"
     return None
 
 
@@ -86,7 +86,7 @@ def _impossible(story: Mapping[int, Event]) -> tuple[int, str] | None:
         if before is not None:
             wrong = _impossible_step(before[1], event, revision, gapless=before[2] == stretch)
             if wrong:
-                return revision, f"{id_!r} {wrong} (told of revisions {before[0]} and {revision})"
+                return revision, f"{id_!r} {wrong} (events at revisions {before[0]} and {revision})"
     return None
 
 

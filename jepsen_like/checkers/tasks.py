@@ -98,28 +98,28 @@ def check_queue(history: Sequence[Entry]) -> Judgement:
     """Check all rules except per-task linearizability, in near-linear time."""
     records = Records(history)
     if not records.answered:
-        return Judgement("unknown", "nothing was answered: the history shows nothing")
+        return Judgement("unknown", "the history has no successful operation")
     for rule in _RULES:
         wrong = rule(records)
         if wrong is not None:
             return _no(*wrong)
-    return Judgement("yes", "no task was lost, none has two results, no old token did anything")
+    return Judgement("yes", "no task was lost, none has two results, no stale token had an effect")
 
 
 def check_each_task(history: Sequence[Entry], budget: Budget | None = None) -> Judgement:
     """Check that the history of each individual task is linearizable."""
     entries, origins = single_tasks(Records(history))
     if not entries:
-        return Judgement("unknown", "no task was told of: the history shows nothing")
+        return Judgement("unknown", "the history contains no task")
     found = check(entries, SingleTask(), budget)
     if found.verdict == "no" and found.entry is not None:
         position = origins[found.entry]
         f = entries[found.entry].f
-        reason = f"task {found.key!r}: no order explains this {history[position].f} ({f})"
-        return Judgement("no", f"{reason} and all before it", position)
+        reason = f"task {found.key!r}: this {history[position].f} ({f})"
+        return Judgement("no", f"{reason} cannot be linearized", position)
     if found.verdict == "unknown":
         return Judgement("unknown", found.reason)
-    return Judgement("yes", "an order explains every answer on each task")
+    return Judgement("yes", "the history of each task is linearizable")
 
 
 def unfinished(history: Sequence[Entry]) -> list[str]:
@@ -156,7 +156,7 @@ def _one_result(records: Records) -> Wrong | None:
             continue
         later = [each for each in task.claims if each.token > accepted[0].token]
         if later:
-            return f"{id_!r} was claimed again though it was done", later[0].spell
+            return f"{id_!r} was claimed again after it was done", later[0].spell
     return None
 
 
@@ -165,7 +165,9 @@ def _fenced(records: Records) -> Wrong | None:
     for id_, task in records.tasks.items():
         late = out_of_rank(_by_token(task))
         if late is not None:
-            reason = f"{id_!r}: what one token did came after what a later one did"
+            reason = (
+                f"{id_!r}: an operation with an old token succeeded after one with a newer token"
+            )
             return reason, Spell(late.invoked, late.answered)
     return None
 

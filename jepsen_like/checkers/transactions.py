@@ -92,14 +92,18 @@ class Recorded:
                 continue
             begin = opened.pop(entry.process, None)
             if begin is None:
-                raise HistoryError(f"{entry.type} of process {entry.process} unasked", position)
+                raise HistoryError(
+                    f"{entry.type} of process {entry.process} without invoke", position
+                )
             try:
                 if entry.type == "ok":
                     self._answered(begin, position, entry.value)
                 elif entry.type == "info":
                     self._lost(begin)
             except (KeyError, TypeError, ValueError, AttributeError) as error:
-                text = f"{entry.f} was asked {begin[2]!r} and answered {entry.value!r}: {error!r}"
+                text = (
+                    f"invalid {entry.f} with value {begin[2]!r}, result {entry.value!r}: {error!r}"
+                )
                 raise HistoryError(text, position) from None
         for begin in opened.values():
             self._lost(begin)
@@ -121,7 +125,7 @@ class Recorded:
             wanted = None if keys is None else frozenset(keys)
             self.deliveries.append(Delivery(position, argument["from"], through, wanted, events))
         elif f != "transact":
-            raise ValueError(f"no operation {f!r}")
+            raise ValueError(f"unknown operation {f!r}")
         elif value.get("done", True):
             write = Write(invoked, position, argument["put"], argument.get("if", {}))
             if self.writes.setdefault(value["revision"], write) is not write:
@@ -145,7 +149,7 @@ def check_transactions(history: Sequence[Entry]) -> Judgement:
     """
     recorded = Recorded(history)
     if not (recorded.writes or recorded.looks or recorded.deliveries):
-        return Judgement("unknown", "nothing was answered: the history shows nothing")
+        return Judgement("unknown", "the history has no successful operation")
     if recorded.shared is not None:
         return Judgement("no", "two writes have the same revision", recorded.shared)
     if recorded.deliveries:
@@ -155,7 +159,7 @@ def check_transactions(history: Sequence[Entry]) -> Judgement:
     placed, left = _place_watched(recorded)
     late = out_of_rank(_ranked(placed, recorded.looks))
     if late is not None:
-        reason = "it was answered before something of lower revision was invoked"
+        reason = "an operation completed before one with a lower revision was invoked"
         return Judgement("no", reason, int(late.answered))
     guessed, left = _place_seen(recorded, placed, left)
     if out_of_rank(_ranked(guessed, recorded.looks)) is not None:
@@ -236,12 +240,12 @@ def _replay(placed: Mapping[int, Write], left: Sequence[Write], looks: Sequence[
                 if write.answered == inf or _may_write(doubts, key, value):
                     unclear = True
                     continue
-                reason = f"revision {revision} was written where {key!r} was {state.get(key)!r}"
+                reason = f"revision {revision} was written when {key!r} was {state.get(key)!r}"
                 return Judgement("no", f"{reason}, not {value!r}", int(write.answered))
         state.update(write.puts)
     if unclear:
-        return Judgement("unknown", "it depends on when writes of unknown outcome happened")
-    return Judgement("yes", "the order of revisions explains every answer")
+        return Judgement("unknown", "the result depends on writes with an unknown outcome")
+    return Judgement("yes", "all responses are consistent with the revision order")
 
 
 def _differs(look: Look, state: Mapping[str, Any]) -> str | None:
@@ -264,8 +268,8 @@ def _may_write(doubts: Sequence[Write], key: str, value: Any) -> bool:
 
 def _contradicted(look: Look, key: str, state: Mapping[str, Any]) -> Judgement:
     if look.refused:
-        reason = f"a write was refused at revision {look.revision}, and all its guards held"
+        reason = f"a write was refused at revision {look.revision}, but all its guards held"
     else:
         there, seen = state.get(key), look.values[key]
-        reason = f"at revision {look.revision} {key!r} was {there!r}, and {seen!r} was read"
+        reason = f"at revision {look.revision} {key!r} was {there!r}, but {seen!r} was read"
     return Judgement("no", reason, look.answered)

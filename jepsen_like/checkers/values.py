@@ -23,4 +23,4 @@ def key_of(value: Any) -> Hashable:
         return ("list", *map(key_of, value))
     if isinstance(value, dict):
         return ("dict", frozenset((str(name), key_of(each)) for name, each in value.items()))
-    raise TypeError(f"{value!r} is no value of JSON")
+    raise TypeError(f"{value!r} is not a JSON value")

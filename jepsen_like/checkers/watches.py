@@ -99,8 +99,8 @@ def check_watches(
         if wrong:
             return Judgement("no", wrong, delivery.entry)
     if not told:
-        return Judgement("unknown", "no watch told of a change")
-    return Judgement("yes", "every watch told every change once, in order")
+        return Judgement("unknown", "no watch delivered an event")
+    return Judgement("yes", "every watch delivered every change once, in order")
 
 
 def told_by(deliveries: Iterable[Delivery]) -> Told:
@@ -122,20 +122,20 @@ def writer_of(changes: Mapping[str, Any], unknown: Iterable[Write]) -> Write | N
 def _misordered(delivery: Delivery) -> str | None:
     """Check the order, range and keys of the events within one response."""
     if delivery.through is None:
-        return "a watch told changes, and that it cannot" if delivery.events else None
+        return "a compacted watch delivered events" if delivery.events else None
     if delivery.through < delivery.after:
-        return f"a watch after {delivery.after} was answered through {delivery.through}"
+        return f"a watch after {delivery.after} ended at the earlier revision {delivery.through}"
     last = delivery.after
     seen: set[tuple[int, str]] = set()
     for revision, key, _ in delivery.events:
         if revision < last or revision == delivery.after:
-            return f"a watch told revision {revision} after {last}"
+            return f"a watch delivered revision {revision} after {last}"
         if revision > delivery.through:
-            return f"a watch told revision {revision}, beyond its end {delivery.through}"
+            return f"a watch delivered revision {revision}, beyond its end {delivery.through}"
         if (revision, key) in seen:
-            return f"a watch told {key!r} at revision {revision} twice"
+            return f"a watch delivered {key!r} at revision {revision} twice"
         if delivery.keys is not None and key not in delivery.keys:
-            return f"a watch told of {key!r}, which it was not asked for"
+            return f"a watch delivered {key!r}, which it does not watch"
         seen.add((revision, key))
         last = revision
     return None
@@ -146,7 +146,7 @@ def _tell(delivery: Delivery, told: Told) -> str | None:
     for revision, key, value in delivery.events:
         changes = told.setdefault(revision, {})
         if key_of(changes.setdefault(key, value)) != key_of(value):
-            return f"watches told {changes[key]!r} and {value!r} of {key!r} at revision {revision}"
+            return f"watches saw {key!r} as {changes[key]!r} and {value!r} at revision {revision}"
     return None
 
 
@@ -169,9 +169,9 @@ def _missing(delivery: Delivery, writes: Mapping[int, Write]) -> str | None:
             continue
         told = changes.get(revision, {})
         if told and write.invoked > delivery.entry:
-            return f"a watch told revision {revision} before that write was invoked"
+            return f"a watch delivered revision {revision} before that write was invoked"
         if not _explains(write, told, delivery.keys):
-            return f"a watch told {told} at revision {revision}, and {dict(write.puts)} was written"
+            return f"a watch saw {told} at revision {revision}, but {dict(write.puts)} was written"
     return None
 
 
@@ -184,7 +184,7 @@ def _unwritten(
             continue
         able = (w for w in unknown if w.invoked < delivery.entry)
         if not any(_explains(write, changes, delivery.keys) for write in able):
-            return f"a watch told {changes} at revision {revision}, which nobody wrote"
+            return f"a watch delivered {changes} at revision {revision}, which was never written"
     return None
 
 
@@ -196,7 +196,7 @@ def _untold(delivery: Delivery, told: Told) -> str | None:
             continue
         expected = {k: v for k, v in changes.items() if delivery.keys is None or k in delivery.keys}
         if expected.keys() - own.get(revision, {}).keys():
-            return f"a watch left out {expected} at revision {revision}, which another one told"
+            return f"a watch omitted {expected} at revision {revision}, which another delivered"
     return None
 
 

@@ -32,14 +32,14 @@ TASKS = "tasks"
     "--model",
     type=click.Choice(sorted([*MODELS, TASKS])),
     required=True,
-    help="What the operations are of; see above.",
+    help="The model to check against; see Models above.",
 )
 @click.option(
     "--format",
     "format_name",
     type=click.Choice(sorted(FORMATS)),
-    help="How the files are written. By default their names say so, with their first lines: .jsonl"
-    " is our own; .edn, .txt and .log are Jepsen's.",
+    help="The file format. By default, it is detected from the extension and the first line: .jsonl"
+    " is the native format; .edn, .txt and .log are Jepsen's.",
 )
 @click.option(
     "--time",
@@ -48,7 +48,7 @@ TASKS = "tasks"
     default=Budget().seconds,
     show_default=True,
     metavar="DURATION",
-    help="How long one file may take. Then the answer is unknown.",
+    help="Time limit per file. If it is exceeded, the verdict is unknown.",
 )
 @click.option(
     "--memory",
@@ -57,8 +57,8 @@ TASKS = "tasks"
     default=Budget().memory_bytes // MEGABYTE,
     show_default=True,
     metavar="MB",
-    help="Megabytes that the search of one file may take, beside the history itself. Then the"
-    " answer is unknown.",
+    help="Memory limit per file in megabytes, excluding the history itself. If it is exceeded, the"
+    " verdict is unknown.",
 )
 @click.argument(
     "files", nargs=-1, required=True, type=click.Path(path_type=Path), metavar="FILE..."
@@ -70,23 +70,23 @@ def check_command(
     megabytes: int,
     files: Sequence[Path],
 ) -> int:
-    """Tell whether recorded histories are linearizable: whether one order explains every answer.
+    """Check recorded histories for linearizability.
 
-    A FILE may be one of ours, or history.edn, history.txt or jepsen.log of a run of Jepsen;
-    compressed with gzip (.gz); or - for standard input.
+    Each FILE is a history in JSON Lines format, or Jepsen's history.edn, history.txt or jepsen.log.
+    It may be compressed with gzip (.gz). Use - for standard input.
 
-    Prints one object of JSON per file, in the order given, and nothing else:
+    Prints one JSON object per file, in the order given, with these fields:
 
     \b
         file, model
         linearizable     "yes", "no" or "unknown"
-        operations       how many clients began
-        unknown_outcome  how many of them ended "info", or never
-        keys             how many objects they were on; each is judged by itself
-        seconds          how long that took, reading not counted
-        reason           a sentence: the answer that is impossible, or why it is unknown
+        operations       number of operations that clients invoked
+        unknown_outcome  number that ended with "info" or never completed
+        keys             number of keys; each is checked separately
+        seconds          duration of the check, excluding reading the file
+        reason           explanation, such as the first invalid response
 
-    Models (first state; operations):
+    Models (initial state; operations):
 
     \b
         cas-register  null; read, write, cas with [old, new]
@@ -96,12 +96,12 @@ def check_command(
         set           []; add, read (a list in any order)
         counter       0; add, read
         queue         []; enqueue, dequeue (null if it is empty)
-        mutex         free; acquire (a rising token), release with the token
-        tasks         a task log, whole: see docs/histories.md
+        mutex         free; acquire (returns an increasing token), release
+        tasks         a whole task log; see docs/histories.md
 
-    Exit status: 0 all yes; 1 some no; 2 some unknown; 3 bad input. Of several, 3 beats 1 beats 2.
-    A history in which nothing was answered shows nothing, and is unknown.
-    """  # noqa: D301 - the backslashes are for click: it keeps these lines as they are
+    Exit status: 3 if any file is invalid; otherwise 1 if any verdict is "no"; otherwise 2 if any is
+    "unknown"; otherwise 0. A history with no successful operation is "unknown".
+    """  # noqa: D301 - \b stops click from rewrapping the next paragraph
     budget = Budget(seconds, megabytes * MEGABYTE)
     statuses = {_judge(path, model, format_name, budget) for path in files}
     worst_first = (Exit.BAD_INPUT, Exit.NO, Exit.UNKNOWN, Exit.YES)
@@ -124,7 +124,7 @@ def _judge(path: Path, model: str, format_name: str | None, budget: Budget) -> E
     if result.entry is not None:
         reason = f"line {file.lines[result.entry]}: {reason}"
     if file.unsorted_line is not None:
-        reason += f" (time goes back in line {file.unsorted_line}: the lines were sorted by it)"
+        reason += f" (line {file.unsorted_line} is out of order, so entries were sorted by time)"
     _print(
         file=str(path),
         model=model,

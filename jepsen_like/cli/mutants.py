@@ -24,15 +24,15 @@ class NoCheckout(PaxosError):
     "mutants",
     context_settings={"ignore_unknown_options": True},
     add_help_option=False,
-    short_help="See known bugs found, in a checkout.",
+    short_help="Run the mutation tests (needs a source checkout).",
 )
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def mutants_command(arguments: tuple[str, ...]) -> int:
     """Apply each mutant (a known bug) to a copy of the source, and check that a test fails."""
     if not (CHECKOUT / "tests" / "mutation" / "command.py").is_file():
         raise NoCheckout(
-            "mutants needs a checkout of the source with its tests, and there is none at"
-            f" {CHECKOUT}: clone the repository, and run this at its root after `make test`"
+            "mutants needs a source checkout that includes the tests, but there is none at"
+            f" {CHECKOUT}; clone the repository and run this command in its root after `make test`"
         )
     if str(CHECKOUT) not in sys.path:
         sys.path.insert(0, str(CHECKOUT))

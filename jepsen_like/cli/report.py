@@ -34,19 +34,20 @@ HISTORY, RESULT, PAGE = "history.jsonl", "result.json", "report.html"
 @click.option(
     "--model",
     type=click.Choice(sorted(MODELS)),
-    help="What the operations are of, as for `check`. A run's directory says so itself.",
+    help="The model to check against, as for `check`. For a run's directory, defaults to the model"
+    " of that run.",
 )
 @click.option(
     "--format",
     "format_name",
     type=click.Choice(sorted(FORMATS)),
-    help="How the history is written. By default its name says so.",
+    help="The format of the history. By default, it is detected as for `check`.",
 )
 @click.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="PAGE",
-    help="The page. By default report.html in the run's directory, or HISTORY.html.",
+    help="The output file. Defaults to DIR/report.html or HISTORY.html.",
 )
 @click.argument(
     "source", type=click.Path(exists=True, readable=True, path_type=Path), metavar="HISTORY|DIR"
@@ -71,7 +72,7 @@ def report_command(
         recorded = _read_result(source / RESULT)
         model = model or recorded.get("model")
     if model is None or model not in MODELS:
-        raise click.UsageError(f"say with --model what the operations of {path} are of")
+        raise click.UsageError(f"no model is known for {path}; specify one with --model")
     page = out or (source / PAGE if source.is_dir() else source.with_name(f"{source.name}.html"))
     entries = read_file(path, format_name).entries
     facts = facts_of(path, entries, check(entries, model), recorded)

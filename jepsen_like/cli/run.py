@@ -39,21 +39,21 @@ DEFAULT_KINDS = "kill,pause,partition"
 
 EXAMPLES = """\b
 Examples:
-  # a minute of the configuration under the usual faults
+  # the configuration store for one minute, with the default faults
   python -m jepsen_like run --workload config --time 60 --out run-1
-  # registers, with disks that fill up and syncs that fail
+  # registers, with full disks and failing fsyncs
   python -m jepsen_like run --workload register --nemesis kill,disk-full,failed-sync --out run-2
-  # members that come and go, and are killed
+  # membership changes and killed nodes
   python -m jepsen_like run --workload config --nemesis churn,kill --time 60 --out run-4
-  # disks that rot
+  # disk corruption
   python -m jepsen_like run --workload append --nemesis damage --time 60 --out run-5
-  # your own state machine in place of the counter's
+  # your own state machine instead of the built-in counter
   python -m jepsen_like run --workload counter --machine mine.machines:Counter --out run-3
-  # judge a saved history again
+  # check a saved history again
   python -m jepsen_like check --model cas-register run-2/history.jsonl
 
-Exit status: 0 yes; 1 no: an answer that no order explains; 2 unknown: nothing wrong was found, and
-the run proved too little or was ended early; 3 bad input.
+Exit status: 0 passed; 1 a violation was found; 2 no violation was found, but coverage was
+insufficient or the run ended early; 3 bad input.
 """
 
 
@@ -91,7 +91,9 @@ class Kinds(ParamType[tuple[str, ...]]):
         for kind in kinds:
             if kind not in KINDS:
                 known = ", ".join(KINDS)
-                self.fail(f"no fault {kind!r}: there are {known}, and none alone", param, ctx)
+                self.fail(
+                    f"unknown fault {kind!r}; choose from {known}, or use none alone", param, ctx
+                )
         return kinds
 
 
@@ -101,9 +103,9 @@ class Kinds(ParamType[tuple[str, ...]]):
     type=WorkloadName(),
     required=True,
     metavar="NAME",
-    help="What is asked: "
+    help="The workload: "
     + "; ".join(f"{each.name} ({each.summary})" for each in WORKLOADS.values())
-    + "; or module:NAME of a Workload of your own.",
+    + "; or module:NAME for a custom Workload.",
 )
 @click.option(
     "--nemesis",
@@ -112,10 +114,10 @@ class Kinds(ParamType[tuple[str, ...]]):
     default=DEFAULT_KINDS,
     show_default=True,
     metavar="KIND,...",
-    help="Which faults: kill, kill-all, restart-storm, pause, partition, delay, loss, churn (nodes"
-    " added, removed, replaced), damage (random bytes over their logs) and others (a wrong name"
-    " lists them all), or none. Faults of storage and clocks run the nodes in a program of their"
-    " own instead of plain `paxos serve`. Churn and damage go with no faults of links.",
+    help="The faults to inject, or none: kill, kill-all, restart-storm, pause, partition, delay,"
+    " loss, churn (adds, removes and replaces nodes), damage (corrupts log files) and more. An"
+    " unknown name prints the full list. With storage or clock faults, nodes run in a test wrapper"
+    " instead of plain `paxos serve`. Churn and damage cannot be combined with network faults.",
 )
 @click.option(
     "--time",
@@ -124,23 +126,23 @@ class Kinds(ParamType[tuple[str, ...]]):
     default=60.0,
     show_default=True,
     metavar="DURATION",
-    help="How long is asked: a tenth calm, then under faults, then a tenth calm again. Start,"
-    " healing, final reads and the check come on top.",
+    help="Duration of the workload. The first and last 10% run without faults. Startup, healing,"
+    " final reads and checking take additional time.",
 )
 @click.option(
     "--out",
     type=click.Path(file_okay=False, path_type=Path),
     required=True,
     metavar="DIR",
-    help="Gets history.jsonl, result.json, report.html and logs/; unless the verdict is yes also"
-    " cluster/, what the nodes wrote. Must be empty or not exist.",
+    help="Output directory for history.jsonl, result.json, report.html and logs/. The nodes' data"
+    " is kept in cluster/ unless the verdict is yes. Must be empty or not exist.",
 )
 @click.option(
     "--seed",
     type=click.IntRange(min=0),
     metavar="N",
-    help="Of all operations and faults; drawn if it is not given. Real processes have a timing of"
-    " their own: the same seed asks the same, and need not meet the same.",
+    help="Seed for generating operations and faults; random by default. The timing of real"
+    " processes varies, so the same seed may give different results.",
 )
 @click.option(
     "--nodes",
@@ -148,7 +150,7 @@ class Kinds(ParamType[tuple[str, ...]]):
     default=3,
     show_default=True,
     metavar="N",
-    help="Replica processes.",
+    help="Number of nodes.",
 )
 @click.option(
     "--concurrency",
@@ -157,7 +159,7 @@ class Kinds(ParamType[tuple[str, ...]]):
     default=16,
     show_default=True,
     metavar="N",
-    help="Operations under way at once, at most; each by a client of its own.",
+    help="Maximum number of operations in flight. Each uses a separate client.",
 )
 @click.option(
     "--keys",
@@ -165,14 +167,14 @@ class Kinds(ParamType[tuple[str, ...]]):
     default=6,
     show_default=True,
     metavar="N",
-    help="Keys in use at once.",
+    help="Number of keys in use at a time.",
 )
 @click.option(
     "--key-operations",
     type=click.IntRange(10, 100_000),
     metavar="N",
-    help="Operations of a key; then a new key takes its place, so that every key's history stays"
-    " short enough to be decided. Each workload has its own default.",
+    help="Operations per key before a new key replaces it, which keeps each key's history short"
+    " enough to check. The default depends on the workload.",
 )
 @click.option(
     "--rate",
@@ -180,7 +182,7 @@ class Kinds(ParamType[tuple[str, ...]]):
     default=400.0,
     show_default=True,
     metavar="R",
-    help="Operations begun per second, if the cluster keeps up.",
+    help="Target rate, in operations per second.",
 )
 @click.option(
     "--timeout",
@@ -189,31 +191,31 @@ class Kinds(ParamType[tuple[str, ...]]):
     default=4.0,
     show_default=True,
     metavar="DURATION",
-    help="Of each operation; under faults every third client gives up after a seventh of it. A"
-    " shorter one leaves more outcomes unknown.",
+    help="Timeout per operation. During faults, every third client uses one seventh of it. A"
+    " shorter timeout produces more unknown outcomes.",
 )
 @click.option(
     "--transport",
     type=click.Choice(["tcp", "ws"]),
     default="tcp",
     show_default=True,
-    help="How nodes and clients talk.",
+    help="The transport for nodes and clients: TCP or WebSocket.",
 )
 @click.option(
     "--network",
     type=click.Choice(["proxy", "namespaces"]),
     default="proxy",
     show_default=True,
-    help="Where links are cut: in a proxy that needs no rights, or in network namespaces, which"
-    " need root and iptables.",
+    help="How network faults are injected: by a proxy, which needs no privileges, or with network"
+    " namespaces, which need root and iptables.",
 )
 @click.option(
     "--machine",
     metavar="MODULE:CLASS",
-    help="The state machine, if not the workload's own: it must answer like it.",
+    help="A state machine to use instead of the workload's. It must return the same responses.",
 )
-@click.option("--no-report", is_flag=True, help="Write no report.html.")
-@click.option("--json", "as_json", is_flag=True, help="Print result.json's object, on one line.")
+@click.option("--no-report", is_flag=True, help="Do not write report.html.")
+@click.option("--json", "as_json", is_flag=True, help="Print result.json on one line.")
 def run_command(
     *,
     workload: Workload,
@@ -263,13 +265,13 @@ def _refuse_what_would_fail_later(
 
     if out.exists() and any(out.iterdir()):
         raise click.BadParameter(
-            f"{out} is not empty: name a new directory, for what a run recorded is not replaced",
+            f"{out} is not empty; choose a new directory, because results are never overwritten",
             param_hint="--out",
         )
     service.load_machines({workload.name: machine or workload.machine})
     trouble = None if no_report else report.available()
     if trouble is not None:
-        raise click.UsageError(f"{trouble}, or leave the report out with --no-report")
+        raise click.UsageError(f"{trouble}, or skip the report with --no-report")
 
 
 def _execute(plan: Plan, out: Path, as_json: bool) -> Run:
@@ -309,7 +311,7 @@ def _conclude(run: Run, out: Path, with_report: bool, as_json: bool) -> int:
     try:
         judged = judge(run)
     except KeyboardInterrupt:
-        run.trouble = run.trouble or "interrupted while it was checked"
+        run.trouble = run.trouble or "interrupted during the check"
         judged = judge(run, check_seconds=0.0)
     document = result_document(run, judged)
     (out / "result.json").write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
@@ -342,7 +344,7 @@ def _tell(run: Run, judged: Judged, out: Path, with_report: bool) -> None:
         of_leader = run.leader_effects[kind]
         click.echo(
             f"  {kind}: {run.effects[kind]} with effect,"
-            f" {run.in_flight[kind]} of them with operations under way"
+            f" {run.in_flight[kind]} of them with operations in flight"
             + (f", {of_leader} on the leader" if of_leader else "")
         )
         told = run.details.get(kind)
@@ -351,9 +353,9 @@ def _tell(run: Run, judged: Judged, out: Path, with_report: bool) -> None:
     if judged.calm is not None:
         click.echo(f"  calm phases: {judged.calm.answered} of {judged.calm.operations} done")
     for text in judged.warnings:
-        click.echo(f"  not proved: {text}")
+        click.echo(f"  not covered: {text}")
     click.echo(f"  {out / ('report.html' if with_report else 'history.jsonl')}")
-    click.echo(f"  again: {_replay_line(plan)}")
+    click.echo(f"  rerun: {_replay_line(plan)}")
 
 
 def _replay_line(plan: Plan) -> str:

@@ -88,10 +88,12 @@ class SeedRange(ParamType[range]):
         """Parse ``A:B`` into a non-empty range."""
         start, colon, stop = str(value).partition(":")
         if not (colon and start.isascii() and start.isdigit() and stop.isdigit()):
-            self.fail(f"{value!r} is not two numbers A:B", param, ctx)
+            self.fail(f"{value!r} is not a range of the form A:B", param, ctx)
         seeds = range(int(start), int(stop))
         if not seeds:
-            self.fail(f"{value!r} holds no seed: the seeds are A to B - 1", param, ctx)
+            self.fail(
+                f"{value!r} is an empty range; A:B means the seeds from A to B - 1", param, ctx
+            )
         return seeds
 
 
@@ -99,34 +101,44 @@ OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
 
 
 @click.command("simulate")
-@click.option("--seeds", type=SeedRange(), default="0:300", show_default=True, help="A to B - 1.")
+@click.option(
+    "--seeds",
+    type=SeedRange(),
+    default="0:300",
+    show_default=True,
+    help="Run the seeds from A to B - 1.",
+)
 @click.option(
     "--profile",
     type=click.Choice(PROFILES),
     default=PROFILES[0],
     show_default=True,
-    help="Draw anything; or clusters whose members come and go all the time; or clients of a task"
-    " log.",
+    help="The focus of the runs: swarm (a random mix), churn (continuous membership changes), tasks"
+    " (the task log), locks (a leased lock) or rights (ACLs).",
 )
-@click.option("--jobs", type=click.IntRange(min=1), help="Processes; as many as cores by default.")
-@click.option("--json", "as_json", is_flag=True, help="One object per line.")
+@click.option(
+    "--jobs", type=click.IntRange(min=1), help="Number of processes. Defaults to the CPU count."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 @click.option("--trace", type=OUTPUT_FILE, help="Write the complete trace of one run to this file.")
-@click.option("--report", "page", type=OUTPUT_FILE, help="Write a report, as one HTML file.")
+@click.option("--report", "page", type=OUTPUT_FILE, help="Write an HTML report to this file.")
 @click.option(
     "--shrink",
     "shrink_runs",
     type=click.IntRange(min=1),
     default=RUNS_DEFAULT,
     show_default=True,
-    help="Simulations that shrinking the first violation may take.",
+    help="Maximum number of simulations for shrinking the first violation.",
 )
-@click.option("--no-shrink", is_flag=True, help="Tell the first violation as it is, at once.")
-@click.option("--save", type=OUTPUT_FILE, help="Write the shrunk violation, to be replayed.")
+@click.option("--no-shrink", is_flag=True, help="Report the first violation without shrinking it.")
+@click.option(
+    "--save", type=OUTPUT_FILE, help="Save the shrunk violation to this file, for --replay."
+)
 @click.option(
     "--replay",
     "case_file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Run what --save wrote, instead of seeds.",
+    help="Replay a file written by --save instead of running seeds.",
 )
 @click.option(
     "--replica",
@@ -134,7 +146,7 @@ OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
     metavar="MODULE:CLASS",
     default=PRODUCTION,
     show_default=True,
-    help="What to simulate: the replica that ships, or a variant of your own.",
+    help="The replica class to simulate: the production replica or your own variant.",
 )
 def simulate_command(
     *,
@@ -190,7 +202,7 @@ def _conclude(seeds: range, summary: Summary, seconds: float, wish: Wish) -> int
     if not wish.as_json:
         if not summary.violations:
             for text in shortfalls:
-                click.echo(f"proved too little: {text}")
+                click.echo(f"insufficient coverage: {text}")
         click.echo(_pace(summary, seconds))
         click.echo(_marks(summary))
     click.echo(_sum_up(summary, shortfalls, seconds, status, wish.as_json))
@@ -270,7 +282,7 @@ def _tell_shrunk(first: Outcome, shrunk: Shrunk, line: str, wish: Wish) -> None:
     case = shrunk.case
     click.echo(
         f"shrunk to {shrunk.steps} steps in {shrunk.runs} runs: {case.plan.nodes} nodes,"
-        f" {len(case.schedule.spells)} spells, {shrunk.outcome.operations} operations. Its story:"
+        f" {len(case.schedule.spells)} faults, {shrunk.outcome.operations} operations. Steps:"
     )
     for step in shrunk.story:
         click.echo(f"  {text_of(step)}")
@@ -287,7 +299,7 @@ def _tell_end(case: Case, outcome: Outcome, line: str, wish: Wish) -> None:
         raise RuntimeError(f"seed {outcome.seed} ran differently the second time: {again}")
     click.echo(f"seed {outcome.seed} violates I{outcome.number}: {_name(outcome)}")
     click.echo(f"  {outcome.text}")
-    click.echo("the end of its story (time, node or client, | what came, . what it did):")
+    click.echo("end of the trace (time, node or client, then | for input or . for output):")
     for told in trace[-STORY_LINES:]:
         click.echo(f"  {told}")
     click.echo(f"replay it: {line} --trace FILE")
@@ -334,7 +346,7 @@ def _write_quiet_report(
     else:
         sentence = f"{summary.seeds} seeds violate no invariant."
         if verdict == "unknown":
-            sentence += " They proved too little for a yes."
+            sentence += " Coverage was insufficient, so the result is inconclusive."
         facts = tell_summary(summary, verdict, sentence, line)
     report.write(facts, wish.page)
 

@@ -113,7 +113,7 @@ def cluster_test(
         __tracebackhide__ = True
         test.run()
 
-    function.__doc__ = f"{test.name} keeps every promise under drawn faults."
+    function.__doc__ = f"{test.name} satisfies all properties under random faults."
     setattr(function, ATTRIBUTE, test)
     frame = inspect.currentframe()
     if frame is not None and frame.f_back is not None:
@@ -158,11 +158,11 @@ class ClusterTest:
     ) -> None:
         unknown = [fault for fault in faults if fault not in FAULTS]
         if unknown:
-            raise ValueError(f"no such fault: {unknown[0]!r}; there are: {', '.join(FAULTS)}")
+            raise ValueError(f"unknown fault {unknown[0]!r}; choose from: {', '.join(FAULTS)}")
         if not 1 <= nodes_max <= NODES_MAX:
-            raise ValueError(f"nodes_max is 1 to {NODES_MAX}, not {nodes_max}")
+            raise ValueError(f"nodes_max must be from 1 to {NODES_MAX}, not {nodes_max}")
         if not 1 <= clients_max <= CLIENTS_MAX:
-            raise ValueError(f"clients_max is 1 to {CLIENTS_MAX}, not {clients_max}")
+            raise ValueError(f"clients_max must be from 1 to {CLIENTS_MAX}, not {clients_max}")
         self.name = getattr(machine, "__name__", type(machine).__name__)
         self.options = Options()
         self.tally = Tally()
@@ -199,7 +199,7 @@ class ClusterTest:
         __tracebackhide__ = True
         address = self._address()
         if self._watches and not isinstance(self._machine(), Watchable):
-            raise TypeError(f"{self.name} has no watch, but watches are given")
+            raise TypeError(f"{self.name} has no watch method, but watches were given")
 
         stages = self._stages(address)
         if self.options.replay:
@@ -248,7 +248,7 @@ class ClusterTest:
         """Add to the report which environment setting causes a cross-process difference."""
         if run.promise == properties.SAME_EVERYWHERE and address is not None:
             blamed = other_processes.blame(address, *asked_of(run.scenario))
-            run.text += f"; between the two differs {blamed}"
+            run.text += f"; the two processes differ in {blamed}"
 
     def _replay(self, stages: Sequence[Stage], address: other_processes.Address | None) -> None:
         __tracebackhide__ = True
@@ -286,4 +286,4 @@ def _as_drawn(scenario: Scenario) -> Scenario:
 
 
 def _how_found(found: Found) -> str:
-    return f"(found in {found.tried} runs, made small in {found.shrunk} more)"
+    return f"(found in {found.tried} runs, shrunk in {found.shrunk} more)"

@@ -58,8 +58,8 @@ _LOCALE = {"LC_ALL": "C.UTF-8", "LANG": "C.UTF-8"}
 HOME = Place("nothing", _HERE)
 AWAY = Place("everything", {**_HERE, "PYTHONHASHSEED": "2", **_TZ, **_LOCALE}, _LATER_S)
 SUSPECTS = (
-    Place("only the process, and the moment (random numbers, the time, id()?)", _HERE),
-    Place("PYTHONHASHSEED (the order of a set, or hash()?)", {**_HERE, "PYTHONHASHSEED": "2"}),
+    Place("no setting (does it use random numbers, the time or id()?)", _HERE),
+    Place("PYTHONHASHSEED (does it use set order or hash()?)", {**_HERE, "PYTHONHASHSEED": "2"}),
     Place("the clock", _HERE, _LATER_S),
     Place("the time zone", {**_HERE, **_TZ}),
     Place("the locale", {**_HERE, **_LOCALE}),
@@ -89,8 +89,8 @@ def address_of(factory: Callable[[], object]) -> Address:
         path = ""
     if not path or "<" in attribute:
         raise CannotLoadElsewhere(
-            f"{factory!r} cannot be made in another process: define it at the top of a module,"
-            " or give cluster_test(..., elsewhere=False) and do without that check"
+            f"{factory!r} cannot be imported in another process; define it at module level,"
+            " or pass elsewhere=False to cluster_test to skip the cross-process check"
         )
     return Address(module or "", path, attribute)
 
@@ -131,14 +131,14 @@ class Process:
         reply: dict[str, Any] = json.loads(line)
         if "error" in reply:
             raise CannotLoadElsewhere(
-                f"another process cannot run the state machine: {reply['error']}; it must load"
-                " there as it does here, or give cluster_test(..., elsewhere=False)"
+                f"another process cannot run the state machine: {reply['error']}; make it"
+                " importable in a subprocess, or pass elsewhere=False to cluster_test"
             )
         return [text.encode("latin-1") for text in reply["texts"]]
 
     def _died(self) -> None:
         status = self._child.wait()
-        raise ProcessEnded(f"the process that ran the commands ended with status {status}")
+        raise ProcessEnded(f"the process that ran the commands exited with status {status}")
 
     def close(self) -> None:
         """Stop the subprocess."""

@@ -97,7 +97,7 @@ def _load_module(name: str, path: str) -> object:
     alias = name if name != "__main__" and loaded is None else f"elsewhere {name}"
     spec = importlib.util.spec_from_file_location(alias, path)
     if spec is None or spec.loader is None:
-        raise ImportError(f"{path} is no Python file")
+        raise ImportError(f"{path} is not a Python file")
     module = importlib.util.module_from_spec(spec)
     sys.modules[alias] = module
     spec.loader.exec_module(module)

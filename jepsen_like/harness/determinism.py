@@ -20,7 +20,7 @@ from jepsen_like.harness.shared_state import Outside, kept_by_both
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.testing.state_machine_suite import stamps
 
-_MEND = "; let each machine make its own in __init__"
+_MEND = "; create it per instance in __init__"
 
 
 ROUNDS = 30
@@ -75,13 +75,13 @@ class Apart:
     def _run_once(self, scenario: Scenario, round_: int) -> tuple[Run, bool]:
         """Return the run, and whether the state machine used ``random``."""
         asks = asks_of(scenario)
-        run = Run(scenario, [Line(0, 0.0, "machine", "two state machines are made")])
+        run = Run(scenario, [Line(0, 0.0, "machine", "two state machines are created")])
         lots = _Lots(round_)
         with lots:
             try:
                 pair = _Pair(self._factory, self._outside, lots)
                 for number, (ask, at) in enumerate(zip(asks, stamps(), strict=False), 1):
-                    text = f"two machines in the same state are given {Asked(ask.command)}"
+                    text = f"two machines in the same state apply {Asked(ask.command)}"
                     run.lines.append(Line(number, 0.0, "machine", text))
                     pair.run(ask.command, at, run.lines[-1].results)
             except Broken as broken:
@@ -156,7 +156,7 @@ class _Pair:
         self._state = state_of(self._other)
         what = f"apply is not deterministic: on the same state {Asked(command)}"
         if first != second:
-            text = f"{what} gave {first or None} once and {second or None} once"
+            text = f"{what} returned {first or None} and then {second or None}"
             changed = self._outside.changed()
             if changed:
                 text = f"{text}. It changed {changed}, which all machines share{_MEND}"
@@ -173,7 +173,7 @@ class _Pair:
         one, two = beside(before, after)
         text = (
             f"{Asked(command)} changed a machine that did not run it: its snapshot went from {one}"
-            f" to {two}. They share {shared or 'something outside of both'}{_MEND}"
+            f" to {two}. They share {shared or 'some external state'}{_MEND}"
         )
         raise Broken(properties.STATE_OF_ITS_OWN, text)
 
@@ -182,7 +182,7 @@ class _Pair:
         if state != self._state:
             self._compare_readings(self._state)
             one, two = beside(state, self._state)
-            text = f"{what} the snapshot {one} once and {two} once"
+            text = f"{what} different snapshots, {one} and {two}"
             raise Broken(properties.DETERMINISTIC, text)
 
     def _compare_readings(self, state: bytes) -> None:
@@ -190,7 +190,9 @@ class _Pair:
         again = state_of(self._other)
         if again != state:
             one, two = beside(state, again)
-            text = f"snapshot is not deterministic: of one state it gave {one}, then {two}"
+            text = (
+                f"snapshot is not deterministic: for the same state it returned {one}, then {two}"
+            )
             raise Broken(properties.DETERMINISTIC, text)
 
 

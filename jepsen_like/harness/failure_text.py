@@ -22,10 +22,10 @@ def tell(title: str, run: Run, replay: str) -> str:
         replay: The command that replays the run, or "".
     """
     parts = [
-        f"{title} breaks a promise: {run.promise}",
+        f"{title} violates a property: {run.promise}",
         _wrap(run.text, "  ", "  "),
         "",
-        _wrap(f"The story, {_setting(run)}:", "", ""),
+        _wrap(f"Steps ({_setting(run)}):", "", ""),
         steps(run),
     ]
     if replay:
@@ -36,7 +36,7 @@ def tell(title: str, run: Run, replay: str) -> str:
 def tell_kept(title: str, run: Run) -> str:
     """Return the report for a replay that passed."""
     setting = _setting(run)
-    return f"{title} keeps every promise in this story, {setting}:\n{steps(run)}"
+    return f"{title} satisfies all properties in this scenario ({setting}):\n{steps(run)}"
 
 
 def steps(run: Run) -> str:
@@ -49,7 +49,7 @@ def steps(run: Run) -> str:
 def _step(line: Line) -> str:
     number = f"{line.number:4}. " if line.number else "   -  "
     text = f"{line.text}: {'; '.join(line.results)}" if line.results else line.text
-    wrong = "   <-- broken here" if line.wrong else ""
+    wrong = "   <-- violated here" if line.wrong else ""
     return _wrap(text, number, " " * 6) + wrong
 
 
@@ -91,15 +91,15 @@ def shortfalls(tally: Tally, *, asks: bool, faults: bool) -> list[str]:
     """
     why = []
     if tally.commands == 0:
-        why.append("no command was done")
+        why.append("no command completed")
     elif tally.refusals == tally.commands:
-        why.append(f"the state machine refused every one of {tally.commands} commands")
+        why.append(f"the state machine rejected all {tally.commands} commands")
     if asks and tally.reads_of_writes == 0:
-        why.append("no question was answered after a command")
+        why.append("no read completed after a command")
     if faults and not tally.effects:
         why.append("no fault had an effect")
     elif faults and not tally.in_flight:
-        why.append("no fault struck while a request was under way")
+        why.append("no fault occurred while a request was in flight")
     return why
 
 
@@ -107,7 +107,7 @@ def tell_nothing(title: str, lacking: Sequence[str], tally: Tally) -> str:
     """Return the report for a test that fails because of insufficient coverage."""
     reasons = "\n".join(f"  {reason}" for reason in lacking)
     did = _wrap(f"({sum_up(tally)})", "  ", "  ")
-    return f"unknown: the test of {title} proves nothing\n{reasons}\n{did}"
+    return f"unknown: the test of {title} has insufficient coverage\n{reasons}\n{did}"
 
 
 def sum_up(tally: Tally) -> str:

@@ -34,15 +34,15 @@ FaultStep = Restart | Kill | PowerCut | Cut | Mend | Pause | Resume | ClockJump
 
 _SHAPES: dict[Shape, str] = {
     "isolate": "{0} is cut off from the others",
-    "mute": "nothing that {0} sends arrives any more",
-    "deaf": "nothing arrives at {0} any more",
+    "mute": "{0} can receive but not send",
+    "deaf": "{0} can send but not receive",
     "halves": "the nodes up to {0} are cut off from those above",
     "bridge": "the nodes below {0} and those above reach only {0}, not each other",
-    "ring": "each node reaches only its two neighbours",
+    "ring": "each node reaches only its two neighbors",
 }
 _MODES = {
     "drop": "messages are lost",
-    "hold": "messages are held until it is mended",
+    "hold": "messages are held until the partition heals",
     "break": "connections are closed",
 }
 
@@ -111,12 +111,12 @@ class Faults:
         if was_up:
             self._crash("restart", node, power_cut=False)
         self._start_again(node)
-        return f"{node.voter} is killed and starts again" if was_up else f"{node.voter} starts"
+        return f"{node.voter} is killed and restarts" if was_up else f"{node.voter} starts"
 
     def _kill(self, node: SimNode) -> str:
         if not node.up:
-            return f"{node.voter} is killed, but it was down"
-        leads = ", which leads," if node.leading else ""
+            return f"{node.voter} is killed, but it was already down"
+        leads = " (the leader)" if node.leading else ""
         self._crash("kill", node, power_cut=False)
         self._began["kill", node.voter.node] = self._cluster.world.now
         return f"{node.voter}{leads} is killed"
@@ -127,8 +127,8 @@ class Faults:
             self._crash("power cut", node, power_cut=True)
         for node in up:
             self._start_again(node)
-        who = "all nodes lose power and start" if len(up) > 1 else "the power fails; all start"
-        return f"{who} again"
+        who = "all nodes lose power and" if len(up) > 1 else "the power fails; all nodes"
+        return f"{who} restart"
 
     def _crash(self, kind: str, node: SimNode, *, power_cut: bool) -> None:
         self._end("pause", node)
@@ -141,18 +141,18 @@ class Faults:
 
     def _pause(self, node: SimNode) -> str:
         if not node.up or node.paused:
-            return f"{node.voter} is paused, but it was {'paused' if node.up else 'down'}"
+            return f"{node.voter} is paused, but it was already {'paused' if node.up else 'down'}"
         node.pause()
         self.struck["pause"] += 1
         self._began["pause", node.voter.node] = self._cluster.world.now
-        return f"{node.voter}{', which leads,' if node.leading else ''} is paused"
+        return f"{node.voter}{' (the leader)' if node.leading else ''} is paused"
 
     def _resume(self, node: SimNode) -> str:
         if not node.paused:
-            return f"{node.voter} goes on, but it was not paused"
+            return f"{node.voter} is resumed, but it was not paused"
         self._end("pause", node)
         node.resume()
-        return f"{node.voter} goes on"
+        return f"{node.voter} resumes"
 
     def _end(self, kind: str, node: SimNode) -> None:
         began = self._began.pop((kind, node.voter.node), None)
@@ -170,7 +170,7 @@ class Faults:
         node = self.node(step.node)
         chosen = links_of(step.shape, node.voter.node, len(self._cluster.nodes))
         if not chosen:
-            return "links would be cut, but there are none of that kind"
+            return "the partition cuts no links in this cluster"
         now = self._cluster.world.now
         episode = Episode(Spell(len(self._cuts) + 1, now, "partition", 0.0, 0), now)
         cut = network.Cut(step.mode, episode)
@@ -186,7 +186,7 @@ class Faults:
             start, stop = cut.episode.start_s, self._cluster.world.now
             target = " ".join(f"n{sender}->n{to}" for sender, to in chosen)
             self.bands.append(Band("partition", target, start, stop, cut.episode.effects))
-        return "all links are mended" if cuts else "all links are mended, but none was cut"
+        return "all partitions heal" if cuts else "there is no partition to heal"
 
 
 def links_of(shape: Shape, node: int, nodes: int) -> list[Link]:

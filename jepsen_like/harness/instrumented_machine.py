@@ -51,7 +51,7 @@ class Answer(NamedTuple):
     failed: bool
 
     def __str__(self) -> str:
-        return f"a refusal ({self.data.decode()})" if self.failed else shown(self.data)
+        return f"an error ({self.data.decode()})" if self.failed else shown(self.data)
 
 
 class Logged(NamedTuple):
@@ -84,7 +84,7 @@ def chunks_of(machine: StateMachine) -> list[bytes]:
     except Exception as error:
         raise Broken(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
     for chunk in chunks:
-        text = "snapshot gave a chunk that is {!r}, not bytes"
+        text = "snapshot returned a chunk that is {!r}, not bytes"
         keep(isinstance(chunk, bytes), properties.SNAPSHOT_WORKS, text, chunk)
     return chunks
 
@@ -99,7 +99,7 @@ def restored(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
     try:
         machine.restore(chunks)
     except Exception as error:
-        text = f"restore raised {error!r} on what snapshot had given"
+        text = f"restore raised {error!r} on the output of snapshot"
         raise Broken(properties.SNAPSHOT_WORKS, text) from error
     return machine
 
@@ -124,7 +124,7 @@ def call(verb: Callable[..., bytes | None], *arguments: object) -> Answer | None
         sys.setrecursionlimit(limit)
     if result is None:
         return None
-    text = "{} gave {!r}, which is not bytes"
+    text = "{} returned {!r}, which is not bytes"
     name = getattr(verb, "__name__", "it")
     keep(isinstance(result, bytes), properties.RESULTS_ARE_BYTES, text, name, result)
     return Answer(result, False)
@@ -157,11 +157,11 @@ class SlowReading:
         try:
             chunk = next(self._chunks, None)
         except Exception as error:
-            text = f"reading a snapshot of {self._name} on, after commands, raised {error!r}"
+            text = f"reading a snapshot of {self._name} after further commands raised {error!r}"
             raise Broken(properties.SNAPSHOT_STANDS_STILL, text) from error
         if chunk is not None:
             self._taken.append(chunk)
-        text = "a snapshot of {} gave {} when it was asked for, and {} when read later"
+        text = "a snapshot of {} was {} when read immediately, but {} when read later"
         right = self._right if chunk is None else self._right[: len(self._taken)]
         facts = (self._name, *beside(b"".join(self._right), b"".join(self._taken)))
         keep(self._taken == right, properties.SNAPSHOT_STANDS_STILL, text, *facts)
@@ -227,7 +227,7 @@ class Reference:
 def _command(machine: StateMachine, command: bytes, at: Stamp) -> Answer:
     pass_time(machine, at)
     answer = call(machine.apply, command, at)
-    text = "apply gave None for {}"
+    text = "apply returned None for {}"
     if answer is None:
         raise Broken(properties.RESULTS_ARE_BYTES, text.format(Asked(command)))
     return answer
@@ -259,14 +259,14 @@ class Hosted:
         answer = _command(self._machine, command, at)
         after = state_of(self._machine)
         if answer.failed:
-            text = "{} refused {} ({}), and its state went from {} to {}"
+            text = "{} rejected {} ({}), but its state changed from {} to {}"
             why = answer.data.decode()
             facts: tuple[object, ...] = (self._node, Asked(command), why, *beside(before, after))
             keep(after == before, properties.FAILURE_CHANGES_NOTHING, text, *facts)
         right = self._reference.run(number, command, at)
         self.applied += 1
         self._compare(command, answer, right.answer)
-        text = "after {} {}{} has the snapshot {}; a machine that ran the same log alone has {}"
+        text = "after {}, {}{} has the snapshot {}; a standalone machine with the same log has {}"
         facts = (Asked(command), self._node, self._past, *beside(after, right.state))
         broken = properties.SNAPSHOT_IS_ALL if self._past else properties.SAME_RUN_SAME_STATE
         keep(after == right.state, broken, text, *facts)
@@ -281,11 +281,11 @@ class Hosted:
         """Check that the user's invariant holds and does not modify the state."""
         who = f"{self._node}{self._past}"
         trouble = invariant.trouble(self._machine)
-        text = "after {} {} has the snapshot {}, and {} {}"
+        text = "after {}, {} has the snapshot {}, and {} {}"
         facts: tuple[object, ...] = (Asked(command), who, shown(state), invariant.name, trouble)
         keep(not trouble, invariant.promise, text, *facts)
         after = state_of(self._machine)
-        text = "{} asked {}, and its state went from {} to {}"
+        text = "{} was evaluated on {}, whose state changed from {} to {}"
         facts = (invariant.name, who, *beside(state, after))
         keep(after == state, properties.INVARIANT_CHANGES_NOTHING, text, *facts)
 
@@ -295,7 +295,7 @@ class Hosted:
             self._reading = SlowReading(self._node, self._machine)
 
     def _compare(self, asked: bytes, answer: Answer | None, right: Answer | None) -> None:
-        text = "{}{} answers {} with {}; a machine that ran the same log alone says {}"
+        text = "{}{} answers {} with {}; a standalone machine with the same log returns {}"
         facts = (self._node, self._past, Asked(asked), answer or "nothing", right or "nothing")
         broken = properties.SNAPSHOT_IS_ALL if self._past else properties.SAME_RUN_SAME_ANSWERS
         keep(answer == right, broken, text, *facts)
@@ -305,7 +305,7 @@ class Hosted:
         right, change = self._reference.query, properties.QUERY_CHANGES_NOTHING
         answer = self._look(self._machine.query, right, query, change)
         if answer is None:
-            text = f"query gave None for {Asked(query)}"
+            text = f"query returned None for {Asked(query)}"
             raise Broken(properties.RESULTS_ARE_BYTES, text)
         return answer
 
@@ -319,7 +319,7 @@ class Hosted:
         before = state_of(self._machine)
         answer = call(verb, query)
         after = state_of(self._machine)
-        text = "{} was asked {}, and its state went from {} to {}"
+        text = "{} ran the query {}, and its state changed from {} to {}"
         facts = (self._node, Asked(query), *beside(before, after))
         keep(before == after, promise, text, *facts)
         self._compare(query, answer, reference(query, self.applied))
@@ -339,7 +339,7 @@ class Hosted:
         kept = list(chunks)
         machine = restored(self._factory, list(kept))
         before, after = b"".join(kept), state_of(machine)
-        text = "{} was restored from the snapshot {}, and its own is {}"
+        text = "{} was restored from the snapshot {}, but its snapshot is now {}"
         same = before == after
         keep(same, properties.SNAPSHOT_IS_ALL, text, self._node, *beside(before, after))
         self._machine = machine

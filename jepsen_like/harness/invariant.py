@@ -39,4 +39,4 @@ class Invariant:
             lines = [line.strip() for line in str(error).splitlines()]
             said = [line for line in lines if line and not line.startswith("+")]
             return ": ".join([f"raises {type(error).__qualname__}", *said[:LINES_MAX]])
-        return "" if answer is None or answer else f"is {answer!r}"
+        return "" if answer is None or answer else f"returns {answer!r}"

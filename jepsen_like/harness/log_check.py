@@ -34,15 +34,15 @@ class Witness:
     ) -> None:
         """Check the response to a command that was applied."""
         place = self._reference.place.get(number)
-        text = "{} is told that {} ran in slot {}, but no node has run it"
+        text = "the response to {} says that {} ran in slot {}, but no node has applied it"
         known = place is not None
         keep(known, properties.DONE_STAYS_DONE, text, client, Asked(command), slot)
         right = self._reference.log[place or 0]
-        text = "{} is told that {} gave {} in slot {}, but it gave {} in slot {}"
+        text = "the response to {} says that {} returned {} in slot {}; the log has {} in slot {}"
         facts = (client, Asked(command), answer, slot, right.answer, right.at.slot)
         same = (slot, answer) == (right.at.slot, right.answer)
         keep(same, properties.DONE_STAYS_DONE, text, *facts)
-        text = "{}'s {} took effect in slot {}, but what was done in slot {} had ended before"
+        text = "{}'s {} took effect in slot {}, but started after an operation in slot {} ended"
         keep(slot > floor, properties.LINEARIZABLE, text, client, Asked(command), slot, floor)
         self._ended_through = max(self._ended_through, slot)
 
@@ -58,7 +58,7 @@ class Witness:
         keep(slot >= floor, properties.LINEARIZABLE, text, client, Asked(query), slot, floor)
         right = self._reference.query(query, self._reference.applied(slot))
         text = (
-            "{} reads {} at slot {} and is told {}; a machine that ran the same log alone says {}"
+            "{} reads {} at slot {} and gets {}; a standalone machine with the same log returns {}"
         )
         facts = (client, Asked(query), slot, answer, right)
         keep(answer == right, properties.SAME_RUN_SAME_ANSWERS, text, *facts)
@@ -68,19 +68,21 @@ class Witness:
     def told(self, client: str, query: bytes, slot: Slot, answer: Answer) -> None:
         """Check a watch event that reflects the state at ``slot``."""
         right = self._reference.watch(query, self._reference.applied(slot))
-        text = "{} watches {} and is told {} at slot {}; a machine that ran the same log says {}"
+        text = (
+            "{} watches {} and gets {} at slot {}; a standalone machine with the same log gets {}"
+        )
         facts = (client, Asked(query), answer, slot, right or "nothing yet")
         keep(answer == right, properties.WATCHES_TELL, text, *facts)
 
     def still_watches(self, client: str, query: bytes) -> None:
         """Check that a watch which is still pending at the end of the run has missed no event."""
         right = self._reference.watch(query, len(self._reference.log))
-        text = "{} watches {} and is told nothing, though there is {} to tell"
+        text = "{} watches {} and never receives the event {}"
         keep(right is None, properties.WATCHES_TELL, text, client, Asked(query), right)
 
     def finished(self) -> None:
         """Check, at the end of the run, that no refused command was applied."""
         for number, command in self._refused:
-            text = "{} was refused for good, and ran"
+            text = "{} was definitively refused, but was applied"
             ran = number in self._reference.place
             keep(not ran, properties.DONE_STAYS_DONE, text, Asked(command))

@@ -58,13 +58,13 @@ def read_budget(text: str) -> Budget:
     match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?(s|examples)?", text.strip())
     if match is None:
         raise ValueError(
-            f"a budget is a number of examples (200) or of seconds (30s), not {text!r}"
+            f"the budget must be a number of examples (200) or seconds (30s), not {text!r}"
         )
     number, unit = match.groups()
     if unit == "s":
         if float(number) <= 0:
-            raise ValueError("a budget of no seconds tries nothing")
+            raise ValueError("the time budget must be greater than 0 seconds")
         return Budget(EXAMPLES_MANY, float(number))
     if "." in number or int(number) == 0:
-        raise ValueError(f"a number of examples is whole and above 0, not {number}")
+        raise ValueError(f"the number of examples must be a positive integer, not {number}")
     return Budget(int(number), None)

@@ -28,30 +28,30 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--paxos-seed",
         type=_seed,
         metavar="N",
-        help="draw the same scenarios as every other run with this seed",
+        help="seed for generating scenarios, to make cluster tests reproducible",
     )
     group.addoption(
         "--paxos-replay",
         metavar="TOKEN|FILE",
-        help="run just this scenario: the token that a failure printed, or a file",
+        help="run only this scenario: a replay token from a failure report, or a scenario file",
     )
     group.addoption(
         "--paxos-report",
         type=Path,
         metavar="DIR",
-        help="write an HTML report and the scenario of each failing cluster test there",
+        help="write an HTML report and a scenario file to DIR for each failing cluster test",
     )
     group.addoption(
         "--paxos-budget",
         type=_budget,
         metavar="N|SECONDSs",
-        help="try so many scenarios per cluster test (200), or as many as fit in a time (30s)",
+        help="limit per cluster test: a number of scenarios (e.g. 200) or a duration (e.g. 30s)",
     )
 
 
 def _seed(text: str) -> int:
     if not text.isascii() or not text.isdigit():
-        raise argparse.ArgumentTypeError(f"a seed is a whole number from 0, not {text!r}")
+        raise argparse.ArgumentTypeError(f"the seed must be a non-negative integer, not {text!r}")
     return int(text)
 
 

@@ -70,7 +70,7 @@ def facts_of(
     return Facts(
         title=f"{title} on a simulated cluster",
         verdict="no" if run.promise else "yes",
-        sentence=f"{run.promise}: {run.text}" if run.promise else "Every promise was kept.",
+        sentence=f"{run.promise}: {run.text}" if run.promise else "All properties hold.",
         replay=replay,
         story=story,
         arrows=trace.read(lines, last=ARROWS_LINES).arrows,

@@ -91,7 +91,7 @@ class Tally:
             "commands refused": self.refusals,
             "commands of unknown outcome": self.unknown,
             "reads": self.reads,
-            "watches told": self.told,
+            "watch events": self.told,
             "messages": self.deliveries,
         }
 

@@ -258,7 +258,7 @@ class _Runner:
         name = str(node.voter)
         with self._fault(number, name):
             if not node.up:
-                self._line.text = f"{name} is to start from a snapshot, but it is down"
+                self._line.text = f"{name} is down, so it is not restored from a snapshot"
                 return
             self._line.text = (
                 f"{name}'s state machine is replaced by a fresh one, restored from its snapshot"
@@ -268,7 +268,7 @@ class _Runner:
             self._faults.struck["snapshot"] += self._hosted[name].applied > 0
 
     def _ask(self, number: int, step: Ask) -> None:
-        caller, what = self._callers[step.client - 1], f"has {Asked(step.command)} applied"
+        caller, what = self._callers[step.client - 1], f"submits {Asked(step.command)}"
         operation = self._begin(number, step.client, APPLY, step.command, what, step.patience)
         operation.number = number
         data = numbered(number, step.command)
@@ -278,7 +278,7 @@ class _Runner:
     def _read(self, number: int, step: Read) -> None:
         caller, level = self._callers[step.client - 1], _LEVELS[step.level]
         how = "" if level is Level.LINEARIZABLE else f" ({step.level})"
-        what = f"asks {Asked(step.query)}{how}"
+        what = f"queries {Asked(step.query)}{how}"
         f = QUERY if level is Level.LINEARIZABLE else f"{step.level} {QUERY}"
         operation = self._begin(number, step.client, f, step.query, what, step.patience)
         operation.latest = level is Level.LINEARIZABLE
@@ -298,7 +298,7 @@ class _Runner:
         self, number: int, client: int, f: str, text: bytes, what: str, patience: Patience
     ) -> _Operation:
         name = f"c{client}"
-        ways = {"waits": "", "goes on": ", and goes on", "gives up": ", for 0.2 s at most"}
+        ways = {"waits": "", "goes on": " without waiting", "gives up": " with a 0.2 s timeout"}
         self._line = self._say(number, name, f"{name} {what}{ways[patience]}")
         process = self._free_process(client)
         operation = _Operation(name, process, f, text, self._witness.begins(), self._line)
@@ -337,7 +337,7 @@ class _Runner:
             self._judge(operation, outcome.slot, answer)
             return
         known = isinstance(outcome, Refused)
-        text = f"{'refused' if known else 'nobody knows'}: {outcome.reason}"
+        text = f"{'refused' if known else 'outcome unknown'}: {outcome.reason}"
         operation.line.results.append(self._when(operation, text))
         asks = operation.f == APPLY
         if asks and known:
@@ -379,14 +379,14 @@ class _Runner:
 
     def _heal(self) -> None:
         self._at_end = True
-        self._line = self._say(0, "nemesis", "all faults end, and every request is finished")
+        self._line = self._say(0, "nemesis", "all faults end, and pending requests complete")
         self._faults.heal()
         progress, nodes = -1, self._cluster.nodes
         while self._lacking():
             before, progress = progress, self._progress()
             if progress == before:
                 self._judge_watches()
-                text = f"nothing was done for {PROGRESS_S:.0f} s: {self._lacking()}"
+                text = f"no progress for {PROGRESS_S:.0f} s: {self._lacking()}"
                 raise Broken(properties.HEALED_CLUSTER_WORKS, text)
             self._until(PROGRESS_S, lambda: not self._lacking())
         self._cluster.judge(nodes)
@@ -403,7 +403,7 @@ class _Runner:
         last = log[-1].at.slot if log else 0
         for node in nodes:
             if node.replica.executor.applied_through < last:
-                return f"{node.voter} has not applied slot {last} again"
+                return f"{node.voter} has not reapplied slot {last}"
         return self._cluster.lacking(nodes)
 
     def _quiet(self, watch: _Operation) -> bool:
@@ -423,7 +423,7 @@ class _Runner:
         right = self._reference.state()
         for node in self._cluster.nodes:
             state = b"".join(self._hosted[str(node.voter)].snapshot())
-            text = "{} ends with the snapshot {}; a machine that ran the same log alone has {}"
+            text = "{} ends with the snapshot {}; a standalone machine with the same log has {}"
             facts = (node.voter, *beside(state, right))
             properties.keep(state == right, properties.SAME_RUN_SAME_STATE, text, *facts)
 

@@ -267,7 +267,9 @@ def read_scenario(text: str) -> Scenario:
     except (OSError, InputInvalid) as error:
         raise BadScenario(f"neither a token ({PREFIX}...) nor a file: {text!r}: {error}") from error
     if not content.startswith((PREFIX, "{")):
-        raise BadScenario(f"the file {text!r} holds neither a token ({PREFIX}...) nor a scenario")
+        raise BadScenario(
+            f"the file {text!r} contains neither a token ({PREFIX}...) nor a scenario"
+        )
     return read_scenario(content)
 
 
@@ -278,9 +280,9 @@ def _from_token(token: str) -> Scenario:
         unpacked = zlib.decompressobj(-zlib.MAX_WBITS).decompress(data, TOKEN_BYTES_MAX)
         packed = json.loads(unpacked)
     except (binascii.Error, zlib.error, ValueError, RecursionError) as error:
-        raise BadScenario(f"the token is cut short or mistyped: {error}") from error
+        raise BadScenario(f"the token is truncated or mistyped: {error}") from error
     if not isinstance(packed, list) or len(packed) < 4:
-        raise BadScenario("the token is cut short")
+        raise BadScenario("the token is truncated")
     nodes, clients, weather, seed, *steps = packed
     return _check(nodes, clients, weather, seed, steps)
 
@@ -289,13 +291,13 @@ def _parse(text: str) -> Any:
     try:
         return parse_json(text)
     except InputInvalid as error:
-        raise BadScenario(f"the scenario: {error}") from error
+        raise BadScenario(f"invalid scenario: {error}") from error
 
 
 def _from_document(document: Any) -> Scenario:
     known = {"format", "nodes", "clients", "weather", "seed", "steps"}
     if not isinstance(document, dict) or set(document) != known or document["format"] != 1:
-        raise BadScenario(f"a scenario has exactly the fields {sorted(known)}, and format 1")
+        raise BadScenario(f"a scenario must have exactly the fields {sorted(known)}, and format 1")
     return _check(
         document["nodes"],
         document["clients"],
@@ -310,20 +312,20 @@ def _check(nodes: Any, clients: Any, weather: Any, seed: Any, steps: Any) -> Sce
     _require_number("clients", clients, 1, CLIENTS_MAX)
     _require_number("seed", seed, 0, 2**63)
     if not isinstance(weather, list) or not all(each in WEATHERS for each in weather):
-        raise BadScenario(f"weather is a list of {', '.join(WEATHERS)}, not {weather!r}")
+        raise BadScenario(f"weather must be a list of {', '.join(WEATHERS)}, not {weather!r}")
     if not isinstance(steps, list):
-        raise BadScenario(f"steps are a list, not {steps!r}")
+        raise BadScenario(f"steps must be a list, not {steps!r}")
     read = tuple(_read_step(step, nodes, clients) for step in steps)
     return Scenario(nodes, clients, read, tuple(weather), seed)
 
 
 def _read_step(packed: Any, nodes: int, clients: int) -> Step:
     if not isinstance(packed, list) or not packed or packed[0] not in WORDS:
-        raise BadScenario(f"no such step: {packed!r}")
+        raise BadScenario(f"unknown step: {packed!r}")
     kind = WORDS[packed[0]]
     names = [field.name for field in fields(kind)]
     if len(packed) != len(names) + 1:
-        raise BadScenario(f"{packed[0]!r} has {', '.join(names) or 'no fields'}, not {packed!r}")
+        raise BadScenario(f"{packed[0]!r} takes {', '.join(names) or 'no fields'}, not {packed!r}")
     values: dict[str, Any] = {}
     for name, value in zip(names, packed[1:], strict=True):
         values[name] = _read_field(name, value, nodes, clients)
@@ -335,10 +337,10 @@ def _read_field(name: str, value: Any, nodes: int, clients: int) -> Any:
         try:
             return value.encode("latin-1")
         except (AttributeError, UnicodeEncodeError) as error:
-            raise BadScenario(f"{name} is text of one character per byte: {value!r}") from error
+            raise BadScenario(f"{name} must be a Latin-1 string, not {value!r}") from error
     if name in _CHOICES:
         if value not in _CHOICES[name]:
-            raise BadScenario(f"{name} is one of {', '.join(_CHOICES[name])}, not {value!r}")
+            raise BadScenario(f"{name} must be one of {', '.join(_CHOICES[name])}, not {value!r}")
         return value
     bounds = {
         "client": (1, clients),
@@ -352,4 +354,4 @@ def _read_field(name: str, value: Any, nodes: int, clients: int) -> Any:
 
 def _require_number(name: str, value: Any, least: int, most: int) -> None:
     if type(value) is not int or not least <= value <= most:
-        raise BadScenario(f"{name} is a number from {least} to {most}, not {value!r}")
+        raise BadScenario(f"{name} must be an integer from {least} to {most}, not {value!r}")

@@ -49,7 +49,7 @@ def kept_by_both(one: object, other: object) -> str:
     others = _attributes(other)
     for name, value in _attributes(one).items():
         if value is others.get(name) and not isinstance(value, _IMMUTABLE):
-            return f"the {type(value).__name__} that they have as {name!r}"
+            return f"the {type(value).__name__} in their attribute {name!r}"
     return ""
 
 

@@ -89,7 +89,7 @@ def run_alone(scenario: Scenario, factory: Factory, address: Address | None) -> 
             _tell_suite(run, factory, commands, queries, str(broken))
             return run
         except Exception as error:  # noqa: BLE001 - raised by snapshot or restore
-            run.promise, run.text = properties.SNAPSHOT_WORKS, f"it raised {error!r}"
+            run.promise, run.text = properties.SNAPSHOT_WORKS, f"the state machine raised {error!r}"
             run.way = raised_by(error)
             _tell(run, commands, [None] * len(commands), ())
             return run
@@ -145,9 +145,9 @@ def _tell(
     """Set the steps of a run without a cluster: the commands in order, then the queries."""
     run.lines.clear()
     for number, (command, result) in enumerate(zip(commands, results, strict=True), 1):
-        line = Line(number, 0.0, "machine", f"a machine alone is given {Asked(command)}")
+        line = Line(number, 0.0, "machine", f"a standalone machine applies {Asked(command)}")
         line.results += [] if result is None else [shown_result(result)]
         run.lines.append(line)
     for query in queries:
         number = len(run.lines) + 1
-        run.lines.append(Line(number, 0.0, "machine", f"it is asked {Asked(query)}"))
+        run.lines.append(Line(number, 0.0, "machine", f"it runs the query {Asked(query)}"))

@@ -173,5 +173,7 @@ def _steps(
 def _only_bytes(drawn: object) -> bytes:
     if not isinstance(drawn, bytes):
         kind = type(drawn).__qualname__
-        raise TypeError(f"commands, queries and watches are bytes, but the strategy drew a {kind}")
+        raise TypeError(
+            f"commands, queries and watches must be bytes, but the strategy drew a {kind}"
+        )
     return drawn

@@ -336,11 +336,11 @@ def _origin(target: Operation, operations: Iterable[Operation]) -> str:
     end = target.answered_at if target.answered_at is not None else target.invoked_at
     possible = [each for each in writers if each.invoked_at < end]
     if not possible:
-        later = f" before it; {_who(writers[0])} came only later" if writers else ""
-        return f"Nobody wrote {value}{later}."
+        later = f" before this read; {_who(writers[0])} started later" if writers else ""
+        return f"No operation wrote {value}{later}."
     last = possible[-1]
     if last.outcome != "ok":
-        return f"The last to write {value} is {_who(last)}, of unknown outcome."
+        return f"The last writer of {value} is {_who(last)}, whose outcome is unknown."
     since = [
         each
         for each in operations
@@ -349,10 +349,10 @@ def _origin(target: Operation, operations: Iterable[Operation]) -> str:
         and _before(last, each)
         and _before(each, target)
     ]
-    text = f"The last to write {value} is {_who(last)}"
+    text = f"The last writer of {value} is {_who(last)}"
     if since:
         times = "once" if len(since) == 1 else f"{len(since):,} times"
-        return f"{text}; after it, the value was replaced {times} before this read began."
+        return f"{text}; the value was then overwritten {times} before this read began."
     return f"{text}."
 
 

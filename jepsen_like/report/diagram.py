@@ -30,7 +30,7 @@ NAME_CHARS = 12
 TEXT_CHARS = 64
 STEP_CHARS = 90
 
-Fate = Literal["arrived", "lost", "under way"]
+Fate = Literal["arrived", "lost", "in flight"]
 
 
 class Flight(NamedTuple):
@@ -214,7 +214,7 @@ def _flights(
         if arrow.received_s is not None:
             to_y = rows["arrow", index, 1]
         else:
-            fate = "under way" if arrow.in_flight else "lost"
+            fate = "in flight" if arrow.in_flight else "lost"
             to_x = x + (to_x - x) * (0.8 if arrow.in_flight else 0.45)
             to_y = min(height - 12, y + CAME_ROW * 2)
         full = escaping.visible(arrow.text, escaping.FULL_CHARS)

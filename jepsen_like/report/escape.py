@@ -71,8 +71,8 @@ def _cut(value: Any) -> Any:
     """Truncate a container, and insert a marker with its original length."""
     half = ITEMS_MAX // 2
     if isinstance(value, dict):
-        return dict([*islice(value.items(), ITEMS_MAX), ("…", f"{len(value)} in all")])
-    return [*value[:half], f"… {len(value)} in all …", *value[-half:]]
+        return dict([*islice(value.items(), ITEMS_MAX), ("…", f"{len(value)} in total")])
+    return [*value[:half], f"… {len(value)} in total …", *value[-half:]]
 
 
 def result_text(operation: Operation, limit: int = CELL_CHARS) -> str:

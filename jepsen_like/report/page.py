@@ -35,7 +35,7 @@ KEYS_MAX = 100
 """The maximum number of keys in the static table, which is shown without JavaScript."""
 
 SIGNS = {"yes": "✓", "no": "✗", "unknown": "?"}
-WORDS = {"yes": "All good", "no": "Violation", "unknown": "Unknown"}
+WORDS = {"yes": "Passed", "no": "Violation", "unknown": "Unknown"}
 
 
 def render_page(facts: Facts) -> str:
@@ -67,10 +67,10 @@ def render_page(facts: Facts) -> str:
 
 PARTS = (
     ("impossible", "Impossible operation", "windows"),
-    ("story", "Story", "story"),
+    ("story", "Steps", "story"),
     ("messages", "Messages", "diagram"),
     ("time", "Latency and throughput", "plot"),
-    ("faults", "Faults and marks", "effects"),
+    ("faults", "Faults and coverage", "effects"),
     ("slots", "Slots", "slots"),
     ("operations", "Operations", "kinds"),
     ("keys", "Keys", "keys"),

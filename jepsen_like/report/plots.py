@@ -126,7 +126,7 @@ def draw(
         figure.align_ylabels()
         bottom = axes[-1][0]
         bottom.set_xlim(0, span)
-        bottom.set_xlabel("seconds since the run began")
+        bottom.set_xlabel("seconds since the start of the run")
         svg = _svg(figure)
     return Plot(svg, kinds, names, dense, len(bands) - len(shown))
 

@@ -36,11 +36,11 @@ STRIP = 17
 
 SIGNS = {"ok": "", "fail": "✗ ", "info": "? "}
 LIES: Mapping[Relation, str] = {
-    "before": "before it",
-    "overlaps": "at the same time",
-    "open": "earlier, open end",
+    "before": "before",
+    "overlaps": "concurrent",
+    "open": "earlier, outcome unknown",
     "this": "✖ impossible",
-    "after": "after it",
+    "after": "after",
 }
 
 
@@ -123,7 +123,7 @@ def diagram(laid_out: Diagram) -> dict[str, Any]:
 
 
 def _flight_title(flight: Flight) -> str:
-    came = flight.fate if flight.received_s is None else f"came {seconds(flight.received_s)}"
+    came = flight.fate if flight.received_s is None else f"delivered {seconds(flight.received_s)}"
     who = (
         f"{escaping.visible(flight.sender, NAME_CHARS)} → {escaping.visible(flight.to, NAME_CHARS)}"
     )
@@ -181,24 +181,23 @@ def _sentence(found: Window, timed: bool) -> str:
     before = sum(each.invoked_at < target.invoked_at for each in found.key.operations)
     who = escaping.visible(str(target.process))
     when = seconds(target.start / NANOSECONDS)
-    ended = "" if target.stop is None else f", answered at {seconds(target.stop / NANOSECONDS)}"
-    asked = f"Asked by process {who}{f' at {when}{ended}' if timed else ''}, it"
-    order = "order that respects time and the model"
+    ended = "" if target.stop is None else f" and completed at {seconds(target.stop / NANOSECONDS)}"
+    asked = f"This operation, invoked by process {who}{f' at {when}{ended}' if timed else ''},"
     if not before:
-        return f"{asked} fits nowhere, though nothing came before it: there is no {order}."
+        return f"{asked} cannot be linearized, although no operation precedes it."
     operations = "operation" if before == 1 else "operations"
     return (
-        f"{asked} is the first that fits nowhere: the {before:,} {operations} before it can be put"
-        f" into an {order}; with this one there is none."
+        f"{asked} is the first that cannot be linearized. The {before:,} {operations} before it can"
+        " be ordered consistently with real time and the model; adding it leaves no valid order."
     )
 
 
 def _left_out(found: Window) -> str:
     words: Mapping[Relation, str] = {
-        "before": "that ended before it",
-        "overlaps": "at the same time",
-        "open": "earlier with an open end",
-        "after": "after it",
+        "before": "before",
+        "overlaps": "concurrent",
+        "open": "earlier with an unknown outcome",
+        "after": "after",
     }
     parts = [
         f"{found.left_out[relation]:,} {text}"
@@ -238,7 +237,7 @@ def _label_places(bar: Bar, left: float) -> list[float]:
 def _bar_title(operation: Operation, lies: str, timed: bool) -> str:
     told = _told(Told("before", operation, None))
     result = f": {told['result']}" if told["result"] else ""
-    when = f"\nbegan {told['began']}, {told['took']}" if timed else ""
+    when = f"\nstarted {told['began']}, {told['took']}" if timed else ""
     return (
         f"{told['f']} {told['argument']}\n{lies}\nprocess {told['process']},"
         f" {operation.outcome}{result}{when}"
@@ -259,7 +258,7 @@ def _told(each: Told) -> dict[str, Any]:
         "outcome": operation.outcome,
         "sign": SIGNS[operation.outcome],
         "began": seconds(operation.start / NANOSECONDS),
-        "took": "no answer" if latency is None else escaping.duration(latency),
+        "took": "no response" if latency is None else escaping.duration(latency),
     }
 
 
@@ -355,7 +354,7 @@ def kind(each: keys.Kind, timed: bool) -> dict[str, Any]:
 
 def error(text: str, outcome: str, count: int) -> dict[str, Any]:
     """Return the table row for one error. An empty message gets a default for its outcome."""
-    silent = "answered “no”" if outcome == "fail" else "no answer was recorded"
+    silent = "negative response" if outcome == "fail" else "no response was recorded"
     return {
         "error": escaping.visible(text),
         "silent": silent,

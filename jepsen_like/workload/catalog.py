@@ -52,13 +52,13 @@ def find(name: str) -> Workload:
         return WORKLOADS[name]
     module_name, colon, attribute = name.partition(":")
     if not colon:
-        raise UnknownWorkload(f"no workload {name!r}: there are {', '.join(WORKLOADS)}")
+        raise UnknownWorkload(f"unknown workload {name!r}; choose from {', '.join(WORKLOADS)}")
     try:
         found = getattr(importlib.import_module(module_name), attribute)
     except (ImportError, AttributeError, ValueError) as error:
-        raise UnknownWorkload(f"no workload {name!r}: {error}") from error
+        raise UnknownWorkload(f"cannot load workload {name!r}: {error}") from error
     if not isinstance(found, Workload):
-        raise UnknownWorkload(f"{name!r} is no jepsen_like.workload.base.Workload")
+        raise UnknownWorkload(f"{name!r} is not a jepsen_like.workload.base.Workload")
     return found
 
 
@@ -76,10 +76,10 @@ def _reply(fits: Callable[[Any], bool], f: str, value: Any, answer: bytes) -> Re
         raise AnswerSenseless(f"{answer!r} is not JSON") from None
     if f not in TOLD_BY_ANSWER:
         if told is not None:
-            raise AnswerSenseless(f"{f} was answered {told!r}")
+            raise AnswerSenseless(f"{f} returned {told!r}")
         return Reply(True, value)
     if not fits(told):
-        raise AnswerSenseless(f"{f} was answered {told!r}")
+        raise AnswerSenseless(f"{f} returned {told!r}")
     return Reply(True, told)
 
 
@@ -164,7 +164,7 @@ WORKLOADS: Mapping[str, Workload] = {
         CONFIG,
         _keyed(
             "register",
-            "read, write, compare and set",
+            "read, write, compare-and-set",
             "cas-register",
             "Register",
             generators.register,
@@ -174,7 +174,7 @@ WORKLOADS: Mapping[str, Workload] = {
         ),
         _keyed(
             "kv",
-            "as register, and delete",
+            "like register, plus delete",
             "kv",
             "KeyValue",
             generators.key_value,
@@ -184,7 +184,7 @@ WORKLOADS: Mapping[str, Workload] = {
         ),
         _keyed(
             "kv-append",
-            "texts: get, put, append",
+            "strings: get, put, append",
             "kv-append",
             "KeyValueAppend",
             generators.text,
@@ -194,7 +194,7 @@ WORKLOADS: Mapping[str, Workload] = {
         ),
         _keyed(
             "append",
-            "a list that grows at its end",
+            "an append-only list",
             "append",
             "AppendList",
             generators.append,
@@ -204,7 +204,7 @@ WORKLOADS: Mapping[str, Workload] = {
         ),
         _keyed(
             "set",
-            "a set that grows",
+            "a grow-only set",
             "set",
             "GrowingSet",
             generators.growing_set,
@@ -214,7 +214,7 @@ WORKLOADS: Mapping[str, Workload] = {
         ),
         _keyed(
             "counter",
-            "additions must neither get lost nor count twice",
+            "detects lost and duplicated increments",
             "counter",
             "Counter",
             generators.counter,
@@ -223,7 +223,7 @@ WORKLOADS: Mapping[str, Workload] = {
         ),
         _keyed(
             "queue",
-            "first in, first out; drained at the end",
+            "a FIFO queue, drained at the end",
             "queue",
             "Queue",
             generators.queue,

@@ -94,7 +94,7 @@ def _observed(f: str, value: Any) -> bool:
 
 CONFIG = Workload(
     name="config",
-    summary="the configuration that ships: keys, transactions, a watch",
+    summary="the configuration store: keys, transactions, watches",
     model="kv",
     machine=MACHINE,
     draw=generators.key_value,

@@ -142,13 +142,13 @@ def _lacking(history: Sequence[Entry]) -> list[str]:
     endings = [entry for entry in history if entry.type == "ok"]
     refused = any(entry.f == "write" and not entry.value["done"] for entry in endings)
     over = any(entry.f in ("take", "renew") and "over" in entry.value for entry in endings)
-    lacking = [] if refused else ["no write came behind the next holder's"]
-    return lacking if over else [*lacking, "no lease ran out"]
+    lacking = [] if refused else ["no write with a stale token was rejected"]
+    return lacking if over else [*lacking, "no lease expired"]
 
 
 LOCKS = Workload(
     name="locks",
-    summary="a lock on a lease, whose holders sleep past it and write all the same",
+    summary="a leased lock whose holders keep writing after it expires",
     model="locks",
     machine=MACHINE,
     draw=_draw,
@@ -166,7 +166,7 @@ LOCKS = Workload(
 LEASES = replace(
     LOCKS,
     name="leases",
-    summary="as locks, and no lease may end early or come back",
+    summary="like locks, and checks that no lease expires early or is revived",
     model="leases",
     is_timed=True,
 )
@@ -174,7 +174,7 @@ LEASES = replace(
 ELECTIONS = replace(
     LOCKS,
     name="elections",
-    summary="as locks, and others look who leads",
+    summary="like locks, and other clients look up the leader",
     model="elections",
     draw=_draw_with_onlookers,
 )

@@ -76,7 +76,7 @@ def _reply(f: str, value: Any, answer: bytes) -> Reply:
 
 AGES = Workload(
     name="ages",
-    summary="reads of a bounded age, at any replica",
+    summary="bounded-staleness reads from any replica",
     model="ages",
     machine=CONFIG.machine,
     draw=_draw,
@@ -95,7 +95,7 @@ AGES = Workload(
 AT_EDGES = replace(
     AGES,
     name="edges",
-    summary="reads and writes at two processes of `paxos edge`",
+    summary="reads and writes at two `paxos edge` processes",
     model="edges",
     draw=_draw_at_edges,
     asks="edges",

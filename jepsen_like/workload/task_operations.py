@@ -99,7 +99,7 @@ def reply(f: str, value: Any, answer: bytes) -> Reply:
     try:
         return Reply(True, _ANSWERS[f](value, answer))
     except (AnswerInvalid, KeyError, TypeError, ValueError) as error:
-        raise AnswerSenseless(f"{f} was answered {answer[:80]!r}: {error!r}") from error
+        raise AnswerSenseless(f"{f} returned {answer[:80]!r}: {error!r}") from error
 
 
 def refusal(_f: str, reason: str) -> Reply:

@@ -383,7 +383,7 @@ def _answered(history: Sequence[Entry]) -> Iterator[tuple[Entry, Entry]]:
 
 TASKS = Workload(
     name="tasks",
-    summary="the task log that ships: leases, fencing tokens, nodes that are lost",
+    summary="the task log: leases, fencing tokens, lost workers",
     model="tasks",
     machine=MACHINE,
     draw=_draw,

@@ -158,7 +158,7 @@ def _observed(f: str, value: Any) -> bool:
 
 TRANSACTIONS = Workload(
     name="transactions",
-    summary="several keys at one revision, and a watch of them",
+    summary="multi-key transactions, reads and watches",
     model="transactions",
     machine=MACHINE,
     draw=_draw,

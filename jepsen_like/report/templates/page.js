@@ -1,6 +1,6 @@
-// The page without this script tells the essentials; this draws every key's timeline, searches the
-// index of keys and copies the line to replay. It takes texts from the run only as text, never as
-// markup, and asks no network for anything.
+// Optional enhancements to the report: per-key timelines, key search, and a button that copies the
+// replay command. Strings from the run are inserted only as text, never as markup, and the script
+// makes no network requests.
 "use strict";
 (function () {
   const root = document.documentElement;
@@ -39,7 +39,7 @@
     return micros + " µs";
   }
 
-  // --- the line to replay ---
+  // --- replay command ---
 
   const copy = at("copy");
   if (copy) {
@@ -64,12 +64,12 @@
     });
   }
 
-  // What is folded on a screen is needed on paper.
+  // Expand collapsed tables for printing.
   window.addEventListener("beforeprint", function () {
     document.querySelectorAll("details.printed").forEach(function (each) { each.open = true; });
   });
 
-  // The operation in question is where one looks first.
+  // Scroll a timeline to its impossible operation.
   function centre(timeline) {
     const target = timeline.querySelector("[data-target]");
     if (!target) return false;
@@ -107,14 +107,14 @@
   }
 
   function told(operation) {
-    const end = operation.took < 0 ? "no answer" : duration(operation.took);
+    const end = operation.took < 0 ? "no response" : duration(operation.took);
     return label(operation) + "\nprocess " + operation.process + ", " + OUTCOMES[operation.outcome] +
       (operation.outcome && operation.result ? ": " + operation.result : "") +
-      (data.timed ? "\nbegan at " + (operation.start / 1e6).toFixed(6) + " s, " + end : "");
+      (data.timed ? "\nstarted at " + (operation.start / 1e6).toFixed(6) + " s, " + end : "");
   }
 
-  // Places as in the drawings made without a script: order of events, bars as wide as labels.
-  // An operation ends before the one begins that has the number its own `until` says.
+  // Same layout as the static timelines: events in order, and bars wide enough for their labels.
+  // An operation ends just before the start of the operation whose index is its `until`.
   function layOut(operations, first, last) {
     const from = [], to = [], ending = [];
     operations.forEach(function (operation, place) {
@@ -196,7 +196,7 @@
     const table = html("table", "told");
     const head = html("tr");
     [["Process", "right"], ["Operation", ""], ["Argument", ""], ["Result or error", ""],
-      ["Outcome", ""]].concat(data.timed ? [["Began", "right"], ["Took", "right"]] : []).forEach(function (each) {
+      ["Outcome", ""]].concat(data.timed ? [["Started", "right"], ["Latency", "right"]] : []).forEach(function (each) {
       const cell = html("th", each[1], each[0]);
       cell.scope = "col";
       head.append(cell);
@@ -224,7 +224,7 @@
 
   const shown = { key: null, operations: [], page: 0 };
 
-  // Where in the run an operation began, from 0 to 1; by number where nobody recorded times.
+  // Map an operation's start to a fraction of the run; use its index if there are no timestamps.
   function place(operations) {
     const first = operations[0].start, span = operations[operations.length - 1].start - first;
     return function (operation) {
@@ -290,11 +290,11 @@
     at("explorer-title").textContent = several ? "Key " + key[0] : "All operations";
     const from = key[7] + 1, to = key[7] + shown.operations.length;
     const parts = shown.operations.length < key[1]
-      ? "This file holds operations " + whole(from) + " to " + whole(to) + " of " + whole(key[1])
+      ? "This report contains operations " + whole(from) + " to " + whole(to) + " of " + whole(key[1])
       : whole(key[1]) + (key[1] === 1 ? " operation" : " operations");
     at("explorer-note").textContent = shown.operations.length
-      ? parts + ", " + PAGE + " on a page, in the order in which they began."
-      : "This file does not hold the " + whole(key[1]) + " operations of this key: there was no more room.";
+      ? parts + ", " + PAGE + " per page, by start time."
+      : "The " + whole(key[1]) + " operations of this key were omitted to limit the size of the report.";
     const bad = badPage();
     at("page-bad").hidden = bad < 0;
     turn(bad < 0 ? 0 : bad);
@@ -320,7 +320,7 @@
     });
   }
 
-  // --- the index of keys ---
+  // --- key index ---
 
   const LISTED = 200;
 
