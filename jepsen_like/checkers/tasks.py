@@ -52,9 +52,6 @@ from jepsen_like.checkers.values import key_of
 from jepsen_like.checkers.watches import Judgement
 from jepsen_like.history import NEMESIS, Entry
 
-ENDED = frozenset({"done", "dead", "cancelled"})
-"""States that a task leaves only if it is retried."""
-
 
 def check_tasks(history: Sequence[Entry], budget: Budget | None = None) -> Judgement:
     """Check a task log history with ``check_queue`` and then ``check_each_task``.
@@ -120,22 +117,6 @@ def check_each_task(history: Sequence[Entry], budget: Budget | None = None) -> J
     if found.verdict == "unknown":
         return Judgement("unknown", found.reason)
     return Judgement("yes", "the history of each task is linearizable")
-
-
-def unfinished(history: Sequence[Entry]) -> list[str]:
-    """Return the tasks that were not at their end when they were last seen.
-
-    Those are the ones whose submission was acknowledged; whoever drained the log at the end of a
-    run expects none. A task that was never seen again is among them.
-    """
-    left = []
-    for id_, task in Records(history).tasks.items():
-        if any(each.spell.answered != inf for each in task.submits):
-            last = max(task.shows, key=lambda shown: shown.spell.answered, default=None)
-            done = any(told.taken for told in task.completes)
-            if not done and (last is None or last.state not in ENDED):
-                left.append(id_)
-    return left
 
 
 def _no(reason: str, spell: Spell) -> Judgement:

@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from jepsen_like.checkers.linearizability import Budget
-from jepsen_like.checkers.tasks import check_tasks, unfinished
+from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.history import Entry, HistoryError
 from tests.checkers.hand import Hand
+from tests.checkers.unfinished_tasks import unfinished
 
 SECOND = 1_000_000
 

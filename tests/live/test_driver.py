@@ -13,7 +13,7 @@ import trio
 from jepsen_like.checkers.fencing import check_fencing
 from jepsen_like.checkers.leases import check_elections, check_leases
 from jepsen_like.checkers.linearizability import check
-from jepsen_like.checkers.tasks import check_tasks, unfinished
+from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.checkers.transactions import check_transactions
 from jepsen_like.history import Entry, read_history
 from jepsen_like.live.client import ClientAsker, Ending
@@ -24,6 +24,7 @@ from jepsen_like.workload.base import Reply, Workload
 from jepsen_like.workload.catalog import WORKLOADS
 from paxos.client.client import Client
 from paxos.errors import OutcomeUnknown
+from tests.checkers.unfinished_tasks import unfinished
 from tests.live.one_machine import record
 
 KEYED = sorted(name for name, workload in WORKLOADS.items() if workload.keyed)

@@ -14,12 +14,13 @@ import pytest
 
 from jepsen_like import report
 from jepsen_like.checkers.linearizability import check
-from jepsen_like.checkers.tasks import check_tasks, unfinished
+from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.cli.run import run_command
 from jepsen_like.history import NEMESIS, read_history
 from jepsen_like.live.coverage import CHURN, DAMAGES
 from jepsen_like.workload.catalog import WORKLOADS
 from tests.architecture.sources import ROOT
+from tests.checkers.unfinished_tasks import unfinished
 
 RUN = (sys.executable, "-m", "jepsen_like", "run")
 TIMEOUT_S = 200
