@@ -33,8 +33,8 @@ def read(at, revision, value, age=9.0, max_age=9.0, edge=None):
     [
         ([], "unknown"),
         ([read(3, 1, 10, age=0.95)], "yes"),
-        ([read(3, 1, 10, age=0.85)], "no: an answer lacks revision 2"),
-        ([read(3, 1, 10, max_age=0.85)], "no: an answer lacks revision 2"),
+        ([read(3, 1, 10, age=0.85)], "no: a read with age 0.850 s misses revision 2"),
+        ([read(3, 1, 10, max_age=0.85)], "no: a read with age 0.850 s misses revision 2"),
         ([read(2.05, 1, 10, max_age=0.0)], "yes"),
         ([read(3, 2, 10)], "no: revision 2 never had the value 10"),
         ([read(3, 3, 20)], "no: revision 3 never had the value 20"),
@@ -76,10 +76,10 @@ LEASE, OVER, RENEWED = {"lease": 7}, {"over": True}, {"revision": 1}
     [
         ([], "unknown"),
         ([(9, "renew", LEASE, OVER)], "yes"),
-        ([(8, "take", LEASE, OVER)], "no: lease 7 ran out 0.900 s early"),
+        ([(8, "take", LEASE, OVER)], "no: lease 7 expired 0.900 s early"),
         ([(7, "end", LEASE, "info"), (8, "renew", LEASE, OVER)], "yes"),
-        ([(7, "renew", LEASE, OVER), (8, "end", LEASE, "info")], "no: lease 7 ran out"),
-        ([(5, "renew", LEASE, RENEWED), (12, "renew", LEASE, OVER)], "no: lease 7 ran out"),
+        ([(7, "renew", LEASE, OVER), (8, "end", LEASE, "info")], "no: lease 7 expired"),
+        ([(5, "renew", LEASE, RENEWED), (12, "renew", LEASE, OVER)], "no: lease 7 expired"),
         ([(11, "renew", LEASE, OVER), (12, "renew", LEASE, RENEWED)], "no: lease 7 was renewed"),
     ],
 )

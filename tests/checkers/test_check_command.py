@@ -96,7 +96,8 @@ def test_check_of_task_histories_says_what_it_says_of_others(tmp_path: Path) -> 
         (5, 1, 1),
         (5, 1, 1),
     ]
-    assert lines[1]["reason"].startswith("line 8: task 'a': no order explains")
+    assert lines[1]["reason"].startswith("line 8: task 'a': this ")
+    assert lines[1]["reason"].endswith("cannot be linearized")
 
 
 def test_check_exits_with_the_worst_of_all_files(empty: Path, bad: Path) -> None:
@@ -200,7 +201,7 @@ def test_check_asked_for_help_names_every_model_and_exit_status() -> None:
     )
     listed = done.stdout.partition("Models")[2].splitlines()
     assert {line.split()[0] for line in listed if line.strip()} >= MODELS.keys()
-    assert "3 beats 1 beats 2" in done.stdout
+    assert "3 if any file is invalid; otherwise 1" in done.stdout
     assert "--memory" in done.stdout
 
 

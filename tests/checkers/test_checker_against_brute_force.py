@@ -101,7 +101,7 @@ def test_checker_on_random_histories_agrees_with_trying_every_order(model: str) 
         expected = first_refuted(model, seed)
         result = check(history, model)
         if result.verdict == "unknown":
-            assert result.reason == "no operation was answered: the history shows nothing"
+            assert result.reason == "the history has no successful operation"
             continue
         assert (result.verdict, result.entry) == ("yes" if expected is None else "no", expected)
         verdicts.add(result.verdict)

@@ -106,7 +106,7 @@ def test_time_of_a_single_client_that_goes_back_leaves_the_order_to_the_file(
     [
         ([INVOKE, "{"], 2, "not JSON"),
         ([INVOKE, "[1]"], 2, "not an object"),
-        (["[" * 100_000], 1, "nested too deep"),
+        (["[" * 100_000], 1, "nested too deeply"),
         ([INVOKE.replace('null, "time"', 'NaN, "time"')], 1, "NaN"),
         ([INVOKE.replace(', "time": 5', "")], 1, "'time' is missing"),
         ([INVOKE.replace('"process": 1, ', "")], 1, "'process' is missing"),
@@ -116,9 +116,9 @@ def test_time_of_a_single_client_that_goes_back_leaves_the_order_to_the_file(
         ([INVOKE.replace('"invoke"', "[1]")], 1, "type is [1]"),
         ([INVOKE.replace('"key": null', '"key": 7')], 1, "key is 7"),
         ([INVOKE.replace('"time": 5', '"time": 0.5')], 1, "time is 0.5"),
-        ([OK], 1, "has not invoked"),
-        ([INVOKE, INVOKE], 2, "last is not answered"),
-        ([INVOKE, OK, OK], 3, "has not invoked"),
+        ([OK], 1, "has no matching invoke"),
+        ([INVOKE, INVOKE], 2, "has a pending operation"),
+        ([INVOKE, OK, OK], 3, "has no matching invoke"),
         ([INVOKE, OK.replace('"ok"', '"info"'), INVOKE], 3, "after info"),
         ([INVOKE, OK.replace('"read"', '"write"')], 2, "is for"),
     ],
@@ -164,9 +164,9 @@ def test_jepsen_log_is_read_with_its_errors_and_processes_that_go_on(tmp_path: P
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("hello", "no line of a log"),
+        ("hello", "not a log line"),
         ("INFO jepsen.util - 0\t:invoke\t:read", "3 columns"),
-        ("INFO jepsen.util - x\t:invoke\t:read\tnil", "not understood"),
+        ("INFO jepsen.util - x\t:invoke\t:read\tnil", "invalid value"),
         ("INFO jepsen.util - 0\t:begin\t:read\tnil", "type is ':begin'"),
         ("INFO jepsen.util - 0\t:invoke\t:cas\t[1 2", "not closed"),
     ],

@@ -72,7 +72,7 @@ def test_line_of_the_nemesis_out_of_order_is_no_reason_to_sort(tmp_path: Path) -
 def test_member_that_stands_twice_in_a_line_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(ONE[0].replace('"time"', '"value": 2, "time"'), encoding="utf-8")
-    with pytest.raises(HistoryError, match=r":1: 'value' stands twice"):
+    with pytest.raises(HistoryError, match=r":1: duplicate key 'value'"):
         read_file(path)
 
 

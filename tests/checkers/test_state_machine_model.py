@@ -94,5 +94,5 @@ def test_command_that_the_machine_refuses_cannot_have_been_answered(command: str
 
 
 def test_argument_that_cannot_be_said_is_a_wrong_history() -> None:
-    with pytest.raises(HistoryError, match="cannot be said"):
+    with pytest.raises(HistoryError, match="cannot encode"):
         check(Hand().done(1, "increment", 7, 1).history, registers_model())

@@ -124,7 +124,7 @@ def test_history_in_other_words_is_no_history(f: str, asked: Any, answer: Any) -
 
 def test_token_given_twice_is_refuted() -> None:
     log = Log().submitted("a").submitted("b").claimed(["a", 5, 1]).claimed(["b", 5, 1])
-    assert "given twice" in refuted(log.history)
+    assert "issued twice" in refuted(log.history)
 
 
 def test_token_that_falls_is_refuted() -> None:
@@ -146,7 +146,7 @@ def test_read_that_is_older_than_what_was_answered_is_refuted() -> None:
 
 def test_task_held_with_a_token_that_no_claim_gave_is_refuted() -> None:
     log = Log().submitted("a").shown("a", "claimed", 5, 1, None)
-    assert "no claim gave" in refuted(log.history)
+    assert "no claim returned" in refuted(log.history)
 
 
 def test_task_held_by_a_claim_of_unknown_outcome_is_explained() -> None:
@@ -180,13 +180,13 @@ def test_stale_completion_that_is_accepted_is_refuted() -> None:
 def test_stale_extension_that_is_accepted_is_refuted() -> None:
     log = Log().submitted("a").claimed(["a", 3, 1]).claimed(["a", 4, 2])
     log.done(1, "extend", {"node": "n1", "claims": [["a", 3]]}, {"kept": ["a"], "lost": []})
-    assert "a later one" in refuted(log.history)
+    assert "a newer token" in refuted(log.history)
 
 
 def test_stale_failure_that_is_accepted_is_refuted() -> None:
     log = Log().submitted("a").claimed(["a", 3, 1]).claimed(["a", 4, 2])
     log.done(1, "fail", {"id": "a", "token": 3}, {})
-    assert "a later one" in refuted(log.history)
+    assert "a newer token" in refuted(log.history)
 
 
 def test_task_claimed_after_its_result_is_refuted() -> None:
@@ -205,13 +205,13 @@ def test_claim_lost_by_its_own_node_and_completed_is_refuted(node: str, verdict:
 def test_completion_refused_and_then_accepted_is_refuted() -> None:
     log = Log().submitted("a").claimed(["a", 3, 1])
     log.completed("a", 3, answer=REFUSED).completed("a", 3)
-    assert "no order explains" in refuted(log.history)
+    assert "cannot be linearized" in refuted(log.history)
 
 
 def test_completion_accepted_and_then_refused_is_refuted() -> None:
     log = Log().submitted("a").claimed(["a", 3, 1]).completed("a", 3)
     log.completed("a", 3, answer=REFUSED)
-    assert "no order explains" in refuted(log.history)
+    assert "cannot be linearized" in refuted(log.history)
 
 
 def test_completion_of_unknown_outcome_that_shows_later_is_explained() -> None:
@@ -224,13 +224,13 @@ def test_completion_of_unknown_outcome_that_shows_later_is_explained() -> None:
 def test_result_that_nobody_brought_is_refuted() -> None:
     log = Log().submitted("a").claimed(["a", 3, 1]).completed("a", 3, 1)
     log.shown("a", "done", 3, 1, 2)
-    assert "no order explains" in refuted(log.history)
+    assert "cannot be linearized" in refuted(log.history)
 
 
 def test_result_that_is_gone_again_is_refuted() -> None:
     log = Log().submitted("a").claimed(["a", 3, 1]).completed("a", 3, 1)
     log.shown("a", "ready", 3, 1, None)
-    assert "no order explains" in refuted(log.history)
+    assert "cannot be linearized" in refuted(log.history)
 
 
 # --- nothing lost ---------------------------------------------------------------------------------
@@ -238,14 +238,14 @@ def test_result_that_is_gone_again_is_refuted() -> None:
 
 def test_list_that_leaves_out_an_acknowledged_task_is_refuted() -> None:
     log = Log().submitted("a", 1).submitted("b", 2).listed(["a", 1, "ready", 0, 0])
-    assert "leaves out 'b'" in refuted(log.history)
+    assert "omits 'b'" in refuted(log.history)
 
 
 def test_list_that_leaves_out_what_its_revision_holds_is_refuted() -> None:
     log = Log().invoke(5, "submit", {"tasks": [{"id": "a"}]})
     log.done(2, "list", {"after": 0}, {"tasks": [], "next": None, "revision": 1})
     log.ok(5, {"created": {"a": 1}})
-    assert "leaves out 'a'" in refuted(log.history)
+    assert "omits 'a'" in refuted(log.history)
 
 
 def test_list_in_pages_that_show_every_task_is_explained() -> None:
@@ -256,12 +256,12 @@ def test_list_in_pages_that_show_every_task_is_explained() -> None:
 
 def test_list_that_repeats_what_stands_before_it_is_refuted() -> None:
     log = Log().submitted("a", 1).listed(["a", 1, "ready", 0, 0], after=1)
-    assert "stands elsewhere" in refuted(log.history)
+    assert "outside the page's range" in refuted(log.history)
 
 
 def test_task_shown_as_absent_after_it_was_acknowledged_is_refuted() -> None:
     log = Log().submitted("a").shown("a")
-    assert "no order explains" in refuted(log.history)
+    assert "cannot be linearized" in refuted(log.history)
 
 
 def test_task_told_of_before_it_was_submitted_is_refuted() -> None:
@@ -296,7 +296,7 @@ def test_task_claimed_before_the_revision_of_its_dependency_is_refuted() -> None
 def test_task_given_away_while_its_lease_lasts_is_refuted() -> None:
     log = Log().registered(1, until=20 * SECOND).submitted("a")
     log.claimed(["a", 3, 1, 5 * SECOND]).claimed(["a", 4, 2, 5 * SECOND])
-    assert "while the lease" in refuted(log.history)
+    assert "before the lease" in refuted(log.history)
 
 
 def test_task_given_away_when_its_lease_is_over_is_explained() -> None:
@@ -322,7 +322,7 @@ def test_task_given_away_when_its_node_lapsed_is_explained() -> None:
     [
         ({"node": "n2"}, ["a", 3, 1], "for node n1, which cannot run it"),
         ({"attempts": 1}, ["a", 3, 2], "2 times, and 1 are allowed"),
-        ({"not_before": 9 * SECOND}, ["a", 3, 1, 9 * SECOND], "before its time"),
+        ({"not_before": 9 * SECOND}, ["a", 3, 1, 9 * SECOND], "before its start time"),
         ({"deadline": 2 * SECOND}, ["a", 3, 1, 3 * SECOND], "after its deadline"),
     ],
 )
@@ -341,7 +341,7 @@ def test_claim_that_keeps_to_what_was_asked_is_explained() -> None:
 def test_claim_too_soon_or_too_late_after_the_submission_is_refuted() -> None:
     soon = Log().submitted("x", 2).claimed(["x", 3, 1, 5 * SECOND])  # at 4 s
     soon.submitted("a", 4, not_before_in=2 * SECOND).claimed(["a", 5, 1, 7 * SECOND - 1])
-    assert "before its time" in refuted(soon.history)
+    assert "before its start time" in refuted(soon.history)
     late = Log().submitted("x", 2).submitted("a", 3, deadline_in=2 * SECOND)
     late.claimed(["x", 4, 1, 5 * SECOND]).claimed(["a", 5, 1, 7 * SECOND])
     assert "after its deadline" in refuted(late.history)
@@ -356,7 +356,7 @@ def test_claim_in_the_time_that_was_given_from_the_submission_on_is_explained() 
 
 def test_claim_with_a_registration_that_is_over_is_refuted() -> None:
     log = Log().registered(1).submitted("a").registered(3).claimed(["a", 4, 1])
-    assert "registration that was over" in refuted(log.history)
+    assert "superseded registration" in refuted(log.history)
 
 
 def test_token_of_a_registration_that_is_over_is_refuted() -> None:
@@ -379,7 +379,7 @@ def extended(log: Log, until: int) -> Log:
 def test_task_given_away_while_its_extended_lease_lasts_is_refuted() -> None:
     log = Log().registered(1, until=20 * SECOND).submitted("a").claimed(["a", 3, 1, 5 * SECOND])
     extended(log, 9 * SECOND).claimed(["a", 5, 2, 6 * SECOND])
-    assert "while the lease" in refuted(log.history)
+    assert "before the lease" in refuted(log.history)
 
 
 def test_task_given_away_after_a_shorter_extension_is_explained() -> None:
@@ -394,19 +394,19 @@ def test_task_given_away_after_a_shorter_extension_is_explained() -> None:
 def test_lower_priority_claimed_first_is_refuted() -> None:
     log = Log().registered(1).submitted("a", 2, node="n1").submitted("b", 3, priority=1, node="n1")
     log.claimed(["a", 4, 1]).claimed(["b", 5, 1])
-    assert "'b', which stood before it" in refuted(log.history)
+    assert "'b', which was ahead of it" in refuted(log.history)
 
 
 def test_later_task_of_the_same_priority_claimed_first_is_refuted() -> None:
     log = Log().registered(1).submitted("a", 2, node="n1").submitted("b", 3, node="n1")
     log.claimed(["b", 4, 1], ["a", 5, 1])
-    assert "'a', which stood before it" in refuted(log.history)
+    assert "'a', which was ahead of it" in refuted(log.history)
 
 
 def test_task_that_nobody_ever_claimed_is_passed_over() -> None:
     log = Log().registered(1).submitted("a", 2, node="n1").submitted("b", 3, node="n1")
     log.claimed(["b", 4, 1])
-    assert "'a', which stood before it" in refuted(log.history)
+    assert "'a', which was ahead of it" in refuted(log.history)
 
 
 @pytest.mark.parametrize(
@@ -459,7 +459,7 @@ def test_watches_that_tell_every_change_once_are_explained() -> None:
 @pytest.mark.parametrize(
     ("events", "reason"),
     [
-        ([NODE, TAKEN, DONE], "leaves out revision 2"),
+        ([NODE, TAKEN, DONE], "omits revision 2"),
         ([NODE, NEW, NEW, TAKEN, DONE], "repeats"),
         ([NODE, NEW, [3, "b", "claimed", 3], DONE], "which was 'a'"),
         ([NODE, NEW, [3, "a", "claimed", 2], DONE], "which was 'a'"),
@@ -476,4 +476,4 @@ def test_watch_that_tells_another_story_is_refuted(events: list[Any], reason: st
 
 def test_watches_that_contradict_each_other_are_refuted() -> None:
     log = story().watched(3, DONE).watched(3, [4, "a", "ready", 3])
-    assert "watches told" in refuted(log.history)
+    assert "watches delivered both" in refuted(log.history)

@@ -117,7 +117,7 @@ def test_list_that_a_factory_gives_to_all_machines_is_named() -> None:
     notes: list[bytes] = []
     run = Apart(lambda: OfTheDefault(notes)).run(THREE)
     assert "b'add' changed a machine that did not run it" in run.text
-    assert "They share the list that they have as 'notes'" in run.text
+    assert "They share the list in their attribute 'notes'" in run.text
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_list_that_a_factory_gives_to_all_machines_is_named() -> None:
         ),
         (NowAndThenDrawsLots, "apply is not deterministic: .* led to the snapshot b'"),
         (KeepsTheTime, "apply is not deterministic: .*b'add' led to the snapshot b'"),
-        (SaltsItsSnapshot, "snapshot is not deterministic: of one state it gave b'"),
+        (SaltsItsSnapshot, "snapshot is not deterministic: for the same state it returned b'"),
     ],
 )
 def test_what_differs_on_the_same_state_is_told_with_both_outcomes(

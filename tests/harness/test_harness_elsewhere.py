@@ -28,7 +28,7 @@ def test_sound_machine_is_the_same_in_every_process() -> None:
 @pytest.mark.parametrize(
     ("machine", "commands", "differs"),
     [
-        (planted.DrawsLots, [b"add"], "only the process"),
+        (planted.DrawsLots, [b"add"], "no setting"),
         (planted.Names, NAMES, "PYTHONHASHSEED"),
         (planted.AsksTheClock, [b"add"], "the clock"),
         (planted.AsksTheTimeZone, [], "the time zone"),
@@ -48,7 +48,7 @@ def test_address_of_a_local_class_says_where_to_define_it() -> None:
     class Local(planted.Counter):
         pass
 
-    with pytest.raises(CannotLoadElsewhere, match="define it at the top of a module"):
+    with pytest.raises(CannotLoadElsewhere, match="define it at module level"):
         address_of(Local)
 
 
@@ -59,7 +59,7 @@ def test_address_of_a_file_that_is_gone_says_that_it_cannot_run() -> None:
 
 
 def test_machine_that_ends_its_process_is_told_and_the_next_one_runs_all_the_same() -> None:
-    with pytest.raises(CannotLoadElsewhere, match="ended with status 7"):
+    with pytest.raises(CannotLoadElsewhere, match="exited with status 7"):
         check_everywhere(address_of(planted.Exits), [b"add"])
     check_everywhere(address_of(planted.Counter), [b"add"])
 

@@ -101,7 +101,7 @@ def test_witness_of_a_stale_read_says_no() -> None:
 
 
 def test_witness_of_a_wrong_read_says_no() -> None:
-    with pytest.raises(Broken, match="is told b'1'; a machine that ran the same log alone says"):
+    with pytest.raises(Broken, match="gets b'1'; a standalone machine with the same log returns"):
         Witness(two_adds()).read("c2", b"", 0, 4, ONE, latest=False)
 
 
@@ -118,7 +118,7 @@ def test_witness_of_a_watch_that_was_told_too_early_says_no() -> None:
 
 
 def test_witness_of_a_watch_that_was_not_told_says_no() -> None:
-    with pytest.raises(Broken, match="is told nothing, though there is b'2' to tell"):
+    with pytest.raises(Broken, match="never receives the event b'2'"):
         Witness(two_adds()).still_watches("c1", b"2")
 
 
@@ -213,11 +213,11 @@ def test_run_of_every_kind_of_step_twice_is_equal() -> None:
 
 def test_run_of_every_kind_of_step_tells_what_had_no_effect() -> None:
     told = steps(run_scenario(EVERYTHING, planted.Watched))
-    assert "n1 is killed, but it was down" in told
-    assert "n2 goes on, but it was not paused" in told
-    assert "n1 is to start from a snapshot, but it is down" in told
+    assert "n1 is killed, but it was already down" in told
+    assert "n2 is resumed, but it was not paused" in told
+    assert "n1 is down, so it is not restored from a snapshot" in told
     assert "n2 is paused, but it was paused" in told
-    assert "n1 is paused, but it was down" in told
+    assert "n1 is paused, but it was already down" in told
 
 
 def test_run_counts_faults_that_struck_and_those_under_load() -> None:
@@ -247,7 +247,7 @@ def test_run_on_replicas_that_answer_reads_from_the_past_is_found(
     run = run_scenario(Scenario(3, 1, (Ask(1, b"add"), Read(1, b"total"))), planted.Counter)
     assert run.promise == properties.SAME_RUN_SAME_ANSWERS
     assert run.text == (
-        "c1 reads b'total' at slot 2 and is told b'0'; a machine that ran the same log alone says"
+        "c1 reads b'total' at slot 2 and gets b'0'; a standalone machine with the same log returns"
         " b'1'"
     )
 
@@ -269,7 +269,7 @@ def test_run_in_which_a_request_is_never_answered_is_found(monkeypatch: pytest.M
     monkeypatch.setattr(Caller, "leave", lambda self: None)
     run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), planted.Counter)
     assert run.promise == properties.HEALED_CLUSTER_WORKS
-    assert run.text == "nothing was done for 10 s: c1 waits for b'add'"
+    assert run.text == "no progress for 10 s: c1 waits for b'add'"
     assert run.lines[-1].wrong
 
 
@@ -297,16 +297,16 @@ def test_links_of_a_partition_are_those_between_its_sides(
 
 def test_tally_of_nothing_falls_short_in_everything() -> None:
     assert shortfalls(Tally(), asks=True, faults=True) == [
-        "no command was done",
-        "no question was answered after a command",
+        "no command completed",
+        "no read completed after a command",
         "no fault had an effect",
     ]
-    assert shortfalls(Tally(), asks=False, faults=False) == ["no command was done"]
+    assert shortfalls(Tally(), asks=False, faults=False) == ["no command completed"]
 
 
 def test_tally_of_refusals_alone_falls_short() -> None:
     tally = Tally(commands=3, refusals=3, effects=Counter(kill=1))
     assert shortfalls(tally, asks=False, faults=True) == [
-        "the state machine refused every one of 3 commands",
-        "no fault struck while a request was under way",
+        "the state machine rejected all 3 commands",
+        "no fault occurred while a request was in flight",
     ]

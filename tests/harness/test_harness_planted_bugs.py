@@ -65,7 +65,7 @@ def test_planted_bug_is_found_and_told_in_a_short_story_that_replays(
     assert found.value.run.promise == promise
     assert len(failure_text.steps(found.value.run).splitlines()) <= STORY_STEPS_MAX
     text = str(found.value)
-    assert text.splitlines()[0] == f"{machine.__name__} breaks a promise: {promise}"
+    assert text.splitlines()[0] == f"{machine.__name__} violates a property: {promise}"
     token = re.search(r"--paxos-replay (\S+)", text)
     assert token is not None
 

@@ -82,13 +82,13 @@ def test_failure_shows_the_story_and_how_to_replay_it_and_nothing_else(run_pytes
     assert "cluster tests: seed 7\n" in failed.stdout
     shown = failed.stdout.partition("_ test_counter _")[2].partition("\n")[2]
     story = shown.partition("\n====")[0].splitlines()
-    assert story[0] == "Counter breaks a promise: a snapshot is the whole state"
+    assert story[0] == "Counter violates a property: a snapshot is the whole state"
     steps = [line for line in story if re.match(r" +[0-9]+\. ", line)]
     assert len(steps) < 12
-    assert steps[-1].endswith("<-- broken here")
+    assert steps[-1].endswith("<-- violated here")
     assert re.fullmatch(r"  pytest test_user.py::test_counter --paxos-replay p1-\S+", story[-3])
-    assert re.fullmatch(r"\(found in \d+ runs, made small in \d+ more\)", story[-1])
-    assert "FAILED test_user.py::test_counter - Counter breaks a promise: a snapshot is" in shown
+    assert re.fullmatch(r"\(found in \d+ runs, shrunk in \d+ more\)", story[-1])
+    assert "FAILED test_user.py::test_counter - Counter violates a property: a snapshot is" in shown
     for noise in ("Traceback", "hypothesis", "Falsifying", "site-packages", "verdicts"):
         assert noise not in failed.stdout
 
@@ -114,10 +114,10 @@ def test_report_option_writes_a_page_and_the_scenario_which_replays(
     assert json.loads(saved.read_text(encoding="utf-8"))["nodes"] == 1
 
     again = run_pytest(LOSSY + TEST, "--paxos-replay", str(saved))
-    assert "Counter breaks a promise: a snapshot is the whole state" in again.stdout
+    assert "Counter violates a property: a snapshot is the whole state" in again.stdout
     mended = run_pytest(SOUND + TEST, "--paxos-replay", str(saved), "-rP")
     assert mended.returncode == pytest.ExitCode.OK, mended.stdout + mended.stderr
-    assert "Counter keeps every promise in this story" in mended.stdout
+    assert "Counter satisfies all properties in this scenario" in mended.stdout
 
 
 @pytest.mark.slow
@@ -136,15 +136,15 @@ def test_run_that_proves_nothing_is_shown_as_unknown(run_pytest: Run) -> None:
     failed = run_pytest(text, "--paxos-budget", "5", "--paxos-seed", "3")
     assert failed.returncode == pytest.ExitCode.TESTS_FAILED, failed.stdout + failed.stderr
     assert "unknown: the test of Counter proves nothing\n" in failed.stdout
-    assert "  the state machine refused every one of" in failed.stdout
+    assert "  the state machine rejected all" in failed.stdout
 
 
 @pytest.mark.parametrize(
     ("options", "why"),
     [
-        (("--paxos-seed", "-1"), "a seed is a whole number from 0, not '-1'"),
-        (("--paxos-budget", "lots"), "a budget is a number of examples"),
-        (("--paxos-replay", "p1-nonsense"), "--paxos-replay: the token is cut short or mistyped"),
+        (("--paxos-seed", "-1"), "the seed must be a non-negative integer, not '-1'"),
+        (("--paxos-budget", "lots"), "the budget must be a number of examples"),
+        (("--paxos-replay", "p1-nonsense"), "--paxos-replay: the token is truncated or mistyped"),
         (("--paxos-replay", "no-such-file"), "--paxos-replay: neither a token"),
     ],
 )

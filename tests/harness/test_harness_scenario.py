@@ -80,21 +80,21 @@ def changed(**fields: object) -> str:
         ("{", "not JSON"),
         ("{}", "exactly the fields"),
         (changed(format=2), "format 1"),
-        (changed(nodes=0), "nodes is a number from 1 to 7"),
-        (changed(nodes=True), "nodes is a number"),
-        (changed(clients=10), "clients is a number"),
-        (changed(seed=-1), "seed is a number"),
-        (changed(weather=["rain"]), "weather is a list of loss"),
-        (changed(steps={}), "steps are a list"),
-        (changed(steps=[["dance"]]), "no such step"),
-        (changed(steps=[[]]), "no such step"),
+        (changed(nodes=0), "nodes must be an integer from 1 to 7"),
+        (changed(nodes=True), "nodes must be an integer"),
+        (changed(clients=10), "clients must be an integer"),
+        (changed(seed=-1), "seed must be an integer"),
+        (changed(weather=["rain"]), "weather must be a list of loss"),
+        (changed(steps={}), "steps must be a list"),
+        (changed(steps=[["dance"]]), "unknown step"),
+        (changed(steps=[[]]), "unknown step"),
         (changed(steps=[["wait"]]), "'wait' has milliseconds"),
-        (changed(steps=[["wait", 10**6]]), "milliseconds is a number"),
-        (changed(steps=[["kill", 4]]), "node is a number from 0 to 3"),
-        (changed(steps=[["ask", 3, "x", "waits"]]), "client is a number from 1 to 2"),
-        (changed(steps=[["ask", 1, "x", "hopes"]]), "patience is one of waits"),
-        (changed(steps=[["ask", 1, "\u20ac", "waits"]]), "one character per byte"),
-        (changed(steps=[["ask", 1, 5, "waits"]]), "one character per byte"),
+        (changed(steps=[["wait", 10**6]]), "milliseconds must be an integer"),
+        (changed(steps=[["kill", 4]]), "node must be an integer from 0 to 3"),
+        (changed(steps=[["ask", 3, "x", "waits"]]), "client must be an integer from 1 to 2"),
+        (changed(steps=[["ask", 1, "x", "hopes"]]), "patience must be one of waits"),
+        (changed(steps=[["ask", 1, "\u20ac", "waits"]]), "must be a Latin-1 string"),
+        (changed(steps=[["ask", 1, 5, "waits"]]), "must be a Latin-1 string"),
     ],
 )
 def test_scenario_that_makes_no_sense_is_refused_with_the_reason(text: str, why: str) -> None:
@@ -105,7 +105,7 @@ def test_scenario_that_makes_no_sense_is_refused_with_the_reason(text: str, why:
 def test_file_that_holds_no_scenario_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "saved"
     path.write_text("hello", encoding="utf-8")
-    with pytest.raises(BadScenario, match="holds neither"):
+    with pytest.raises(BadScenario, match="contains neither"):
         read_scenario(str(path))
 
 

@@ -72,8 +72,8 @@ def test_budget_that_makes_no_sense_is_refused(text: str) -> None:
 @pytest.mark.parametrize(
     ("test", "why"),
     [
-        (counter_test(st.just(b"fail")), "the state machine refused every one"),
-        (counter_test(faults=("clock jump",), clients_max=1), "no fault struck while"),
+        (counter_test(st.just(b"fail")), "the state machine rejected all"),
+        (counter_test(faults=("clock jump",), clients_max=1), "no fault occurred while"),
         (counter_test(faults=("partition",), nodes_max=1), "no fault had an effect"),
     ],
     ids=["only refusals", "no load", "no effect"],
@@ -104,10 +104,10 @@ def test_faults_that_are_known_can_each_strike() -> None:
 @pytest.mark.parametrize(
     ("changes", "why"),
     [
-        ({"faults": ("earthquake",)}, "no such fault: 'earthquake'"),
-        ({"nodes_max": 0}, "nodes_max is 1 to 7"),
-        ({"nodes_max": 8}, "nodes_max is 1 to 7"),
-        ({"clients_max": 0}, "clients_max is 1 to 9"),
+        ({"faults": ("earthquake",)}, "unknown fault 'earthquake'"),
+        ({"nodes_max": 0}, "nodes_max must be from 1 to 7"),
+        ({"nodes_max": 8}, "nodes_max must be from 1 to 7"),
+        ({"clients_max": 0}, "clients_max must be from 1 to 9"),
     ],
 )
 def test_bound_that_makes_no_sense_is_refused_at_once(changes: dict[str, Any], why: str) -> None:
@@ -127,7 +127,7 @@ def test_replay_of_a_scenario_that_breaks_nothing_tells_its_story(
     test.options = Options(replay=Scenario(1, 1, (Ask(1, b"add"), Snapshot(1))).token())
     test.run()
     assert capsys.readouterr().out == (
-        "Counter keeps every promise in this story, 1 node, 1 client, n1 leads:\n"
+        "Counter satisfies all properties in this scenario (1 node, 1 client, n1 leads):\n"
         "   1. c1 has b'add' applied: b'1', in slot 2\n"
         "   2. n1's state machine is replaced by a fresh one, restored from its snapshot: b'1'\n"
     )

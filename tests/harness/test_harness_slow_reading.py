@@ -40,5 +40,5 @@ def test_snapshot_given_to_the_replica_that_moves_is_found_when_it_is_read() -> 
     hosted = apply_all(planted.SnapshotsLate, 0)
     chunks = hosted.snapshot()
     hosted.apply(numbered(0, b"add"), Stamp(1, 0, 0))
-    with pytest.raises(Broken, match="when it was asked for"):
+    with pytest.raises(Broken, match="when read immediately"):
         list(chunks)

@@ -100,15 +100,15 @@ def test_history_of_a_lock_that_looks_at_no_token_is_refuted(tmp_path: Path) -> 
     entries, _ = record(plan, tmp_path / "h.jsonl")
     told = check_fencing(entries)
     assert told.verdict == "no"
-    assert "though the lock was taken at" in told.reason
+    assert "although the lock was acquired again at revision" in told.reason
 
 
 def test_history_of_a_lock_that_nobody_wrote_under_shows_nothing(tmp_path: Path) -> None:
     told = check_fencing([])
-    assert (told.verdict, told.reason) == ("unknown", "no holder wrote anything")
+    assert (told.verdict, told.reason) == ("unknown", "no lock holder made a successful write")
     assert WORKLOADS["locks"].lacking([]) == [
-        "no write came behind the next holder's",
-        "no lease ran out",
+        "no write with a stale token was rejected",
+        "no lease expired",
     ]
 
 

@@ -60,7 +60,7 @@ def result(directory: Path) -> dict[str, Any]:
         (("--workload", "register", "--time", "nan"), "'nan' is not a duration"),
         (("--workload", "register", "--rate", "inf"), "inf is not a finite number"),
         (("--workload", "register", "--timeout", "inf"), "inf is not a finite number"),
-        (("--workload", "os:path"), "is no jepsen_like.workload.base.Workload"),
+        (("--workload", "os:path"), "is not a jepsen_like.workload.base.Workload"),
     ],
 )
 def test_run_asked_for_what_there_is_not_is_refused(
@@ -98,7 +98,7 @@ def test_help_of_run_teaches_every_workload_and_the_exit_statuses() -> None:
     text = " ".join(run("--help").stdout.split())
     for name in WORKLOADS:
         assert name in text
-    assert "0 yes; 1 no" in text
+    assert "0 passed; 1 a violation" in text
 
 
 # --- whole runs ----------------------------------------------------------------------------------

@@ -95,4 +95,4 @@ def test_mutants_command_without_a_checkout_says_what_it_needs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mutants, "CHECKOUT", tmp_path)
-    assert "needs a checkout of the source" in str(run("--json").exception)
+    assert "needs a source checkout" in str(run("--json").exception)

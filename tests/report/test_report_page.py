@@ -88,8 +88,8 @@ def test_page_of_a_failing_run_shows_the_impossible_operation_in_its_key(
     assert re.search(
         r'<g class="bar ok this bad" data-target="yes">.*?✖ read → 7', window, re.DOTALL
     )
-    assert "The last to write 7 is process" in window
-    assert "The longest order that was found" in window
+    assert "The last writer of 7 is process" in window
+    assert "The longest valid order found" in window
 
 
 def test_page_of_a_simulated_run_shows_story_messages_and_slots_that_differ() -> None:

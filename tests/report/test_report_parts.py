@@ -185,7 +185,7 @@ def test_window_tells_how_each_operation_lies_to_the_impossible_one() -> None:
         "this",
         "after",
     ]
-    assert window.origin == "Nobody wrote 9."
+    assert window.origin == "No operation wrote 9."
     assert [bar.open for bar in window.bars] == [False, True, False, False, True]
 
 

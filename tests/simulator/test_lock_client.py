@@ -52,8 +52,9 @@ def test_fence_tells_a_write_behind_the_next_holder() -> None:
     fence.writes(25, 20)
     assert not fence.trouble()
     fence.writes(12, 5)
-    assert "the token 5 went through at revision 12, though the lock was taken at 10" in (
-        fence.trouble()
+    assert (
+        "the token 5 succeeded at revision 12, although the lock was acquired again at revision 10"
+        in (fence.trouble())
     )
 
 

@@ -117,8 +117,8 @@ def test_simulate_one_node_alone_exits_two_because_it_proves_too_little() -> Non
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["--seeds", "7"], "is not two numbers A:B"),
-        (["--seeds", "9:9"], "holds no seed"),
+        (["--seeds", "7"], "is not a range of the form A:B"),
+        (["--seeds", "9:9"], "is an empty range"),
         (["--seeds", "0:2", "--trace", "trace"], "takes one seed"),
         (["--seeds", "0:1", "--replica", "paxos.core.replica:Nobody"], "cannot load"),
         (["--replay", __file__], "no run of a simulation"),
