@@ -55,10 +55,11 @@ HISTORY, RESULT, PAGE = "history.jsonl", "result.json", "report.html"
 def report_command(
     source: Path, model: str | None, format_name: str | None, out: Path | None
 ) -> int:
-    """Check a history file or the output directory of a run, and write an HTML report.
+    """Write an HTML report for a history or a run's directory.
 
-    The report is one self-contained file. It shows the first operation that cannot be linearized,
-    latency and throughput over time together with the faults, and all operations by key.
+    The history is checked again. The report is one self-contained file that shows the first
+    operation that cannot be linearized, latency and throughput over time together with the faults,
+    and all operations by key.
 
     Exit status, as for `check`: 0 linearizable; 1 not linearizable; 2 unknown; 3 bad input.
     """

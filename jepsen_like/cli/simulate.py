@@ -162,7 +162,7 @@ def simulate_command(
     case_file: Path | None,
     factory_name: str,
 ) -> int:
-    """Run the deterministic simulator and check the protocol invariants.
+    """Check protocol invariants in the deterministic simulator.
 
     Each seed generates one run of a cluster on virtual time, with injected faults. The same seed
     gives the same run, byte for byte.

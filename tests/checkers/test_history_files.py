@@ -165,7 +165,7 @@ def test_jepsen_log_is_read_with_its_errors_and_processes_that_go_on(tmp_path: P
     ("line", "text"),
     [
         ("hello", "not a log line"),
-        ("INFO jepsen.util - 0\t:invoke\t:read", "3 columns"),
+        ("INFO jepsen.util - 0\t:invoke\t:read", "f, value; found 3"),
         ("INFO jepsen.util - x\t:invoke\t:read\tnil", "invalid value"),
         ("INFO jepsen.util - 0\t:begin\t:read\tnil", "type is ':begin'"),
         ("INFO jepsen.util - 0\t:invoke\t:cas\t[1 2", "not closed"),
@@ -216,5 +216,5 @@ def test_edn_of_every_kind_becomes_values_of_json() -> None:
 
 @pytest.mark.parametrize("text", ["", "[", "]", "[1}", "1 2", "{:a}", "foo", '"a', "[" * 500])
 def test_edn_that_is_none_is_refused_with_a_value_error(text: str) -> None:
-    with pytest.raises(ValueError, match=r"value|closed|deep|pairs|understood"):
+    with pytest.raises(ValueError, match=r"value|closed|deep|closing bracket"):
         parse_edn(text)

@@ -107,12 +107,12 @@ def test_index_tells_the_order_where_the_clock_went_back(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("name", "text", "said"),
     [
-        ("x.edn", MAPS[:200], r":3: .*cut off"),
-        ("x.edn", f"[{MAPS}", r"cut off"),
+        ("x.edn", MAPS[:200], r":3: .*truncated"),
+        ("x.edn", f"[{MAPS}", r"truncated"),
         ("x.edn", MAPS.replace(":process 1,", ':process "a",'), r":4: process is 'a'"),
         ("x.edn", "{:type :invoke, :f :read, :process 0}\n" * 2, r":2: process 0 invokes"),
         ("x.edn", "[1 2]", r":1: not a map"),
-        ("x.txt", "0\t:invoke\t:read\n", r":1: 3 columns"),
+        ("x.txt", "0\t:invoke\t:read\n", r":1: expected columns .*; found 3"),
         ("x.txt", COLUMNS.replace("0\t:ok", "0\t:maybe"), r":3: type is ':maybe'"),
     ],
 )

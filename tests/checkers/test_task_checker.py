@@ -321,7 +321,7 @@ def test_task_given_away_when_its_node_lapsed_is_explained() -> None:
     ("asked", "claim", "reason"),
     [
         ({"node": "n2"}, ["a", 3, 1], "for node n1, which cannot run it"),
-        ({"attempts": 1}, ["a", 3, 2], "2 times, and 1 are allowed"),
+        ({"attempts": 1}, ["a", 3, 2], "2 times, but the limit is 1"),
         ({"not_before": 9 * SECOND}, ["a", 3, 1, 9 * SECOND], "before its start time"),
         ({"deadline": 2 * SECOND}, ["a", 3, 1, 3 * SECOND], "after its deadline"),
     ],

@@ -125,10 +125,10 @@ def test_list_that_a_factory_gives_to_all_machines_is_named() -> None:
     [
         (
             planted.DrawsLots,
-            r"apply is not deterministic: .*b'add' gave b'1 \d+' once and b'1 \d+'",
+            r"apply is not deterministic: .*b'add' returned b'1 \d+' and then b'1 \d+'",
         ),
-        (NowAndThenDrawsLots, "apply is not deterministic: .* led to the snapshot b'"),
-        (KeepsTheTime, "apply is not deterministic: .*b'add' led to the snapshot b'"),
+        (NowAndThenDrawsLots, "apply is not deterministic: .* led to different snapshots, b'"),
+        (KeepsTheTime, "apply is not deterministic: .*b'add' led to different snapshots, b'"),
         (SaltsItsSnapshot, "snapshot is not deterministic: for the same state it returned b'"),
     ],
 )

@@ -64,7 +64,7 @@ def failure_of(**arguments: object) -> PromiseBroken:
     ("invariant", "name", "said"),
     [
         (no_money_is_made, "no_money_is_made", "raises AssertionError: money was made"),
-        (lambda bank: sum(bank.balances.values()) == 20, "the invariant", "is False"),
+        (lambda bank: sum(bank.balances.values()) == 20, "the invariant", "returns False"),
         (lambda bank: bank.balances["cy"], "the invariant", "raises KeyError: 'cy'"),
     ],
 )
@@ -89,7 +89,7 @@ def test_commands_are_told_whole_or_in_the_words_of_the_machine() -> None:
         invariant=no_money_is_made,
         describe=lambda data: "{from} pays {to}".format(**json.loads(data)),
     )
-    assert 'c1 has "ann pays ann" applied' in str(words)
+    assert 'c1 submits "ann pays ann"' in str(words)
 
 
 test_counter_whose_invariant_holds_keeps_every_promise = cluster_test(

@@ -108,12 +108,12 @@ def test_witness_of_a_wrong_read_says_no() -> None:
 def test_witness_of_a_refused_command_that_ran_says_no() -> None:
     witness = Witness(two_adds())
     witness.refused(2, b"add")
-    with pytest.raises(Broken, match="refused for good, and ran"):
+    with pytest.raises(Broken, match="definitively refused, but was applied"):
         witness.finished()
 
 
 def test_witness_of_a_watch_that_was_told_too_early_says_no() -> None:
-    with pytest.raises(Broken, match="says nothing yet"):
+    with pytest.raises(Broken, match="gets nothing yet"):
         Witness(two_adds()).told("c1", b"2", 3, ONE)
 
 
@@ -216,7 +216,7 @@ def test_run_of_every_kind_of_step_tells_what_had_no_effect() -> None:
     assert "n1 is killed, but it was already down" in told
     assert "n2 is resumed, but it was not paused" in told
     assert "n1 is down, so it is not restored from a snapshot" in told
-    assert "n2 is paused, but it was paused" in told
+    assert "n2 is paused, but it was already paused" in told
     assert "n1 is paused, but it was already down" in told
 
 

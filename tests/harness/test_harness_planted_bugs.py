@@ -85,9 +85,9 @@ def test_lost_update_on_snapshot_is_told_in_three_steps() -> None:
     with pytest.raises(PromiseBroken) as found:
         test.run()
     assert failure_text.steps(found.value.run).splitlines() == [
-        "   1. c1 has b'add' applied: b'1', in slot 2",
+        "   1. c1 submits b'add': b'1', in slot 2",
         "   2. n1's state machine is replaced by a fresh one, restored from its snapshot: b'0'",
-        "   3. c1 asks b'total'   <-- broken here",
+        "   3. c1 queries b'total'   <-- violated here",
     ]
 
 

@@ -135,7 +135,7 @@ def test_run_that_proves_nothing_is_shown_as_unknown(run_pytest: Run) -> None:
     text = SOUND.replace("self.total += 1", "raise ValueError") + TEST
     failed = run_pytest(text, "--paxos-budget", "5", "--paxos-seed", "3")
     assert failed.returncode == pytest.ExitCode.TESTS_FAILED, failed.stdout + failed.stderr
-    assert "unknown: the test of Counter proves nothing\n" in failed.stdout
+    assert "unknown: the test of Counter has insufficient coverage\n" in failed.stdout
     assert "  the state machine rejected all" in failed.stdout
 
 

@@ -73,9 +73,9 @@ def changed(**fields: object) -> str:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("p1-", "cut short"),
+        ("p1-", "truncated"),
         ("p1-!!!", "mistyped"),
-        (SMALL.token()[:-4], "cut short"),
+        (SMALL.token()[:-4], "truncated"),
         ("no such file", "neither a token"),
         ("{", "not JSON"),
         ("{}", "exactly the fields"),
@@ -88,7 +88,7 @@ def changed(**fields: object) -> str:
         (changed(steps={}), "steps must be a list"),
         (changed(steps=[["dance"]]), "unknown step"),
         (changed(steps=[[]]), "unknown step"),
-        (changed(steps=[["wait"]]), "'wait' has milliseconds"),
+        (changed(steps=[["wait"]]), "'wait' takes milliseconds"),
         (changed(steps=[["wait", 10**6]]), "milliseconds must be an integer"),
         (changed(steps=[["kill", 4]]), "node must be an integer from 0 to 3"),
         (changed(steps=[["ask", 3, "x", "waits"]]), "client must be an integer from 1 to 2"),
@@ -122,5 +122,5 @@ def test_strategy_that_draws_no_bytes_is_a_type_error() -> None:
     def draw(scenario: Scenario) -> None:
         pass
 
-    with pytest.raises(TypeError, match="commands, queries and watches are bytes"):
+    with pytest.raises(TypeError, match="commands, queries and watches must be bytes"):
         draw()

@@ -82,7 +82,7 @@ def test_run_that_proves_nothing_fails_as_unknown(test: ClusterTest, why: str) -
     test.options = Options(seed=3, budget=Budget(examples=6))
     with pytest.raises(ProvedNothing) as failed:
         test.run()
-    assert str(failed.value).startswith("unknown: the test of Counter proves nothing")
+    assert str(failed.value).startswith("unknown: the test of Counter has insufficient coverage")
     assert why in str(failed.value)
 
 
@@ -128,7 +128,7 @@ def test_replay_of_a_scenario_that_breaks_nothing_tells_its_story(
     test.run()
     assert capsys.readouterr().out == (
         "Counter satisfies all properties in this scenario (1 node, 1 client, n1 leads):\n"
-        "   1. c1 has b'add' applied: b'1', in slot 2\n"
+        "   1. c1 submits b'add': b'1', in slot 2\n"
         "   2. n1's state machine is replaced by a fresh one, restored from its snapshot: b'1'\n"
     )
 

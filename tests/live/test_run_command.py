@@ -47,8 +47,8 @@ def result(directory: Path) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (("--workload", "chess"), "no workload 'chess': there are config, register"),
-        (("--workload", "register", "--nemesis", "kill,meteor"), "no fault 'meteor'"),
+        (("--workload", "chess"), "unknown workload 'chess'; choose from config, register"),
+        (("--workload", "register", "--nemesis", "kill,meteor"), "unknown fault 'meteor'"),
         (("--workload", "register", "--machine", "nowhere:Nothing"), "no module 'nowhere'"),
         (("--workload", "register", "--nemesis", "churn,partition"), "'partition' cannot be had"),
         (("--workload", "register", "--nemesis", "damage", "--nodes", "2"), "needs 3 nodes"),

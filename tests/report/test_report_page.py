@@ -97,7 +97,7 @@ def test_page_of_a_simulated_run_shows_story_messages_and_slots_that_differ() ->
     assert html.count('class="flight arrived"') == 14
     assert html.count('class="flight arrived talk"') == 5
     assert html.count('class="flight lost"') == 3
-    assert html.count('class="flight under-way"') == 1
+    assert html.count('class="flight in-flight"') == 1
     assert html.count('class="cross"') == 3
     assert "Nodes decided different values in 1 slot." in html
     assert re.search(r'<li value="11" class="wrong">.*?Violation: .*?write 5', html, re.DOTALL)

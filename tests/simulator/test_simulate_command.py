@@ -110,7 +110,7 @@ def test_simulate_one_node_alone_exits_two_because_it_proves_too_little() -> Non
     alone = next(seed for seed in range(1000) if draw_plan(seed).nodes == 1)
     done = run_simulate("--seeds", f"{alone}:{alone + 1}")
     assert done.returncode == 2, done.stdout + done.stderr
-    assert "proved too little: " in done.stdout
+    assert "insufficient coverage: " in done.stdout
 
 
 @pytest.mark.slow
