@@ -1,5 +1,6 @@
-"""The simulator: production replicas on virtual time, disk and network, from one seed.
+"""Deterministic simulation testing of production replicas.
 
-Read ``simulation`` first, then ``node`` and ``invariants``. Nothing here touches a real clock, a
-socket, a file or trio.
+Time, disks and the network are simulated, and one seed determines the whole run. Read
+``simulation`` first, then ``node`` and ``invariants``. A run uses no real clock, socket or file,
+and does not use trio.
 """

@@ -1,6 +1,7 @@
-"""What an administrator does: a task is a few things asked for in turn, with machines in between.
+"""Administrative tasks: membership changes, leadership transfers and snapshots.
 
-Each is a generator (see ``administrator.Task``) that draws its choices from its own chance.
+Each task is a generator (see ``administrator.Task``) that yields requests one at a time and may
+start or wipe machines between them. Each task has a separate random stream.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ TaskOf = Callable[[Administrator, random.Random], Task]
 
 
 def add_member(admin: Administrator, rng: random.Random) -> Task:
-    """Let a new node join, mostly as a learner first."""
+    """Add a new node, usually as a learner that is promoted later."""
     node = admin.new_machine(rng)
     if node is None:
         return
@@ -29,7 +30,7 @@ def add_member(admin: Administrator, rng: random.Random) -> Task:
 
 
 def add_witness(admin: Administrator, rng: random.Random) -> Task:
-    """Let a new node join that votes and keeps no state, and perhaps leave again."""
+    """Add a witness (a voter without state machines), and sometimes remove it again."""
     node = admin.new_machine(rng, witness=True)
     if node is None:
         return
@@ -42,7 +43,7 @@ def add_witness(admin: Administrator, rng: random.Random) -> Task:
 
 
 def remove_member(admin: Administrator, rng: random.Random) -> Task:
-    """Remove a member, by demoting it first or at once; then wipe it, mostly."""
+    """Remove a member, with or without demoting it first, and usually wipe its machine."""
     node = _victim(admin, rng)
     if node is None:
         return
@@ -64,7 +65,7 @@ def _remove(admin: Administrator, rng: random.Random, nodes: list[SimNode]) -> T
 
 
 def replace_member(admin: Administrator, rng: random.Random) -> Task:
-    """Put new nodes in the place of one, mostly a broken one, or of all."""
+    """Replace one member (preferably a failed one) or all voters with new nodes."""
     victim = _victim(admin, rng)
     if victim is None:
         return
@@ -107,18 +108,18 @@ def _exchange(
 
 
 def change_quorums(_admin: Administrator, rng: random.Random) -> Task:
-    """Let other sets of the same voters suffice."""
+    """Change the quorum system or a member's priority, keeping the same voters."""
     yield lambda latest: changes.with_quorums(latest, rng)
 
 
 def transfer_leader(admin: Administrator, rng: random.Random) -> Task:
-    """Let the leader hand over, to a node or to whom it likes."""
+    """Transfer leadership to a given node, or to one that the leader selects."""
     nodes = [node.voter.node for node in admin.cluster.nodes]
     yield TransferLeader(0, rng.choice((0, *nodes)))
 
 
 def take_snapshot(_admin: Administrator, _rng: random.Random) -> Task:
-    """Let some node take a snapshot now."""
+    """Request an immediate snapshot from some node."""
     yield TakeSnapshot(0)
 
 
@@ -128,7 +129,7 @@ def _is_member(admin: Administrator, node: SimNode) -> bool:
 
 
 def _victim(admin: Administrator, rng: random.Random) -> SimNode | None:
-    """Choose a member: one that is lost or down, the leader, or any."""
+    """Choose a voter, preferring nodes that are lost or down, then the leader."""
     nodes = [node for node in admin.cluster.nodes if _is_member(admin, node)]
     if not nodes:
         return None
@@ -149,4 +150,4 @@ TASKS: dict[str, tuple[TaskOf, str]] = {
     "transfer leader": (transfer_leader, "leader transferred"),
     "take snapshot": (take_snapshot, "snapshot taken"),
 }
-"""What each kind of task does, and what it counts as done. Its names are ``plan.CHURN``."""
+"""The generator and the effect counter of each task. The keys match ``plan.CHURN``."""

@@ -1,9 +1,9 @@
-"""A simulated administrator: it carries out tasks by asking the cluster, one after another.
+"""A simulated administrator that runs tasks against the cluster, one at a time.
 
-It dials a node, asks, follows redirects, and asks the same again wherever the answer was lost: a
-change bears its version, so that does no harm. Once it is told that a removal is done it wipes the
-machine at once, as that is what was promised. It sees what a person sees: which nodes answer, and
-what they say; only what may be asked of a cluster without ruining it, it knows from the atlas.
+The administrator connects to a node, sends a request, follows redirects and retries if the response
+is lost. Retries are idempotent because a change carries its configuration version. A removed
+machine is wiped as soon as the removal is acknowledged, which the protocol guarantees to be safe.
+The fault budget prevents changes that would leave no quorum.
 """
 
 from __future__ import annotations
@@ -34,38 +34,37 @@ from paxos.core.messages import (
 )
 
 Ask = Maker | TransferLeader | TakeSnapshot
-"""What a task asks for: a change, made from what the asked node knows, or something else."""
+"""A request: a message, or a function that derives a change from the latest configuration."""
 
 Task = Generator[Ask, bool, None]
-"""Yields what is asked, and is sent whether it was done."""
+"""A generator that yields requests and is sent whether each one succeeded."""
 
 TASKS_MAX = 6
-"""Tasks that wait. More are forgotten."""
+"""Maximum number of queued tasks. Further tasks are dropped."""
 
 REFUSALS_MAX = 2
-"""After so many times "no" a task is given up."""
+"""Number of refusals after which a request is abandoned."""
 
 PATIENCE_TIMEOUTS = 15.0
-"""A node that has not answered for so many election timeouts is left. A leader that finds that a
-change cannot be made says so after ten."""
+"""Response timeout, in election timeouts. A leader refuses an infeasible change after ten."""
 
 OUTSIDE_SHARE = 0.5
-"""How often it asks a node that is said to lead, whether that is one of those that must answer."""
+"""Probability of following a leader hint even if the leader is outside the healed nodes."""
 
 PAUSE_S = 0.05
-"""Longest pause before the next node is dialled."""
+"""Maximum delay before the next connection attempt."""
 
 
 class Administrator:
-    """One person with a list of tasks.
+    """An administrator with a queue of tasks.
 
     Args:
-        cluster: What is administered.
-        fault_budget: Says what the cluster can bear.
+        cluster: The cluster to administer.
+        fault_budget_of: Creates the fault budget, which determines which changes are safe.
 
     Attributes:
-        steps: How many things were asked and answered.
-        requested: Every configuration that was ever asked for.
+        steps: Number of completed requests.
+        requested: Every membership configuration requested so far.
     """
 
     def __init__(
@@ -73,7 +72,7 @@ class Administrator:
     ) -> None:
         self.steps = 0
         self.requested: list[Configuration] = []
-        self.name = ""  # it proves none
+        self.name = ""  # unauthenticated
         self.link: ClientLink | None = None
         self.garbler = None
         self.garbling = stream(cluster.world.seed, "administrator's corruption")
@@ -90,25 +89,28 @@ class Administrator:
         self._refusals = 0
         self._number = 0
         self._attempt = 0
-        self._hint = 0  # the node that is said to lead
+        self._hint = 0  # node ID from the last redirect
         self._joiners = 0
         self._ending = False
         self._reachable: Collection[SimNode] | None = None
 
     @property
     def busy(self) -> bool:
-        """Whether an answer is waited for."""
+        """Whether a task is in progress."""
         return self._task is not None
 
     def at_stake(self) -> list[Configuration]:
-        """Return every configuration that was asked for and may yet be."""
+        """Return the requested configurations that may still take effect."""
         latest = self.cluster.invariants.timeline.latest.version
         return [each for each in self.requested if each.version > latest]
 
     # --- tasks ---
 
     def take(self, begin: Callable[[], Task], on_done: Callable[[], None]) -> bool:
-        """Put a task on the list. ``on_done`` is called for each thing of it that was done."""
+        """Queue a task, and return whether it was accepted.
+
+        ``on_done`` is called after each successful request of the task.
+        """
         if self._ending or len(self._waiting) >= TASKS_MAX:
             return False
         self._waiting.append((begin, on_done))
@@ -117,14 +119,15 @@ class Administrator:
         return True
 
     def finish(self, reachable: Sequence[SimNode]) -> None:
-        """Begin nothing more; see to it that what was asked is answered, by these nodes.
+        """Start no new requests, and complete the one in flight through the ``reachable`` nodes.
 
-        What was not asked yet is not: a change made now might need what was not healed.
+        Unsent requests are dropped, because a new change might depend on nodes that were not
+        healed.
         """
         self._ending = True
         self._reachable = reachable
         self._waiting.clear()
-        self._hang_up()  # where it was dialled but not asked, nothing is asked any more
+        self._hang_up()  # a pending connection must not send a new request
         if self._message is None:
             self._task = None
         if self._task is not None:
@@ -138,7 +141,7 @@ class Administrator:
             self._go_on(None)
 
     def _go_on(self, done: bool | None) -> None:
-        """Let the task say what it asks next."""
+        """Advance the task to its next request."""
         task = self._task
         if task is None:
             return
@@ -159,7 +162,7 @@ class Administrator:
     # --- machines ---
 
     def new_machine(self, rng: random.Random, witness: bool = False) -> SimNode | None:
-        """Make a data directory, and start a node on it that nobody knows yet."""
+        """Start a node that is not yet a member, on a new data directory."""
         if self._joiners >= JOINERS_MAX:
             return None
         self._joiners += 1
@@ -168,14 +171,14 @@ class Administrator:
         return node
 
     def wipe(self, node: SimNode) -> None:
-        """Wipe a machine that was removed, this moment."""
+        """Wipe a removed machine immediately."""
         self.marks.hit("machine was wiped right after its removal")
         if node.lost:
             self.marks.hit("lost node was replaced")
         self._world.effects["machine wiped"] += 1
         self.cluster.retire(node)
 
-    # --- asking ---
+    # --- requests ---
 
     def _dial_soon(self) -> None:
         self._attempt += 1
@@ -187,7 +190,7 @@ class Administrator:
         nodes = self.cluster.nodes if self._reachable is None else list(self._reachable)
         members = {m.node for m in self.cluster.invariants.timeline.latest.members}
         known = [n for n in nodes if n.voter.node in members and not n.retired] or list(nodes)
-        # Whoever leads may stand outside what was healed, and answer or not.
+        # The leader may be outside the healed nodes, so it may never respond.
         outside = self._hint and self._rng.random() < OUTSIDE_SHARE
         hinted = [
             node
@@ -212,7 +215,7 @@ class Administrator:
             link.close()
 
     def connected(self, link: ClientLink) -> None:
-        """A node that was dialled is there: ask it."""
+        """Send the current request on a newly established connection."""
         ask = self._ask
         self._number += 1
         if self._message is None:
@@ -239,13 +242,13 @@ class Administrator:
         return Reconfigure(self._number, configuration)
 
     def disconnected(self, link: ClientLink) -> None:
-        """The connection broke, or could not be made: ask elsewhere."""
+        """Retry after a connection broke or could not be established."""
         if self.link is link:
             self.link = None
             self._dial_soon()
 
     def receive(self, link: ClientLink, message: ClientAnswer) -> None:
-        """An answer came."""
+        """Handle a response."""
         if self.link is not link:
             return
         if self._world.tracing:
@@ -265,7 +268,7 @@ class Administrator:
                 self._refused()
 
     def _refused(self) -> None:
-        """Make the change anew, from what is the latest by now, or let it be."""
+        """Rebuild the change from the latest configuration and retry, or abandon it."""
         self._refusals += 1
         if self._refusals < REFUSALS_MAX and callable(self._ask) and not self._ending:
             self._message = None
@@ -282,4 +285,4 @@ class Administrator:
 
 
 def _nothing() -> None:
-    """Nobody wants to know."""
+    """Do nothing; the default callback."""

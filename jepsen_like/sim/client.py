@@ -1,7 +1,7 @@
-"""A simulated client: what it asks of the registers, and what it was promised.
+"""The simulated client of the register workload.
 
-It draws operations, each from a stream of its own number, asks a caller for them, and shows every
-outcome to the checkers. It knows nothing of replicas or connections.
+The client generates operations, sends them through a ``Caller`` and reports their outcomes to the
+checkers. Each turn uses a separate random stream, derived from its number.
 """
 
 from __future__ import annotations
@@ -36,27 +36,27 @@ from statemachines.edge_config.client import (
 )
 
 WATCHED = ""
-"""The pattern of the edge configuration that is watched: everything."""
+"""The watch pattern for the configuration store. It matches every key."""
 
 
 class Turn:
-    """One turn of a client, a read or a burst of commands: what it draws, all from one stream."""
+    """One turn of a client (a read or a burst of commands) and its random stream."""
 
     __slots__ = ("last", "number", "position", "rng")
 
     def __init__(self, number: int, rng: random.Random) -> None:
         self.number = number
         self.rng = rng
-        self.position = 0  # of the last command that was drawn
-        self.last = True  # its outcome lets the worker go on
+        self.position = 0  # of the last generated command
+        self.last = True  # the worker continues when this operation completes
 
 
 @dataclass(slots=True)
 class Operation:
-    """What a client waits for.
+    """A pending client operation.
 
-    ``floor`` is the slot that it must not reflect less than. ``final`` ones must be done; a
-    ``turn`` that is there goes on when this one ends.
+    The result must reflect at least slot ``floor``. A ``final`` operation must complete before the
+    run ends. If ``turn`` is set, its worker continues when this operation ends.
     """
 
     words: bytes
@@ -68,11 +68,11 @@ class Operation:
 
 
 class SimClient(Pacer):
-    """One client of the registers. What it does not explain, ``Pacer`` does.
+    """A client of the register workload. See ``Pacer`` for the other arguments.
 
     Args:
         watches: Whether this client also watches a list.
-        recorder: Takes what is asked and answered, or None.
+        recorder: Records the operation history, or None.
     """
 
     turns = "operation"
@@ -90,18 +90,18 @@ class SimClient(Pacer):
         self._recorder = recorder
         self._rng = stream(world.seed, "watch", self.number)
         self._finals = Turn(0, stream(world.seed, "finals", self.number))
-        self._written: dict[bytes, bytes] = {}  # by key: what this client wrote last
+        self._written: dict[bytes, bytes] = {}  # this client's last write to each key
         self._watches = watches
-        self._watched = (b"", 0)  # key, and how many of its elements were told
-        self._changes = 0  # the revision of the edge configuration that was told
+        self._watched = (b"", 0)  # key, and number of elements received
+        self._changes = 0  # last revision received from the configuration store
 
     @property
     def satisfied(self) -> bool:
-        """Whether the operations of ``finish`` are done, and a watch was told everything."""
+        """Whether the final operations completed and the watches received every event."""
         return super().satisfied and self._told_all()
 
     def start(self) -> None:
-        """Begin to work."""
+        """Start the watches and the workload."""
         if self._watches:
             self._watched = (_draw_key(self._rng, self._plan.keys), 0)
             self._watch()
@@ -110,7 +110,7 @@ class SimClient(Pacer):
         super().start()
 
     def finish(self) -> None:
-        """Begin no more, but write once and read once, which must be done."""
+        """Stop the workload and issue a final write and read, which must complete."""
         self._busy = False
         self._finals.last = False
         self._submit([self._command(self._finals)], self._patience_s, self._finals, final=True)
@@ -128,7 +128,7 @@ class SimClient(Pacer):
             self._burst(turn, rng.randint(1, self._plan.burst), patience)
 
     def _burst(self, turn: Turn, count: int, patience: float) -> None:
-        """Submit commands, together or one behind another: those fill a leader's window."""
+        """Submit commands together, or spaced out so that they fill the leader's window."""
         spaced = self._plan.spacing_s > 0.0
         now = range(1 if spaced else count)
         rest = count - len(now)
@@ -157,7 +157,7 @@ class SimClient(Pacer):
         return operation(name, key, unique)
 
     def _change(self, turn: Turn) -> bytes:
-        """Draw a command for the edge configuration. Each writes something unique."""
+        """Generate a configuration store command that writes a unique value."""
         rng, unique = turn.rng, self._unique(turn)
         key, other = (f"site-{rng.randrange(3)}/{name}" for name in ("fps", "codec"))
         kind = rng.randrange(3)
@@ -269,7 +269,7 @@ class SimClient(Pacer):
         self._world.after(self._think_s, self._watch_changes)
 
     def _told_all(self) -> bool:
-        """Whether nothing that happened is still to be told."""
+        """Return whether the watches have received every event so far."""
         if not self._watches:
             return True
         key, told = self._watched

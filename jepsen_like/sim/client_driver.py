@@ -1,8 +1,7 @@
-"""A caller: the production pure client on the simulated network, without an opinion.
+"""A driver that runs the production sans-I/O client on the simulated network.
 
-It gives what it is asked to ``paxos.core.client.Client``, carries out that object's effects, and
-tells each asker how its operation ended. It knows nothing of replicas, and nothing of what is asked
-or whether an answer is right.
+``Caller`` passes requests to ``paxos.core.client.Client``, performs its effects and invokes a
+callback when each operation ends. Workloads and checkers are separate.
 """
 
 from __future__ import annotations
@@ -32,26 +31,26 @@ from paxos.core.ids import Slot
 from paxos.core.messages import ClientAnswer, Level, Redirect
 
 UNKNOWN_S = 0.001
-"""How soon it shows that a name leads nowhere."""
+"""Delay before a connection attempt to an unknown endpoint fails."""
 
 OnEnd = Callable[[Outcome], None]
 
 
 class Caller:
-    """One client, connected to one node at a time.
+    """A client that is connected to one node at a time.
 
     Args:
-        world: Time.
-        number: Which client this is.
-        nodes: All nodes, by the endpoint that names them.
-        garbler: Garbles frames, if there is one.
+        world: The simulation's clock and event queue.
+        number: The client's number.
+        nodes: All nodes, by endpoint.
+        garbler: Corrupts frames, or None.
 
     Attributes:
-        link: The present connection, or the dial under way.
-        unreachable: Endpoints that this client cannot dial.
-        garbler: As given; None once the network is good.
-        garbling: Decides which frames are garbled, and how.
-        name: What its connections prove; empty for nothing.
+        link: The current connection or connection attempt.
+        unreachable: Endpoints that this client cannot connect to.
+        garbler: Corrupts frames. Set to None when the network is healed.
+        garbling: The random stream for frame corruption.
+        name: The authenticated name, or "" if unauthenticated.
     """
 
     def __init__(
@@ -72,7 +71,7 @@ class Caller:
         self._link_rng = stream(world.seed, "client link", number)
         rng = stream(world.seed, "client", number)
         order = sorted(nodes)
-        if world.plan.churn:  # the names of nodes to come are known before they are there
+        if world.plan.churn:  # include the endpoints of nodes that may join later
             order += [f"n{len(nodes) + number}" for number in range(1, JOINERS_MAX + 1)]
         rng.shuffle(order)
         timeout = world.plan.timing.election_timeout_s
@@ -92,15 +91,15 @@ class Caller:
 
     @property
     def seen_through(self) -> Slot:
-        """The slot that this client's session reads reflect at least."""
+        """The minimum slot that this client's session reads reflect."""
         return self._client.seen_through
 
-    # --- what can be asked; it leaves with the next ``leave`` ---
+    # --- requests, buffered until the next call of ``leave`` ---
 
     def submit(
         self, machine: str, commands: Sequence[bytes], patience_s: float, on_ends: Sequence[OnEnd]
     ) -> None:
-        """Ask for commands to be run; ``on_ends`` has one call for each."""
+        """Queue commands. ``on_ends`` has one callback per command."""
         tokens = self._client.submit(machine, commands, self._world.now + patience_s)
         self._waiting.update(zip(tokens, on_ends, strict=True))
 
@@ -113,33 +112,33 @@ class Caller:
         on_end: OnEnd,
         max_age: int | None = None,
     ) -> None:
-        """Ask for a query to be answered."""
+        """Queue a read."""
         deadline = self._world.now + patience_s
         token = self._client.read(level, machine, query, deadline, max_age=max_age)
         self._waiting[token] = on_end
 
     def watch(self, machine: str, query: bytes, patience_s: float, on_end: OnEnd) -> None:
-        """Ask to be told once a query has something to tell."""
+        """Queue a watch, which completes when the query has an event."""
         token = self._client.watch(machine, query, self._world.now + patience_s)
         self._waiting[token] = on_end
 
     def leave(self) -> None:
-        """Let what was asked leave."""
+        """Flush the queued requests."""
         self._carry_out(self._client.flush(self._world.now))
 
-    # --- what the network says ---
+    # --- network events ---
 
     def connected(self, link: ClientLink) -> None:
-        """The connection that was dialled is up."""
+        """Handle an established connection."""
         self._tell(Connected(str(link.node.voter)))
 
     def disconnected(self, link: ClientLink) -> None:
-        """The connection broke, or could not be made."""
+        """Handle a broken connection or a failed connection attempt."""
         self.link = None
         self._tell(Disconnected(str(link.node.voter)))
 
     def receive(self, link: ClientLink, message: ClientAnswer) -> None:
-        """An answer came."""
+        """Handle a response."""
         self._world.deliveries += 1
         if self.link is not link:
             return

@@ -1,7 +1,7 @@
-"""One connection of a client to a node, from its dialling to its end.
+"""A simulated connection between a client and a node.
 
-In order and at most once, as the transport port promises; it may freeze, and it may break. It knows
-nothing of what it carries.
+Messages are delivered in order and at most once, as the transport interface guarantees. Faults can
+freeze or break the connection, or corrupt a frame.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ if TYPE_CHECKING:
 
 
 class Dialler(Protocol):
-    """Whoever dials.
+    """The client side of a connection.
 
-    ``link`` is the present connection, or the dial under way; ``name`` is what it proves, if any.
+    ``link`` is the current connection or connection attempt. ``name`` is the authenticated name, or
+    "" if unauthenticated.
     """
 
     link: ClientLink | None
@@ -32,30 +33,30 @@ class Dialler(Protocol):
 
     @property
     def garbler(self) -> Garbler | None:
-        """Garbles frames, if there is one."""
+        """The frame corruptor, or None."""
 
     @property
     def garbling(self) -> random.Random:
-        """Decides which frames are garbled, and how."""
+        """The random stream for frame corruption."""
 
     def connected(self, link: ClientLink) -> None:
-        """A node that was dialled is there."""
+        """Handle an established connection."""
 
     def disconnected(self, link: ClientLink) -> None:
-        """The connection broke, or could not be made."""
+        """Handle a broken connection or a failed connection attempt."""
 
     def receive(self, link: ClientLink, message: ClientAnswer) -> None:
-        """An answer came."""
+        """Handle a response."""
 
 
 class ClientLink:
-    """A client's way to one node and back.
+    """A bidirectional connection between a client and one node.
 
     Args:
-        world: Time.
-        rng: Latencies.
-        caller: Whose it is.
-        node: Where it leads.
+        world: The simulation's clock and event queue.
+        rng: The random stream for latencies.
+        caller: The client side.
+        node: The node to connect to.
     """
 
     def __init__(self, world: World, rng: random.Random, caller: Dialler, node: SimNode) -> None:
@@ -64,19 +65,19 @@ class ClientLink:
         self._world = world
         self._rng = rng
         self._caller = caller
-        self._number = 0  # as the node counts its clients
+        self._number = 0  # the client ID that the node assigned
         self._frozen: list[tuple[Callable[[Any], None], Any]] | None = None
-        self._frost: Episode | None = None  # counts what is held up
+        self._frost: Episode | None = None  # counts the delayed messages
         self._to_node_at = 0.0
         self._to_client_at = 0.0
 
     def dial(self, reachable: bool) -> None:
-        """Try to connect; the client hears how it went."""
+        """Start a connection attempt. The client is notified of the result."""
         self._world.after(2 * self._latency(), self._dialled, reachable)
 
     def _dialled(self, reachable: bool) -> None:
         if self._caller.link is not self:
-            return  # the client thought better of it
+            return  # the client abandoned this attempt
         if reachable and self.node.up:
             self.open = True
             self._number = self.node.client_connected(self, self._caller.name)
@@ -85,12 +86,12 @@ class ClientLink:
             self._caller.disconnected(self)
 
     def transmit(self, message: ClientMessage) -> None:
-        """Carry a message to the node."""
+        """Send a request to the node."""
         self._to_node_at = max(self._world.now + self._latency(), self._to_node_at)
         self._world.at(self._to_node_at, self._pass_on, self._to_node, message)
 
     def answer(self, message: ClientAnswer) -> None:
-        """Carry an answer to the client."""
+        """Send a response to the client."""
         self._to_client_at = max(self._world.now + self._latency(), self._to_client_at)
         self._world.at(self._to_client_at, self._pass_on, self._to_client, message)
 
@@ -130,30 +131,30 @@ class ClientLink:
         self._caller.receive(self, message)
 
     def _garbled(self) -> None:
-        """Whoever notices closes the connection."""
+        """Close the connection, as the receiver of a corrupt frame does."""
         self._world.effects["corruption"] += 1
         self.break_off()
 
     def freeze(self, episode: Episode) -> None:
-        """Carry nothing until ``thaw``; nobody notices. ``episode`` counts what is held up."""
+        """Silently hold all messages until ``thaw``, and count them in ``episode``."""
         if self._frozen is None:
             self._frozen, self._frost = [], episode
 
     def thaw(self) -> None:
-        """Carry again, first what was held."""
+        """Resume delivery, starting with the held messages."""
         held, self._frozen = self._frozen, None
         for hand_over, message in held or ():
             self._pass_on(hand_over, message)
 
     def close(self) -> None:
-        """The client leaves. The node notices a little later."""
+        """Close the connection from the client side. The node detects it after a delay."""
         if self.open:
             self.open = False
             delay = self._rng.random() * DETECT_S
             self._world.after(delay, self.node.client_gone, self._number, self.node.life)
 
     def break_off(self) -> None:
-        """The network, or the node's end, closes the connection: both notice."""
+        """Break the connection from the network or the node side, and notify both ends."""
         if self.open:
             self.close()
             self._world.after(self._rng.random() * DETECT_S, self._broken)

@@ -1,7 +1,4 @@
-"""A simulated node's clocks: off, fast or slow against the simulation's time.
-
-It converts, and knows nothing of who reads it or what for.
-"""
+"""A simulated node's monotonic and wall clocks, with offset, drift and jumps."""
 
 from __future__ import annotations
 
@@ -11,21 +8,21 @@ from functools import partial
 from paxos.core.ids import Instant
 
 EPOCH_US = 1_700_000_000_000_000
-"""What wall clocks show when a simulation begins, in microseconds."""
+"""Wall clock time at the start of a simulation, in microseconds."""
 
 _new_instant: Callable[[tuple[float, int, int]], Instant] = partial(tuple.__new__, Instant)
-# A tuple's own constructor: one is made for every pass.
+# Uses the tuple constructor for speed: every event loop iteration creates an Instant.
 
 
 class Clock:
-    """One node's clocks: off, fast or slow against the simulation's time.
+    """Converts between simulation time and one node's clocks.
 
     Attributes:
-        wall_error_us: What the wall clock shows too much.
-        slept_us: How long the machine slept, which the monotonic clock did not count.
-        touched_at: When one of them was last set wrong, or right.
-        shown: What was last read.
-        shown_at: When that was.
+        wall_error_us: How far the wall clock is ahead.
+        slept_us: Total suspend time, which the monotonic clock did not count.
+        touched_at: Simulation time of the last clock adjustment.
+        shown: The last reading.
+        shown_at: Simulation time of the last reading.
     """
 
     def __init__(self, rate: float, offset: float) -> None:
@@ -39,32 +36,32 @@ class Clock:
 
     @property
     def is_steady(self) -> bool:
-        """Whether it runs as fast as the simulation's time."""
+        """Whether the clock has no drift."""
         return self._rate == 1.0
 
     @property
     def is_right(self) -> bool:
-        """Whether the wall clock shows the truth, if the clock is steady."""
+        """Whether the wall clock has no injected error, apart from drift."""
         return self.wall_error_us == 0
 
     def set_wall(self, error_us: int, now: float) -> None:
-        """Let the wall clock show so much too much from now on."""
+        """Set the wall clock ``error_us`` microseconds ahead."""
         self.wall_error_us = error_us
         self.touched_at = now
 
     def leap(self, seconds: float) -> None:
-        """Let the monotonic clock show that more time has passed."""
+        """Make the monotonic clock jump forward."""
         self._offset += seconds
         self.touched_at = self.shown_at
 
     def sleep(self, seconds: float) -> None:
-        """The machine slept so long until now, and the monotonic clock stood still."""
+        """Account for a suspend that just ended, during which the monotonic clock stopped."""
         missed = seconds * self._rate
         self._offset -= missed
         self.slept_us += int(missed * 1e6)
 
     def read(self, time: float) -> Instant:
-        """Return what the clocks show at ``time``."""
+        """Return the clock readings at simulation time ``time``."""
         elapsed = time * self._rate
         wall = EPOCH_US + int(elapsed * 1e6) + self.wall_error_us
         self.shown_at = time
@@ -72,9 +69,9 @@ class Clock:
         return self.shown
 
     def seconds(self, microseconds: int) -> float:
-        """Return how long it really took while these clocks measured so much."""
+        """Convert a duration measured by this clock to seconds of simulation time."""
         return microseconds / 1e6 / self._rate
 
     def when(self, monotonic: float) -> float:
-        """Return the time at which the monotonic clock shows ``monotonic``."""
+        """Return the simulation time at which the monotonic clock reads ``monotonic``."""
         return (monotonic - self._offset) / self._rate

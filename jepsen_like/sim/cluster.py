@@ -1,7 +1,7 @@
-"""A simulated cluster: nodes on a network, with the checkers that watch them.
+"""A simulated cluster: nodes, their network and the invariant checkers.
 
-It founds them and can say what a healed cluster still lacks. It asks nothing of them and breaks
-nothing: whoever uses it brings clients and faults.
+``Cluster`` bootstraps the nodes and checks that they converge after healing. The caller supplies
+clients and faults.
 """
 
 from __future__ import annotations
@@ -24,37 +24,37 @@ from paxos.core.quorum import Quorums
 from paxos.core.state_machine import StateMachine
 
 Machines = Callable[[], Mapping[str, StateMachine]]
-"""Makes the state machines that a node hosts, fresh: called at each start of each node."""
+"""A factory for a node's state machines, called every time a node starts."""
 
 
 class Cluster:
-    """Nodes that are not started yet, their network, and the checkers.
+    """The nodes (initially stopped), their network and the checkers.
 
     Args:
-        world: Time, chance and the plan: how many nodes, which quorums.
-        factory: Makes the replicas.
-        machines: Makes what they host.
+        world: The simulation, whose plan sets the number of nodes and the quorums.
+        factory: Creates the replicas.
+        machines: Creates the state machines.
 
     Attributes:
-        world: As given.
-        garbler: Sees to bytes that went wrong.
+        world: The simulation.
+        garbler: Corrupts frames.
         network: Connects the nodes.
-        invariants: Watches them.
-        nodes: In order of id.
-        endpoints: The nodes by the name under which clients dial them.
+        invariants: The invariant checkers.
+        nodes: The nodes, ordered by ID.
+        endpoints: The nodes, by client endpoint.
     """
 
     def __init__(self, world: World, factory: ReplicaFactory, machines: Machines) -> None:
         plan = world.plan
         self.world = world
-        # An incarnation is drawn when a data directory is made: equal ids, different clusters.
+        # Each data directory gets a random incarnation, which distinguishes equal node IDs.
         rng = stream(world.seed, "incarnations")
         voters = [Voter(n, rng.getrandbits(60)) for n in range(1, plan.nodes + 1)]
         quorums = Quorums(frozenset(voters), plan.phase1, plan.phase2)
         founding = Configuration(1, quorums, feature=plan.feature)
         configurations = Configurations(founding, plan.alpha)
         self.invariants = Invariants(configurations, machines(), plan.limits, plan.timing)
-        # Every node decodes every batch. Seeds that share nothing do it again each time.
+        # Every node decodes every batch, so cache the result unless the plan tests the codec.
         unpack: Unpack = codec.unpack_batch
         if not plan.codec:
             unpack = cache(codec.unpack_batch)
@@ -66,7 +66,7 @@ class Cluster:
         ]
         for node in self.nodes:
             self.network.add(node)
-        self._last = plan.nodes  # the highest id given out
+        self._last = plan.nodes  # the highest node ID assigned
         self.endpoints = {str(node.voter): node for node in self.nodes}
 
     def start(self) -> None:
@@ -75,7 +75,7 @@ class Cluster:
             node.start()
 
     def join(self, incarnation: int, witness: bool) -> SimNode:
-        """Add a node, under an id that nobody ever had, that is not started yet."""
+        """Add a stopped node with an unused ID."""
         self._last += 1
         voter = Voter(self._last, incarnation)
         node = SimNode(self.world, self.network, self.invariants, voter, self.setup, witness)
@@ -85,12 +85,12 @@ class Cluster:
         return node
 
     def retire(self, node: SimNode) -> None:
-        """Let a node be gone for ever."""
+        """Remove a node permanently."""
         node.retire()
         self.nodes.remove(node)
 
     def lacking(self, healed: Sequence[SimNode]) -> str:
-        """Return what nodes that are healed still owe one another, or nothing."""
+        """Describe why the healed nodes have not converged, or return "" if they have."""
         latest = self.invariants.timeline.latest
         members = [node for node in healed if node.voter in latest.everyone]
         decided = [node.replica.learner.decided_through for node in members]
@@ -104,17 +104,17 @@ class Cluster:
         if set(versions) != {latest.version}:
             return f"the latest configurations are {versions}, not {latest.version}"
         leaders = [str(node.voter) for node in healed if node.leading]
-        # A node outside that still reaches all may lead; what one that is cut off thinks is idle.
+        # An unhealed node may be the leader. If it is partitioned off, its belief is harmless.
         outside = any(node.leading for node in self.nodes if node not in healed)
         if len(leaders) > 1 or not (leaders or outside):
             return f"leaders are {leaders}"
         return ""
 
     def judge(self, healed: Sequence[SimNode]) -> None:
-        """See that nodes that lack nothing agree, and that what was chosen can be recovered.
+        """Check that converged nodes have equal state and that chosen values are recoverable.
 
         Raises:
-            Violation: They do not, or it cannot.
+            Violation: The digests differ, or a chosen value is not recoverable.
         """
         everyone = self.invariants.timeline.latest.everyone
         keepers = [node for node in healed if node.voter in everyone and not node.witness]

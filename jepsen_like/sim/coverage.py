@@ -1,9 +1,9 @@
-"""Marks: rare states that a run should sometimes be in, and how often it was.
+"""Coverage points ("marks"): rare states that some simulation runs must reach.
 
-An invariant says what must never be seen; a mark says what must be seen at times, or the faults and
-the workload are not what they are thought to be. The list here is closed: a mark that is not in it
-cannot be hit. Marks are made by those who watch a run, from what they are shown; the product does
-not know that there are any.
+An invariant describes a state that must never occur. A mark describes one that must occur
+sometimes; otherwise the faults and workloads are not testing what they should. Only the marks in
+``MARKS`` can be hit. The harness detects them by observation, so production code needs no
+instrumentation.
 """
 
 from __future__ import annotations
@@ -14,14 +14,13 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """One rare state.
+    """A coverage point.
 
     Attributes:
-        name: What happened, as a short clause; stable.
-        why: What could break there.
-        waits_for: The feature that must be built before it can happen, or "".
-        example: The test whose schedule leads there, or "": chance hardly ever does, so that no
-            sweep is short of it.
+        name: A short, stable description of the state.
+        why: The rule that the state exercises.
+        waits_for: The unimplemented feature that the state requires, or "".
+        example: For a state too rare to require of a sweep, the test that reaches it; otherwise "".
     """
 
     name: str
@@ -94,7 +93,7 @@ MARKS = (
     ),
     Mark("caught up by decided values", "a node that lags asks a peer for what is decided"),
     Mark("decided above a hole", "it needs a record of its own, and must not run yet"),
-    # Disks and lives.
+    # Disks and restarts.
     Mark(
         "recovered above a hole",
         "a node comes back with slots that it cannot know decided",
@@ -187,7 +186,7 @@ MARKS = (
     Mark("witness was a voter", "a vote that runs no state machine"),
     Mark("witness made the quorum", "without its vote the value were not chosen"),
     Mark("witness compacted", "what it forgets, full voters must have"),
-    # Damage.
+    # Corruption.
     Mark("damaged node started with unknown slots", "what it does not know it must not deny"),
     Mark("state was lost and votes were not", "it votes, and fetches a snapshot"),
     Mark(
@@ -201,32 +200,32 @@ MARKS = (
         "the same, with all below it",
         example="test_unknown_slots_that_no_peer_holds_any_more_are_mended_by_a_snapshot",
     ),
-    # Not built yet.
+    # Not implemented yet.
     Mark("lease held against a campaign", "no other ballot may complete phase 1", "leases"),
     Mark("lease ended while reads waited", "they need a barrier after all", "leases"),
 )
-"""Every mark there is, in the order in which they are told."""
+"""All marks, in report order."""
 
 AWAITED = tuple(mark.name for mark in MARKS if not mark.waits_for)
-"""The names of those that can happen."""
+"""Names of the reachable marks."""
 
 EXPECTED = tuple(mark.name for mark in MARKS if not mark.waits_for and not mark.example)
-"""The names of those that over many seeds must."""
+"""Names of the marks that a long sweep must reach."""
 
 
 class Marks:
-    """How often one run was in each rare state."""
+    """The hit count of each mark in one run."""
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = dict.fromkeys(AWAITED, 0)
 
     def hit(self, name: str) -> None:
-        """Count one more time. ``name`` is one of ``AWAITED``; another raises KeyError."""
+        """Count a hit. Raises ``KeyError`` if ``name`` is not in ``AWAITED``."""
         self.counts[name] += 1
 
 
 def total(counts: Iterable[Mapping[str, int]]) -> dict[str, int]:
-    """Add up the counts of many runs, in the order in which marks are told."""
+    """Sum the counts of many runs, in report order."""
     totals = dict.fromkeys(AWAITED, 0)
     for each in counts:
         for name, count in each.items():

@@ -1,8 +1,9 @@
-"""A simulated disk of records: staged, then under way in one write, then durable.
+"""The disk interface of a simulated node, and a fast in-memory implementation.
 
-It keeps the law of the storage port: one write is outstanding, a write holds whatever was staged
-when it began, and what a crash leaves of it is a prefix (a torn batch is cut). It is quick, and
-kind: it cannot rot. ``log_disk`` puts the log that ships on a disk that can.
+A record is first staged, then in flight, then durable. ``SimDisk`` follows the storage contract: at
+most one write is in flight, it contains every record staged before it started (group commit), and a
+crash preserves a prefix of it. ``SimDisk`` cannot be corrupted; ``log_disk`` runs the production
+write-ahead log (WAL) on a disk that can.
 """
 
 from __future__ import annotations
@@ -23,20 +24,20 @@ from paxos.storage.batch_body import summarised
 from paxos.storage.rollback_detection import Past, Place, WentBack
 
 SNAPSHOTS_KEPT = 2
-"""As the port says."""
+"""Number of snapshots retained, as the storage interface specifies."""
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What a node finds on its disk when it starts.
+    """The contents of a node's disk at startup.
 
     Attributes:
-        records: Everything, in order.
-        survived: Those at the end that were not known to be durable.
-        torn: Whether a write that had been cut short was cut off.
-        snapshot: The latest sound snapshot, if there is one.
-        compacted_through: What stood at or below this slot may be gone from the log.
-        unknown: Slots of which damage hides what was accepted, in ranges.
+        records: All records, in order.
+        survived: The trailing records that were not known to be durable before the crash.
+        torn: Whether a torn write was truncated.
+        snapshot: The latest intact snapshot, if any.
+        compacted_through: Records at or below this slot may have been compacted.
+        unknown: Ranges of slots whose accepted values were lost to corruption.
     """
 
     records: Sequence[Record]
@@ -48,112 +49,112 @@ class Found:
 
 
 class NodeDisk(Protocol):
-    """Where a simulated node keeps its log, over all its lives."""
+    """A simulated node's storage, which persists across restarts."""
 
     def stage(self, persist: Persist) -> None:
-        """Let a write wait behind all earlier ones."""
+        """Queue a write behind all earlier ones."""
 
     def write(self) -> tuple[list[Send], bool]:
-        """Release what waited for finished writes, and begin the next unless one is outstanding.
+        """Release the messages of completed writes, and start a write if none is in flight.
 
         Returns:
-            What may leave now, and whether a write has begun that takes time.
+            The messages that may now be sent, and whether an asynchronous write started.
         """
 
     def complete(self) -> Sequence[Record]:
-        """Make the outstanding write durable. Returns its records.
+        """Make the in-flight write durable and return its records.
 
         Raises:
-            StorageFailed: It failed; the process must end.
+            StorageFailed: The fsync failed, and the process must exit.
         """
 
     def fail(self, nth: int = 1) -> None:
-        """Let the ``nth`` sync from now fail, or none if it is 0; a ``complete`` may be several."""
+        """Make the ``nth`` next fsync fail, or none if 0. One ``complete`` may fsync repeatedly."""
 
     def fill(self, full: bool) -> None:
-        """Leave no more room than is reserved, or as much as is wanted."""
+        """Make the disk full except for reserved space, or remove the limit."""
 
     def has_room(self) -> bool:
-        """Whether another batch is sure to fit; reserves space ahead as the runtime does."""
+        """Return whether another batch will fit, preallocating space as the runtime does."""
 
     def crash(self, rng: random.Random, power_cut: bool) -> tuple[Sequence[Record], int]:
-        """Lose what is not durable: what is staged always, what is under way perhaps.
+        """Discard all staged records and possibly part of the in-flight write.
 
         Args:
-            rng: Decides how much of the outstanding write survived.
-            power_cut: The machine went, and not only the process.
+            rng: Determines how much of the in-flight write survives.
+            power_cut: Whether the machine lost power, as opposed to a process crash.
 
         Returns:
-            The records known to have turned out durable, and how many may be lost.
+            The in-flight records known to have survived, and the number that may be lost.
         """
 
     def load(self) -> Found:
-        """Read everything back, at a start.
+        """Read the disk at startup.
 
         Raises:
-            StorageError: It is damaged, and the node must not run.
+            StorageError: The data is corrupt, and the node must not start.
         """
 
-    # --- copies of all of it ---
+    # --- copies and rollback detection ---
 
     @property
     def log_end(self) -> LogEnd:
         """The last durable batch."""
 
     def lacks(self, end: LogEnd) -> bool:
-        """Whether the log, as it is or was loaded last, lacks what it once held."""
+        """Return whether the log is missing the once-durable batch ``end``."""
 
     def copy(self) -> NodeDisk:
-        """Return what a copy of the directory would hold, were it put back now."""
+        """Return a copy of the data directory that can be restored later."""
 
     def tell(self, end: LogEnd) -> None:
-        """Note what a peer says that the log once held: ``load`` refuses a log that lacks it."""
+        """Record a log position reported by a peer. ``load`` rejects a log that lacks it."""
 
     # --- snapshots ---
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
-        """Begin to write a snapshot beside everything that is durable."""
+        """Start writing a snapshot, without affecting durable data."""
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Return bytes of a durable snapshot.
+        """Return a byte range of a durable snapshot.
 
         Raises:
-            LookupError: It is not there.
-            DataDamaged: They are not what was written.
+            LookupError: The snapshot does not exist.
+            DataDamaged: The bytes are corrupt.
         """
 
     def finish_in_crash(self, draft: SnapshotWriter, rng: random.Random) -> None:
-        """Let a snapshot become durable, or not quite, just before a crash."""
+        """Try to finish a snapshot during a crash. It may or may not become durable."""
 
     def compact(self, through: Slot) -> None:
-        """Let go of what only says something of slots at or below ``through``, soon."""
+        """Schedule compaction of the records that concern only slots at or below ``through``."""
 
 
 class SimDisk:
-    """Records in a list. Implements ``NodeDisk``."""
+    """A ``NodeDisk`` that stores records in a list."""
 
     def __init__(self) -> None:
         self.durable: list[Record] = []
         self._staged: list[Persist] = []
         self._under_way: list[Persist] = []
-        self._released: list[Send] = []  # by writes that are durable
+        self._released: list[Send] = []  # messages whose writes are durable
         self._fails = False
         self._full = False
-        self._snapshots: dict[SnapshotName, bytes] = {}  # the oldest first
+        self._snapshots: dict[SnapshotName, bytes] = {}  # oldest first
         self._compacted_through: Slot = 0
-        self._compacting: Slot = 0  # with the next write
-        self._batches = 0  # that are durable
+        self._compacting: Slot = 0  # takes effect with the next write
+        self._batches = 0  # number of durable batches
         self._past = Past()
         self._runs = 0
-        self._name = b""  # of this directory, among its copies
+        self._name = b""  # distinguishes this directory from its copies
         self._told = NO_LOG_END
 
     def stage(self, persist: Persist) -> None:
-        """Let a write wait behind all earlier ones."""
+        """Queue a write behind all earlier ones."""
         self._staged.append(persist)
 
     def write(self) -> tuple[list[Send], bool]:
-        """Release, and begin. A barrier alone behind an idle disk takes no time."""
+        """Release messages and start a write. A write without records completes immediately."""
         released = self._released
         if self._under_way or not self._staged:
             if released:
@@ -169,7 +170,7 @@ class SimDisk:
         return released, False
 
     def complete(self) -> Sequence[Record]:
-        """Take the outstanding write as durable."""
+        """Make the in-flight write durable."""
         if self._fails:
             raise StorageFailed("the sync failed")
         records: list[Record] = []
@@ -185,19 +186,19 @@ class SimDisk:
         return records
 
     def fail(self, nth: int = 1) -> None:
-        """Let the next ``complete`` fail: it is one sync."""
+        """Make the next ``complete`` fail, since each one is a single fsync."""
         self._fails = nth > 0
 
     def fill(self, full: bool) -> None:
-        """Be full at once, or not at all."""
+        """Set whether the disk is full."""
         self._full = full
 
     def has_room(self) -> bool:
-        """Whether it was not filled."""
+        """Return whether the disk has free space."""
         return not self._full
 
     def crash(self, rng: random.Random, power_cut: bool) -> tuple[Sequence[Record], int]:
-        """Keep a prefix of the outstanding write, or nothing of it after a power cut."""
+        """Keep a prefix of the in-flight write, or none of it after a power failure."""
         kept = 0 if power_cut else rng.choice((0, rng.randint(0, len(self._under_way))))
         survived = _records(self._under_way[:kept])
         lost = len(_records(self._under_way[kept:])) + len(_records(self._staged))
@@ -209,7 +210,7 @@ class SimDisk:
         return survived, lost
 
     def load(self) -> Found:
-        """Return the list."""
+        """Return the durable records and the latest snapshot."""
         self._runs += 1
         self._past.enter(Place(self._batches + 1, b"%d%s" % (self._runs, self._name)))
         if self.lacks(self._told):
@@ -217,7 +218,7 @@ class SimDisk:
         latest = max(self._snapshots, default=None)
         return Found(self.durable, snapshot=latest, compacted_through=self._compacted_through)
 
-    # --- copies of all of it ---
+    # --- copies and rollback detection ---
 
     @property
     def log_end(self) -> LogEnd:
@@ -225,21 +226,21 @@ class SimDisk:
         return self._past.end(self._batches)
 
     def lacks(self, end: LogEnd) -> bool:
-        """Whether the log lacks what it once held."""
+        """Return whether the log is missing the once-durable batch ``end``."""
         return self._past.lacks(end)
 
     def copy(self) -> SimDisk:
-        """Return another disk that holds what is durable here."""
+        """Return a new disk with this disk's durable contents."""
         twin = deepcopy(self)
         twin.become_a_copy()
         return twin
 
     def tell(self, end: LogEnd) -> None:
-        """Note what the log once held."""
+        """Record a log position reported by a peer."""
         self._told = end
 
     def become_a_copy(self) -> None:
-        """Let go of what no copy has, and name places as the original never will."""
+        """Discard volatile state, and use location IDs that differ from the original's."""
         self._staged, self._under_way, self._released = [], [], []
         self._fails = False
         self._compacting = self._compacted_through
@@ -248,27 +249,27 @@ class SimDisk:
     # --- snapshots ---
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
-        """Begin to write one."""
+        """Start writing a snapshot."""
         if self._full:
             raise StorageFull("no room for a snapshot")
         return _Draft(self, through)
 
     def keep(self, name: SnapshotName, data: bytes) -> None:
-        """A snapshot has become durable; the latest two stay."""
+        """Store a durable snapshot, retaining only the latest two."""
         self._snapshots[name] = data
         for old in sorted(self._snapshots)[:-SNAPSHOTS_KEPT]:
             del self._snapshots[old]
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Return bytes of one."""
+        """Return a byte range of a snapshot."""
         return self._snapshots[name][offset : offset + length]
 
     def finish_in_crash(self, draft: SnapshotWriter, rng: random.Random) -> None:
-        """It became durable."""
+        """Make the snapshot durable."""
         draft.finish()
 
     def compact(self, through: Slot) -> None:
-        """Let go with the next write."""
+        """Compact the log during the next write."""
         self._compacting = max(self._compacting, through)
 
 
@@ -287,22 +288,22 @@ class _Draft:
 
     @property
     def digest(self) -> bytes:
-        """BLAKE2b of them, 16 bytes."""
+        """The 16-byte BLAKE2b digest of the bytes written."""
         return hashlib.blake2b(self._data, digest_size=16).digest()
 
     def write(self, data: bytes) -> None:
-        """Write what comes next."""
+        """Append data."""
         self._data += data
 
     def finish(self) -> SnapshotName:
-        """Make it durable."""
+        """Make the snapshot durable."""
         data = bytes(self._data)
         name = SnapshotName(self._through, len(data), self.digest)
         self._disk.keep(name, data)
         return name
 
     def abandon(self) -> None:
-        """Let go of it: nothing of it is anywhere."""
+        """Do nothing, because an unfinished snapshot exists only in this object."""
 
 
 def _records(writes: Sequence[Persist]) -> list[Record]:

@@ -1,10 +1,10 @@
-"""What was raised, and where: a bug is known by that, whatever it was given."""
+"""Identification of a bug by exception type and location, independent of the input."""
 
 from __future__ import annotations
 
 
 def raised_by(error: BaseException) -> str:
-    """Return the type of what was raised, and the function that raised it."""
+    """Return the exception's type and the function that raised it."""
     at = error.__traceback__
     while at is not None and at.tb_next is not None:
         at = at.tb_next

@@ -1,10 +1,9 @@
-"""The story of a violation: what of a trace led to it, in the protocol's words.
+"""Failure reports: the events in a trace that led to an invariant violation.
 
-A trace tells everything; a person wants to know who led, who promised and accepted what in the
-slot that went wrong, what was lost, who died; what clients asked again, if it went wrong with a
-command; and the very step in which the rule broke: what its node was just told. The violation's
-own words say which slots, ballots and commands matter. It knows the form of trace lines and the
-names of messages, and judges nothing.
+A report lists elections, crashes, promises and accepts for the affected slots, message losses, and
+the event being handled when the invariant broke. If the violation involves a command, the report
+also lists client retries. The relevant slots and ballots are parsed from the violation text, so
+this module depends on the formats of that text and of trace lines.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from jepsen_like.report.facts import Arrow, Step
 from jepsen_like.report.trace import read
 
 STEPS_MAX = 40
-"""Longer stories are not read. What is nearest to the violation stays."""
+"""Maximum length of a report. The steps closest to the violation are kept."""
 
 FRAME_MAX = 15
-"""Of these, how many may tell of faults, lives and elections."""
+"""Maximum number of steps about faults, restarts and elections."""
 
 FIRST_LIFE = "starts life 1 with 0 records"
-"""Every story begins so; nobody needs to be told."""
+"""A node's first start, which is omitted because every trace contains it."""
 
 _SLOT = re.compile(r"\bslots? (?:through )?(\d+)|\b\d+\.\d+ (\d+)=|\bAccept(?:ed)?\(\d+\.\d+ (\d+)")
 _BALLOT = re.compile(r"(?<![\d.'\"])\b(\d+\.\d+)\b(?![\d.'\"])")
@@ -44,7 +43,7 @@ _WATERMARK = re.compile(r"\bdecided=(\d+)")
 
 
 def tell(trace: Sequence[str]) -> list[Step]:
-    """Return what led to the violation that ends a trace, the violation last."""
+    """Return the steps that led to the violation at the end of a trace, including it."""
     if not trace:
         return []
     everything = read(trace, last=len(trace), heartbeats=False)
@@ -56,13 +55,13 @@ def tell(trace: Sequence[str]) -> list[Step]:
     told = _messages(everything.arrows, slots, ballots)
     if _COMMAND.search(end[0].text):
         told = sorted([*told, *_retries(everything.arrows)], key=lambda step: step.time_s)
-    room = STEPS_MAX - 2 - min(len(frame), FRAME_MAX)  # the last step, and the end
+    room = STEPS_MAX - 2 - min(len(frame), FRAME_MAX)  # reserve the last step and the violation
     steps = sorted([*frame[-FRAME_MAX:], *told[-room:]], key=lambda step: step.time_s)
     return [*_without_repeats(steps), *_last_step(trace), *end]
 
 
 def _last_step(trace: Sequence[str]) -> list[Step]:
-    """Return what was being handled when the rule broke, if anything was at that moment."""
+    """Return the event being handled at the time of the violation, if any."""
     times = (line.split(maxsplit=1)[0] for line in reversed(trace) if _TIMED.match(line))
     end = next(times, "")
     for line in reversed(trace):
@@ -75,7 +74,7 @@ def _last_step(trace: Sequence[str]) -> list[Step]:
 
 
 def _handling(text: str) -> str:
-    """Say what a node handles, and what a message tells it is decided."""
+    """Describe an event that a node handles, including a message's decided watermark."""
     sent = _SENT.match(text)
     if sent is None:
         return f"handles this: {text}"
@@ -86,7 +85,7 @@ def _handling(text: str) -> str:
 
 
 def _retries(arrows: Iterable[Arrow]) -> list[Step]:
-    """Tell of each request that a client sent more than once."""
+    """Return a step for each transmission of a request that a client retried."""
     asked: dict[tuple[str, str], list[Arrow]] = defaultdict(list)
     for arrow in arrows:
         if _SUBMITTED.match(arrow.text):
@@ -104,19 +103,19 @@ def _retries(arrows: Iterable[Arrow]) -> list[Step]:
 
 
 def text_of(step: Step) -> str:
-    """Return a step as a line."""
+    """Format a step as one line."""
     who = f"{step.who} " if step.who else ""
     return f"{step.time_s:9.4f}  {'>>> ' if step.wrong else ''}{who}{step.text}"
 
 
 def _concerned(text: str) -> tuple[set[int], set[str]]:
-    """Return the slots and ballots that a violation names."""
+    """Return the slots and ballots mentioned in a violation."""
     slots = {int(number) for found in _SLOT.findall(text) for number in found if number}
     return slots, set(_BALLOT.findall(text))
 
 
 def _messages(arrows: Iterable[Arrow], slots: set[int], ballots: set[str]) -> list[Step]:
-    """Tell of each message that concerns them, once for all whom it was sent to."""
+    """Return one step per relevant message, combining its recipients."""
     groups: dict[tuple[str, str], list[Arrow]] = defaultdict(list)
     for arrow in arrows:
         groups[arrow.sender, arrow.text].append(arrow)
@@ -129,7 +128,7 @@ def _messages(arrows: Iterable[Arrow], slots: set[int], ballots: set[str]) -> li
 
 
 def _say(text: str, slots: set[int], ballots: set[str]) -> str:
-    """Return a message in a few words, or nothing if it does not concern them."""
+    """Summarize a message, or return "" if it is irrelevant to the slots and ballots."""
     vote = _VOTE.match(text)
     if vote is not None:
         if int(vote["slot"]) not in slots and (slots or vote["ballot"] not in ballots):
@@ -153,7 +152,7 @@ def _say(text: str, slots: set[int], ballots: set[str]) -> str:
 
 
 def _reported(reports: str, slots: set[int]) -> str:
-    """Return what of a promise's reports concerns the slots."""
+    """Describe the entries of a promise that concern ``slots``."""
     about = [
         report
         for report in _NEXT_REPORT.split(reports)
@@ -165,7 +164,7 @@ def _reported(reports: str, slots: set[int]) -> str:
 
 
 def _fate(sent: Sequence[Arrow]) -> str:
-    """Say whom a message reached, and where it was lost."""
+    """Describe the delivery status of a message for each recipient."""
     reached = sorted({arrow.to for arrow in sent if arrow.received_s is not None})
     others = {arrow.to: arrow for arrow in sent if arrow.to not in reached}
     under_way = sorted(to for to, arrow in others.items() if arrow.in_flight)
@@ -181,7 +180,7 @@ def _fate(sent: Sequence[Arrow]) -> str:
 
 
 def _without_repeats(steps: Iterable[Step]) -> list[Step]:
-    """Leave out what is told twice in the same words."""
+    """Remove steps that repeat an earlier step's node and text."""
     seen: dict[tuple[str, str], Step] = {}
     for step in steps:
         seen.setdefault((step.who, step.text), step)

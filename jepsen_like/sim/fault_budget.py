@@ -1,8 +1,8 @@
-"""The atlas of damage: which voters may lose for ever what they promised, or a part of it.
+"""The fault budget, which limits the voters that may lose durable state.
 
-It keeps a run recoverable: those that are left hold quorums of either phase in every configuration
-that may matter. Runs drawn to go beyond that test the answer "unknown". A node whose damage was
-mended counts again.
+The budget keeps a run recoverable: the intact nodes form phase 1 and phase 2 quorums in every
+relevant configuration. Some plans exceed it deliberately, to test that clients report an unknown
+outcome. A node counts as intact again once it is repaired.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
 
 class FaultBudget:
-    """What damage has been spent on.
+    """Tracks which nodes have lost durable state.
 
     Args:
-        nodes: All there are; it may grow and shrink.
-        at_stake: Returns the configurations that may matter now.
-        beyond: Whether damage may go beyond what quorums bear.
+        nodes: All nodes. The caller may add and remove entries.
+        at_stake: Returns the currently relevant membership configurations.
+        beyond: Whether data loss may leave the cluster without a quorum.
     """
 
     def __init__(
@@ -34,11 +34,11 @@ class FaultBudget:
         self._nodes = nodes
         self._at_stake = at_stake
         self._beyond = beyond
-        self._spent: dict[int, int] = {}  # by node: the life that ended by it
+        self._spent: dict[int, int] = {}  # by node: the value of ``life`` when it lost data
 
     @property
     def sound(self) -> list[SimNode]:
-        """The nodes from which nothing has been taken that is not mended, in order."""
+        """The nodes with no unrepaired data loss, in order."""
         return [node for node in self._nodes if self._is_sound(node)]
 
     def _is_sound(self, node: SimNode) -> bool:
@@ -49,7 +49,7 @@ class FaultBudget:
         return node.life > self._spent[node.voter.node] and node.up and node.mended
 
     def holds(self, nodes: Collection[SimNode], more: Sequence[Configuration] = ()) -> bool:
-        """Whether nodes hold quorums of both phases in all that is at stake, and in ``more``."""
+        """Return whether ``nodes`` form quorums in the relevant configurations and ``more``."""
         voters = frozenset(node.voter for node in nodes)
         return all(
             each.quorums.is_phase1(voters) and each.quorums.is_phase2(voters & each.full_voters)
@@ -57,14 +57,14 @@ class FaultBudget:
         )
 
     def bears(self, configuration: Configuration) -> bool:
-        """Whether sound nodes would hold quorums of a configuration too."""
+        """Return whether the intact nodes would also form quorums in ``configuration``."""
         return self.holds(self.sound, [configuration])
 
     def spend(self, node: SimNode) -> bool:
-        """Let a node lose what it promised, unless the rest could not bear that.
+        """Allow a node to lose durable state if the remaining nodes still form quorums.
 
         Returns:
-            Whether it may; it does not count as sound from then on.
+            Whether the loss is allowed. If so, the node no longer counts as intact.
         """
         if not self._is_sound(node):
             return False

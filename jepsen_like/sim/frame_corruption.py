@@ -1,9 +1,9 @@
-"""What becomes of bytes that went wrong on the wire.
+"""Frame corruption, which fuzzes the decoders and the replica.
 
-A frame with flipped bits is refused by the decoder, or is a message that nobody sent. No cluster is
-safe from the second (Paxos trusts its voters; a transport keeps its frames whole), so none ever
-arrives at a node that counts. But a replica never raises at one: there is one here to which nobody
-listens.
+A frame with flipped bits is either rejected by the decoder or decoded as a message that was never
+sent. Paxos does not tolerate such messages (it relies on the transport for integrity), so they are
+never delivered to cluster members. They go to an isolated replica instead, which must not raise
+anything other than ``InvariantBroken``.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 
 
 class Garbler:
-    """Garbles frames, and sees what comes of them.
+    """Corrupts frames and checks how they are handled.
 
     Args:
-        world: Time and the plan.
-        setup: What replicas are made with.
-        voter: Whom the replica that nobody listens to takes itself for.
+        world: The simulation's clock and plan.
+        setup: The parameters for creating replicas.
+        voter: The identity of the isolated replica.
     """
 
     def __init__(self, world: World, setup: NodeSetup, voter: Voter) -> None:
@@ -43,15 +43,15 @@ class Garbler:
         self._victims = 0
 
     def strikes(self, rng: random.Random) -> bool:
-        """Whether a client's frame is garbled now."""
+        """Decide whether to corrupt the next client frame."""
         rate = self._world.plan.corruption
         return rate > 0.0 and rng.random() < rate
 
     def peer_frame(self, rng: random.Random, sender: Voter, message: PeerMessage) -> None:
-        """Garble a frame between nodes.
+        """Corrupt a peer frame, and pass it to the isolated replica if it still decodes.
 
         Raises:
-            Violation: The decoder, or the replica, raised what it never should.
+            Violation: The decoder or the replica raised an unexpected exception.
         """
         frame = _garble(rng, codec.encode(message))
         try:
@@ -63,7 +63,7 @@ class Garbler:
         self._feed(sender, garbled)
 
     def client_frame(self, rng: random.Random, message: ClientMessage) -> None:
-        """Garble a frame from a client; a node reads no more of one than this."""
+        """Corrupt a request frame and run the decoders that a node applies to it."""
         frame = _garble(rng, codec.encode(message))
         try:
             codec.submission_header(frame)
@@ -74,7 +74,7 @@ class Garbler:
             raise Violation(0, f"the decoder raised {error!r} at {frame!r}") from error
 
     def answer_frame(self, rng: random.Random, message: ClientAnswer) -> None:
-        """Garble a frame to a client."""
+        """Corrupt a response frame and decode it."""
         frame = _garble(rng, codec.encode(message))
         try:
             codec.decode_answer(frame)
@@ -101,7 +101,7 @@ class Garbler:
         try:
             self._victim.handle(Received(sender, message), now)
         except InvariantBroken:
-            self._victim = None  # it has been told of two values for one slot, say
+            self._victim = None  # for example, it received two values for one slot
         except Exception as error:
             raise Violation(0, f"a replica raised {error!r} at the garbled {message}") from error
 

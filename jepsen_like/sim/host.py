@@ -1,7 +1,7 @@
-"""The machine under a simulated node: its disk at work, its clock, and what goes wrong with them.
+"""The machine that hosts a simulated node: its disk, its clocks and their faults.
 
-It keeps one write outstanding and says when it is durable; a sync that fails ends the process; a
-disk that is full is noticed before a write. What is written and why, it does not know.
+At most one write is in flight. A failed fsync crashes the process, and a full disk is detected
+before a write starts.
 """
 
 from __future__ import annotations
@@ -26,27 +26,27 @@ from paxos.storage.base import StorageFailed
 
 
 class Machine(StepOrder, ABC):
-    """What one node runs on, over all its lives.
+    """A node's machine, which persists across process restarts.
 
     Args:
-        world: Time and chance.
-        invariants: The checkers.
-        voter: Whose machine it is.
-        witness: It keeps no state.
+        world: The simulation.
+        invariants: The invariant checkers.
+        voter: The node's identity.
+        witness: Whether the node runs without state machines.
 
     Attributes:
-        voter: As given.
-        facts: What the checkers know of it.
-        disk: Where its log and its snapshots lie.
-        clock: Its clocks.
-        up: A process runs on it.
-        life: How many did.
-        paused: That process stands still.
-        slow: What a sync's time is multiplied by.
-        sync_fails: If there, the next sync fails, and this is told.
-        fills: If there, its disk is full; told when it notices.
-        at_write: Happens in the middle of the next write.
-        at_durable: Is told of every write that has become durable.
+        voter: The node's identity.
+        facts: The checkers' state for this node.
+        disk: Stores the log and the snapshots.
+        clock: The node's clocks.
+        up: Whether the process is running.
+        life: Number of process starts so far.
+        paused: Whether the process is paused.
+        slow: Multiplier for fsync latency.
+        sync_fails: If set, an upcoming fsync fails and this callback is invoked.
+        fills: If set, the disk is full, and this callback is invoked when the node detects it.
+        at_write: Called once, during the next write.
+        at_durable: Called after each write becomes durable.
     """
 
     def __init__(self, world: World, invariants: Invariants, voter: Voter, witness: bool) -> None:
@@ -73,38 +73,38 @@ class Machine(StepOrder, ABC):
         super().__init__(voter, self.clock.read(0.0))
         self._inbox: list[Event] = []
         self._syncing = False
-        self._staged = False  # the disk was given something since it was last asked to write
-        self._released = False  # something left by the last write, or may by the next
-        self._fail_armed = False  # a sync to come will fail
-        self._full_told = False  # what the replica was told of room on its disk
+        self._staged = False  # records were staged since the last write attempt
+        self._released = False  # the last write released messages, or the next one may
+        self._fail_armed = False  # an upcoming fsync will fail
+        self._full_told = False  # the disk-full status last reported to the replica
 
     @abstractmethod
     def crash(self, power_cut: bool) -> int:
-        """End this life."""
+        """Crash the process."""
 
     @abstractmethod
     def _pass(self) -> None:
-        """Let the process take what has come."""
+        """Run one event loop iteration."""
 
     @abstractmethod
     def _look_at_clocks(self) -> None:
-        """Let the process read its clocks."""
+        """Update the process's clock reading."""
 
     def spare_sync(self) -> None:
-        """Let no sync fail that was to fail."""
+        """Cancel a pending fsync failure."""
         self.sync_fails = None
         if self._fail_armed:
             self._fail_armed = False
             self.disk.fail(0)
 
     def fill_disk(self, told: Callable[[], None]) -> None:
-        """Leave its disk no more room. ``told`` is called when it notices."""
+        """Make the disk full. ``told`` is called when the node detects it."""
         self.fills = told
         self.disk.fill(True)
         self._look_for_room(self.life)
 
     def clear_disk(self) -> None:
-        """Give its disk room again."""
+        """Free the disk space again."""
         self.fills = None
         self.disk.fill(False)
         self._look_for_room(self.life)
@@ -112,13 +112,13 @@ class Machine(StepOrder, ABC):
     # --- disk ---
 
     def _write(self) -> Sequence[Send]:
-        """Return what writes have released, and begin a write if something waits for one."""
+        """Return the messages released by completed writes, and start any staged write."""
         if not self._released:
             if self._syncing or not self._staged:
                 return ()
             self._staged = False
         sends, began = self.disk.write()
-        self._released = bool(sends)  # what comes of it may be written at once
+        self._released = bool(sends)  # handling them may stage another write
         if began:
             self._syncing = True
             least, most = self._plan.sync_s
@@ -130,12 +130,12 @@ class Machine(StepOrder, ABC):
         return sends
 
     def _let_all_leave(self) -> None:
-        """Go on as long as what a write has released leads to another."""
+        """Send released messages and start writes until neither makes progress."""
         while self._send_and_write():
             pass
 
     def _synced(self, life: int) -> None:
-        """The outstanding write is durable, or the process ends."""
+        """Complete the in-flight write, or crash if its fsync fails."""
         if life != self.life or not self.up:
             return
         if self.paused:
@@ -162,7 +162,7 @@ class Machine(StepOrder, ABC):
         self._look_for_room(life)
 
     def _sync_failed(self) -> None:
-        """Nobody knows what the disk kept: the process ends."""
+        """Crash the process, because the disk contents are unknown after a failed fsync."""
         self._fail_armed = False
         if self.sync_fails is not None:
             self.sync_fails()
@@ -171,7 +171,7 @@ class Machine(StepOrder, ABC):
         self.crash(power_cut=False)
 
     def _look_for_room(self, life: int) -> None:
-        """Tell the replica if there is too little room on disk, or enough again."""
+        """Notify the replica when the disk becomes full or has free space again."""
         if not self.up or life != self.life:
             return
         try:
@@ -186,10 +186,10 @@ class Machine(StepOrder, ABC):
             if full and self.fills is not None:
                 self.fills()
             self._inbox.append(DiskFull(full))
-            self._staged = True  # what waited for room may be written now
+            self._staged = True  # writes that waited for space may proceed
             self._pass()
 
 
 def make_disk(voter: Voter, plan: Plan) -> NodeDisk:
-    """Return an empty disk of the kind that a plan draws."""
+    """Return an empty disk of the type that the plan selects."""
     return LogDisk(voter, plan.limits, bool(plan.churn)) if plan.real_log else SimDisk()

@@ -1,9 +1,8 @@
-"""From what the nodes of a real cluster wrote down to a simulated run with the same elections.
+"""Reproduction of a real cluster's elections in the simulator, from its event logs.
 
-The faults that their events tell of (a process that ended, stood still, or did not hear another)
-strike the simulated cluster in the same order and for as long. Who then wins an election is chance:
-seeds are tried until the leaders follow one another as they did. What is left out of that run
-without changing this is left out.
+Crashes, pauses and partitions are inferred from the logs and injected into a simulated cluster in
+the same order and with the same durations. Election results are random, so seeds are tried until
+the sequence of leaders matches. The run is then shrunk to the faults needed for that sequence.
 """
 
 from __future__ import annotations
@@ -25,22 +24,22 @@ from paxos.core.limits import Limits, Timing
 from paxos.core.replica import Replica
 
 Event = Mapping[str, Any]
-"""A line that a node wrote down: ``at`` in seconds since 1970, ``event``, and what goes with it."""
+"""An event log entry: ``at`` (Unix time in seconds), ``event`` and event-specific fields."""
 
 QUIET_TIMEOUTS = 6.0
-"""Longer times between two changes, in election timeouts, are cut to this: nothing happens then."""
+"""Idle periods between fault transitions are capped at this many election timeouts."""
 
 TRIES = 2000
-"""Of seeds. Most are given up at their first election."""
+"""Maximum number of seeds to try. Most are rejected at their first election."""
 
 
 class IncidentUnclear(ValueError):
-    """The events do not tell what happened. The text says what is missing."""
+    """The event logs are insufficient. The message states what is missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Something that happened to nodes, from and to in seconds since 1970."""
+    """A fault inferred from the logs. ``began`` and ``ended`` are Unix times in seconds."""
 
     kind: str
     nodes: tuple[int, ...]
@@ -55,13 +54,13 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Incident:
-    """What the nodes' events tell.
+    """An incident reconstructed from event logs.
 
     Attributes:
-        voters: Their ids.
-        timing: Their durations.
-        faults: In the order in which they began.
-        leaders: Who led, one after another.
+        voters: The voters' node IDs.
+        timing: The cluster's timing settings.
+        faults: The faults, by start time.
+        leaders: The sequence of leaders.
     """
 
     voters: tuple[int, ...]
@@ -72,9 +71,10 @@ class Incident:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A simulated run with the same elections, and what it took to find it.
+    """A simulated run that reproduces the elections.
 
-    ``spells`` counts the faults that had to stay.
+    ``tried`` is the number of simulations run, and ``spells`` the number of faults left after
+    shrinking.
     """
 
     case: Case
@@ -82,18 +82,18 @@ class Found:
     spells: int
 
 
-# --- what happened ------------------------------------------------------------------------------
+# --- log analysis ---
 
 
 def understand(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
-    """Put together what happened in the last so many seconds.
+    """Reconstruct the last ``last_s`` seconds from event logs.
 
     Args:
-        files: The events of each node, the oldest first.
-        last_s: How far to look back from the latest event of all.
+        files: The events of each node, oldest first.
+        last_s: How far to look back from the latest event in any log.
 
     Raises:
-        IncidentUnclear: Something is missing.
+        IncidentUnclear: Required events are missing.
     """
     nodes: dict[int, list[Event]] = {}
     for events in files:
@@ -121,7 +121,7 @@ def understand(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
         if not any(_explains(other, cut, timing.election_timeout_s) for other in stopped)
     ]
     voting = set(facts["voters"])
-    long_s = timing.heartbeat_interval_s  # nobody misses a node for less
+    long_s = timing.heartbeat_interval_s  # shorter outages go undetected
     found = [
         fault
         for fault in (*stopped, *_joined(cuts))
@@ -146,7 +146,7 @@ def _ballot(event: Event) -> tuple[int, int]:
 
 
 def _leaders(nodes: Mapping[int, Sequence[Event]], since: float) -> tuple[int, ...]:
-    """Return who led, in the order of their ballots: also the one that led when the time began."""
+    """Return the leaders in ballot order, starting with the leader at time ``since``."""
     heard: dict[tuple[int, int], float] = {}
     for event in (each for events in nodes.values() for each in events):
         if event["event"] == "leader changed" and event["leader"]:
@@ -165,7 +165,7 @@ def _pauses(nodes: Mapping[int, Sequence[Event]]) -> Iterator[Fault]:
 
 
 def _downs(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]:
-    """Tell when a process was not there: from its last word, or when others lost it, to a start."""
+    """Yield outages, each from the first disconnect (or the node's last event) to its restart."""
     for node, events in nodes.items():
         lost = [
             event["at"]
@@ -174,7 +174,7 @@ def _downs(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]
             if other != node and event["event"] == "peer disconnected" and event["peer"] == node
         ]
         for before, event in pairwise(events):
-            if event["event"] == "began":  # again: it had ended since the event before
+            if event["event"] == "began":  # a restart: the process exited after the previous event
                 since = [at for at in lost if before["at"] <= at <= event["at"]]
                 yield Fault(DOWN, (node,), min(since, default=before["at"]), event["at"])
         gone = [at for at in lost if at > events[-1]["at"]]
@@ -189,7 +189,7 @@ def _downs(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]
 
 
 def _cuts(nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float) -> Iterator[Fault]:
-    """Tell when two nodes had no connection. It broke only once one had missed the other."""
+    """Yield disconnections, backdated by the timeout that it takes to detect them."""
     for node, events in nodes.items():
         broken: dict[int, float] = {}
         for event in events:
@@ -205,10 +205,11 @@ def _cuts(nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float) -
 def _unheard(
     nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float
 ) -> Iterator[Fault]:
-    """Tell when others missed a leader: until it heard that another leads.
+    """Yield partitions inferred from followers that lost contact with their leader.
 
-    A node may go from one leader straight to the next. It has missed the first only if that learns
-    of it much later: else the lead was handed over.
+    A partition ends when the old leader learns of a new one. A follower may also switch directly to
+    the next leader. That implies a partition only if the old leader learns of the change more than
+    a timeout later; otherwise it was a leadership transfer.
     """
     for node, events in nodes.items():
         leader = 0
@@ -231,7 +232,7 @@ def _unheard(
 
 
 def _joined(cuts: Iterable[Fault]) -> list[Fault]:
-    """Make one of cuts that overlap: both sides tell of it, and each in two ways."""
+    """Merge overlapping partitions, since both nodes can report each one in two ways."""
     joined: list[Fault] = []
     for cut in sorted(cuts, key=lambda cut: (cut.nodes, cut.began)):
         if joined and joined[-1].nodes == cut.nodes and cut.began <= joined[-1].ended:
@@ -242,18 +243,18 @@ def _joined(cuts: Iterable[Fault]) -> list[Fault]:
 
 
 def _explains(stopped: Fault, cut: Fault, timeout_s: float) -> bool:
-    """Whether two nodes did not hear each other because one of them was not there."""
+    """Return whether an apparent partition was caused by a crashed or paused node."""
     together = min(stopped.ended, cut.ended) - max(stopped.began, cut.began)
     return stopped.nodes[0] in cut.nodes and together > -timeout_s
 
 
-# --- the same, simulated ------------------------------------------------------------------------
+# --- reproduction ---
 
 
 def find(incident: Incident, progress: Callable[[int, int], object]) -> Found | None:
-    """Return a simulated run with the same elections, as small as it can be; None if none came.
+    """Return a shrunk simulated run with the same elections, or None if no seed matches.
 
-    ``progress`` is told how many of how many seeds were tried.
+    ``progress`` is called with the number of seeds tried and the maximum.
     """
     incident = _renumbered(incident)
     plan, schedule = _plan(incident), _schedule(incident)
@@ -281,7 +282,7 @@ def find(incident: Incident, progress: Callable[[int, int], object]) -> Found | 
 
 
 def _renumbered(incident: Incident) -> Incident:
-    """Give the nodes the ids that simulated ones have: 1, 2, 3 and so on, in their order."""
+    """Renumber the nodes from 1, as in a simulated cluster, preserving their order."""
     ids = {voter: number for number, voter in enumerate(incident.voters, 1)}
     faults = [replace(f, nodes=tuple(ids[node] for node in f.nodes)) for f in incident.faults]
     leaders = tuple(ids[node] for node in incident.leaders if node in ids)
@@ -289,17 +290,17 @@ def _renumbered(incident: Incident) -> Incident:
 
 
 def has_elections(case: Case, leaders: tuple[int, ...]) -> bool:
-    """Say whether these nodes lead in a run, one after another, until its faults are over.
+    """Return whether the run elects exactly ``leaders``, in order, before its faults end.
 
     Raises:
-        Violation: The run breaks an invariant.
+        Violation: The run violates an invariant.
     """
     world = World(case.seed, case.plan, None)
     return Simulation(world, Replica, case.schedule).is_led_by(leaders)
 
 
 def _schedule(incident: Incident) -> Schedule:
-    """Let the faults come as they did, without the long times in which nothing happened."""
+    """Return the incident's faults as a schedule, with long idle periods shortened."""
     quiet = QUIET_TIMEOUTS * incident.timing.election_timeout_s
     times = sorted({at for fault in incident.faults for at in (fault.began, fault.ended)})
     moved: dict[float, float] = {}
@@ -316,7 +317,7 @@ def _schedule(incident: Incident) -> Schedule:
 
 
 def _plan(incident: Incident) -> Plan:
-    """Return a sound cluster like the real one, with a few clients that keep it at work."""
+    """Return a plan for a cluster like the real one, with light load and no random faults."""
     timeout = incident.timing.election_timeout_s
     spells = _schedule(incident).spells
     end = max((spell.at_s + spell.length_s for spell in spells), default=0.0)
@@ -362,6 +363,6 @@ def _plan(incident: Incident) -> Plan:
         permanent=False,
         recorded=False,
         faults_s=(end, end),
-        deliveries=10**9,  # the time alone says when faults are over
+        deliveries=10**9,  # only elapsed time ends the fault phase
         commands=0,
     )

@@ -1,8 +1,8 @@
-"""Simulated clients that fight for one lock, sleep past their leases, and write all the same.
+"""Simulated clients that contend for one lock, to test leases and fencing tokens.
 
-Each asks for a lease, hangs the lock on it, and writes on condition that the lock is still its own.
-It renews its lease when chance has it so, and keeps tokens that are long over. Whether a write went
-through that should not have is judged at the end. They know nothing of replicas or connections.
+Each client obtains a lease, attaches the lock to it and makes writes conditional on its fencing
+token. Clients renew at random, so leases expire, and they deliberately reuse stale tokens. A check
+at the end of the run verifies that no stale write succeeded.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ from statemachines.edge_config.lease_requests import (
 )
 
 LOCK, GUARDED = "lock", "guarded"
-"""The keys: one is there while the lock is held, the other its holders write to."""
+"""The key that exists while the lock is held, and the key that lock holders write."""
 
 STALE_SHARE = 0.2
-"""Of all writes: with a token that was the client's own before."""
+"""Fraction of writes that use a token chosen at random from all the client has held."""
 
 
 class LockClient(Pacer):
-    """One client that wants the lock. What it does not explain, ``Pacer`` does.
+    """A client that contends for the lock. See ``Pacer`` for the other arguments.
 
     Args:
-        fence: What all clients of the run were told, to be judged.
+        fence: Collects all clients' acquisitions and writes for the final check.
     """
 
     turns = "lock operation"
@@ -64,15 +64,15 @@ class LockClient(Pacer):
         self._fence = fence
         self._asked = 0
         self._lease = 0
-        self._tokens: list[int] = []  # the last is the present one, if any is
+        self._tokens: list[int] = []  # oldest first; only the last can be current
 
     def finish(self) -> None:
-        """Begin no more, but ask for a lease, which must be given."""
+        """Stop the workload and request a final lease, which must be granted."""
         self._busy = False
         self._submit(grant_command(1.0), self._patience_s, 0, self._granted)
 
     def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
-        """Do one of the things that somebody does who has, or had, or wants the lock."""
+        """Obtain, renew or end the lease, acquire the lock, or make a fenced write."""
         timeout = self._plan.timing.election_timeout_s
         chance = rng.random()
         if not self._lease:
@@ -101,7 +101,7 @@ class LockClient(Pacer):
         self, command: bytes, patience: float, turn: int, told: Callable[[Outcome], None]
     ) -> None:
         self._asked += 1
-        # Equal commands are told apart by their numbers, so that one that runs twice shows.
+        # Number each command so that the checkers can detect duplicate execution.
         command = numbered(self.number << 32 | self._asked, command)
         floor = self._histories.begins()
         self._begin(1)
@@ -133,7 +133,7 @@ class LockClient(Pacer):
 
     def _renewed(self, outcome: Outcome) -> None:
         if isinstance(outcome, Failed):
-            self._lease = 0  # it slept too long
+            self._lease = 0  # the lease expired
 
     def _ended_lease(self, _outcome: Outcome) -> None:
         self._lease = 0

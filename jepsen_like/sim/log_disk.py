@@ -1,8 +1,8 @@
-"""The log that ships, written by the writer that ships, on a simulated file system.
+"""The production write-ahead log (WAL) and its writer on a simulated file system.
 
-Torn writes, names that a power cut takes back, failed syncs, a full disk and rotten bytes go
-through production code here. It holds that code to the port's law: whatever was durable is found
-again, in order, or the log says that it is damaged. It knows no protocol.
+This disk exposes production code to torn writes, directory entries lost in a power failure, failed
+fsyncs, full disks and bit rot. It checks the storage contract on every load: either all durable
+records are recovered in order, or the log reports corruption.
 """
 
 from __future__ import annotations
@@ -39,30 +39,32 @@ if TYPE_CHECKING:
     from paxos.storage.base import Storage
 
 SEGMENT_BYTES_MIN = 16 * BLOCK
-"""Small, so that a run goes through many segments. Two hold what there must be room for."""
+"""Small, so that a run uses many segments. A segment holds at least twice the required reserve."""
 
 CRASH_STEPS = (0, 1, 1, 1, 2, 4)
-"""After how many steps of a write it is cut short: mostly between the write and its sync."""
+"""Choices for the I/O step at which a write crashes, usually between the write and its fsync."""
 
 CLUSTER = "00c0ffee"
 """The simulated cluster's id."""
 
 NEVER = 2**62
-"""No run has so many syncs."""
+"""An fsync count that no run reaches."""
 
 DIRECTORY = Path("/data")
 
 LATEST_SHARE = 0.5
 LATEST_BYTES = 1_500
-"""How often rot strikes what was written last, so that slots are lost that are not decided yet, and
-how many bytes of it: some batches."""
+"""Bit rot targets a file's last ``LATEST_BYTES`` with probability ``LATEST_SHARE``.
+
+That range holds the last few batches, so undecided slots are lost.
+"""
 
 ROTTING = ("segment-", "snapshot-")
-"""How the names of files begin that may rot. Others are small and are read at every start."""
+"""Name prefixes of the files subject to bit rot. Other files are small and read at every start."""
 
 
 class _Ids:
-    """Draws ids: the same in every run, and none twice, also by who has a copy of the disk."""
+    """A deterministic ID generator, shared by copies of a disk so that no ID repeats."""
 
     def __init__(self, seed: str) -> None:
         self._rng = random.Random(seed)
@@ -75,12 +77,12 @@ class _Ids:
 
 
 class LogDisk:
-    """One node's data directory on a machine of its own. Implements ``NodeDisk``.
+    """A ``NodeDisk`` with a real data directory layout on a simulated file system.
 
     Args:
-        voter: Whose directory it is.
-        limits: What the node must always have room for.
-        changes: Whether that includes a change of the configuration: larger segments, so fewer.
+        voter: The owner of the directory.
+        limits: Determine how much free space the node must reserve.
+        changes: Whether to also reserve space for a membership change, which makes segments larger.
     """
 
     def __init__(self, voter: Voter, limits: Limits, changes: bool = False) -> None:
@@ -91,19 +93,19 @@ class LogDisk:
         self._room_min = max(largest, CHANGE_BYTES_MAX * changes) + WRITE_OVERHEAD
         self._segment_bytes = max(SEGMENT_BYTES_MIN, -(-2 * self._room_min // BLOCK) * BLOCK)
         create(DIRECTORY, self._identity, disk=self._disk)
-        self._durable: list[Record] = []  # everything that was said to be
-        self._unwritten: list[Record] = []  # staged or under way
-        self._in_doubt: list[Record] = []  # the same, when the process died
-        self._told = NO_LOG_END  # what a peer says that it once held
-        self._rotten = False  # bytes were changed behind the log's back
+        self._durable: list[Record] = []  # all records reported as durable
+        self._unwritten: list[Record] = []  # staged or in flight
+        self._in_doubt: list[Record] = []  # staged or in flight at the last crash
+        self._told = NO_LOG_END  # log position reported by a peer
+        self._rotten = False  # corruption was injected
         self._storage: SegmentStorage | None = None
         self._writer: Writer | None = None
         self._sync: _Sync | None = None
 
-    # --- what a node does ---
+    # --- node operations ---
 
     def load(self) -> Found:
-        """Open, read and judge the log; hold it to what was durable."""
+        """Open and read the log, and check it against the records known to be durable."""
         storage = open_segments(
             DIRECTORY, self._identity, segment_bytes=self._segment_bytes, disk=self._disk
         )
@@ -125,7 +127,7 @@ class LogDisk:
         survived = self._compare(loaded)
         self._durable = list(loaded.records)
         self._sync = _Sync(storage)
-        # A writer appends, and asks for the room there is: no more of a storage is needed.
+        # The writer uses only ``append`` and ``room_bytes`` of its storage.
         self._writer = Writer(cast("Storage", self._sync), self._sync)
         unknown = () if loaded.damage is None else loaded.damage.unknown
         return Found(
@@ -138,7 +140,7 @@ class LogDisk:
         )
 
     def _compare(self, loaded: Loaded) -> Sequence[Record]:
-        """Hold what was found to what was durable. Returns what is there beyond that."""
+        """Check the loaded records against the durable ones, and return any extra records."""
         node, damage = self._identity.node, loaded.damage
         require(damage is None or self._rotten, 10, "n{}: a crash is damage: {}", node, damage)
         survived = self._survived(loaded.records)
@@ -162,9 +164,10 @@ class LogDisk:
         above: Slot,
         unknown: Sequence[tuple[Slot, Slot]],
     ) -> None:
-        """What a damaged log does not say is in doubt must be as it was.
+        """Check that a corrupt log preserves every slot that it does not report as unknown.
 
-        Unless what survived beyond the durable says it: that stands behind the loss, and mends it.
+        Slots rewritten by ``survived`` records are exempt: those follow the corruption and repair
+        it.
         """
         before, after = replay(self._durable).held, replay(kept).held
         mended = replay(survived).held
@@ -179,26 +182,26 @@ class LogDisk:
             require(same, 10, text, self._identity.node, held.value, slot)
 
     def _survived(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return the most of what was in doubt that stands at the end."""
+        """Return the longest suffix of ``records`` that is a prefix of the in-doubt records."""
         for count in range(min(len(self._in_doubt), len(records)), 0, -1):
             if list(records[-count:]) == self._in_doubt[:count]:
                 return records[-count:]
         return ()
 
     def stage(self, persist: Persist) -> None:
-        """Hand a write over to the writer."""
+        """Queue a write in the writer."""
         self._unwritten += persist.records
         self._open_writer().stage(persist)
 
     def write(self) -> tuple[list[Send], bool]:
-        """Let the writer do its turn."""
+        """Run one step of the writer."""
         writer, sync = self._open_writer(), self._open_sync()
         before = writer.syncs
         released = writer.write()
         return released, writer.syncs > before and not sync.finished()
 
     def complete(self) -> Sequence[Record]:
-        """Let the sync that was begun happen."""
+        """Complete the in-flight fsync."""
         sync = self._open_sync()
         try:
             records = sync.complete()
@@ -210,7 +213,7 @@ class LogDisk:
         return records
 
     def has_room(self) -> bool:
-        """Reserve if the runtime would; whether there is room for another batch now."""
+        """Preallocate space as the runtime does, and return whether another batch fits."""
         storage = self._storage
         if storage is None:
             return True
@@ -223,7 +226,7 @@ class LogDisk:
         return storage.room_bytes >= self._room_min
 
     def crash(self, rng: random.Random, power_cut: bool) -> tuple[Sequence[Record], int]:
-        """Die, perhaps in the middle of a write. What is left shows at the next load."""
+        """Crash, possibly during a write. The next ``load`` determines which records survived."""
         if self._storage is None:
             return (), 0
         sync = self._open_sync()
@@ -232,7 +235,7 @@ class LogDisk:
             try:
                 sync.complete()
             except (Crashed, StorageError):
-                pass  # it ends here, with the write torn or never begun
+                pass  # the write is torn or never started
         if power_cut:
             kept = rng.choice((0.0, 0.5, 1.0))
             self._disk.power_cut([each for each in self._disk.unsynced() if rng.random() < kept])
@@ -242,19 +245,19 @@ class LogDisk:
         self._storage = self._writer = self._sync = None
         return (), len(self._in_doubt)
 
-    # --- copies of all of it ---
+    # --- copies and rollback detection ---
 
     @property
     def log_end(self) -> LogEnd:
-        """The last durable batch, as the log names it."""
+        """The position of the last durable batch."""
         return self._open_storage().log_end
 
     def lacks(self, end: LogEnd) -> bool:
-        """Whether the log lacks what it once held."""
+        """Return whether the log is missing the once-durable batch ``end``."""
         return self._open_storage().lacks(end)
 
     def copy(self) -> LogDisk:
-        """Return another disk that holds what can be read here: a copy needs no sync."""
+        """Return a new disk with this disk's readable contents, including unsynced data."""
         process = self._storage, self._writer, self._sync
         self._storage = self._writer = self._sync = None
         twin = deepcopy(self)
@@ -263,51 +266,51 @@ class LogDisk:
         return twin
 
     def tell(self, end: LogEnd) -> None:
-        """Note what the log once held."""
+        """Record a log position reported by a peer."""
         self._told = end
 
     def become_a_copy(self) -> None:
-        """Be used by nobody, with what was written last perhaps there and perhaps not."""
+        """Release the directory and mark unsynced records as in doubt."""
         self._disk.kill()
         self._in_doubt, self._unwritten = [*self._in_doubt, *self._unwritten], []
 
     # --- snapshots ---
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
-        """Begin to write one."""
+        """Start writing a snapshot."""
         return self._open_storage().begin_snapshot(through)
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Return bytes of one."""
+        """Return a byte range of a snapshot."""
         return self._open_storage().read_snapshot(name, offset, length)
 
     def finish_in_crash(self, draft: SnapshotWriter, rng: random.Random) -> None:
-        """Let the process die somewhere on the way."""
+        """Crash at a random step while finishing the snapshot."""
         self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEPS))
         try:
             draft.finish()
         except (Crashed, StorageError):
-            pass  # it ends here
+            pass  # the injected crash
 
     def compact(self, through: Slot) -> None:
-        """Let go, with the next write."""
+        """Compact the log during the next write."""
         self._open_storage().compact(through)
 
-    # --- what goes wrong ---
+    # --- fault injection ---
 
     def fail(self, nth: int = 1) -> None:
-        """Let the ``nth`` sync from now fail, of a file or of the directory; 0 for none."""
+        """Make the ``nth`` next fsync of a file or directory fail, or none if 0."""
         self._disk.fail_sync(nth or NEVER)
 
     def fill(self, full: bool) -> None:
-        """Let nothing grow, or let it."""
+        """Set whether the disk is full, which prevents files from growing."""
         self._disk.capacity = 0 if full else None
 
     def rot(self, rng: random.Random) -> int:
-        """Flip bits where something was durably written: in the log, or in a snapshot.
+        """Flip bits in the written part of a log segment or snapshot.
 
         Returns:
-            How many.
+            The number of bits flipped.
         """
         names = [name for name in self._disk.names(DIRECTORY) if name.startswith(ROTTING)]
         written = [DIRECTORY / name for name in names if any(self._disk.read(DIRECTORY / name))]
@@ -325,7 +328,7 @@ class LogDisk:
         return flips
 
     def refuses_second(self) -> bool:
-        """Whether a second process on the same directory is turned away."""
+        """Return whether the directory lock rejects a second process."""
         try:
             open_segments(DIRECTORY, self._identity, disk=self._disk)
         except DirectoryInUse:
@@ -333,7 +336,7 @@ class LogDisk:
         return False
 
     def close(self) -> None:
-        """Let go of the directory, as a process does that ends by itself."""
+        """Release the directory, as on a clean exit."""
         if self._storage is not None:
             self._storage.close()
         self._disk.kill()
@@ -356,19 +359,19 @@ class LogDisk:
 
 
 class _Sync:
-    """Stands between the writer and the log: notes what is written, and lets a sync take time.
+    """An adapter between the writer and the log that tracks records and defers the fsync.
 
-    The writer's ``Disk``, and as much of its ``Storage`` as it uses.
+    It implements the writer's ``Disk`` and the part of ``Storage`` that the writer uses.
     """
 
     def __init__(self, storage: SegmentStorage) -> None:
         self._storage = storage
-        self._records: list[Record] = []  # of the sync under way
+        self._records: list[Record] = []  # covered by the in-flight fsync
         self._under_way = False
 
     @property
     def room_bytes(self) -> int:
-        """The log's."""
+        """The log's free space."""
         return self._storage.room_bytes
 
     def append(self, records: Sequence[Record]) -> None:
@@ -377,24 +380,24 @@ class _Sync:
         self._storage.append(records)
 
     def begin(self) -> None:
-        """Let the sync be under way until ``complete``."""
+        """Mark the fsync as in flight until ``complete`` is called."""
         self._under_way = True
 
     def finished(self) -> bool:
-        """Whether none is under way."""
+        """Return whether no fsync is in flight."""
         return not self._under_way
 
     def complete(self) -> list[Record]:
-        """Let the log sync. Returns the records that are durable by that."""
+        """Fsync the log and return the records that became durable."""
         self._storage.sync()
         self._under_way = False
         records, self._records = self._records, []
         return records
 
     def close(self) -> None:
-        """Nothing runs beside the simulation."""
+        """Do nothing, because there is no background thread to stop."""
 
 
 def _says(record: Record, above: Slot) -> bool:
-    """Whether a record says what is in a slot above ``above``."""
+    """Return whether a record holds the value of a slot above ``above``."""
     return isinstance(record, AcceptedRecord | DecidedRecord) and record.slot > above

@@ -1,7 +1,7 @@
-"""The next configuration, made from the latest one: what an administrator would ask for.
+"""Functions that derive the next membership configuration from the latest one.
 
-Pure functions; quorums are drawn, so that sizes and sets of every shape come up. It knows neither
-nodes nor how a change is carried out.
+Quorum systems are generated at random, to cover majorities, flexible quorum sizes and explicit
+quorum sets.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from paxos.core.ids import Voter
 from paxos.core.quorum import Quorums, QuorumSets, QuorumSystem
 
 Maker = Callable[[Configuration], Configuration | None]
-"""Makes the next configuration from the latest one, or says that there is nothing to make."""
+"""Derives the next configuration from the latest one, or returns None if no change applies."""
 
 DRAWS = 5
-"""How often quorums are drawn before a majority has to do."""
+"""Number of attempts to generate valid quorums before falling back to a majority."""
 
 
 def following(
     latest: Configuration, members: Iterable[Member], rng: random.Random
 ) -> Configuration | None:
-    """Return the configuration after ``latest`` with these members, or None if there is none."""
+    """Return the successor of ``latest`` with these members, or None if it would be invalid."""
     ordered = tuple(sorted(members))
     voters = frozenset(member.voter for member in ordered if member.part)
     next_node = max(latest.next_node, *(member.node + 1 for member in ordered), 1)
@@ -40,7 +40,7 @@ def following(
 
 
 def draw_quorums(voters: Collection[Voter], rng: random.Random) -> QuorumSystem:
-    """Return majorities mostly, else sizes, else sets."""
+    """Return a random quorum system: usually a majority, otherwise sizes or explicit sets."""
     ordered, chance = sorted(voters), rng.random()
     count = len(ordered)
     if chance < 0.6 or count < 2:
@@ -52,7 +52,7 @@ def draw_quorums(voters: Collection[Voter], rng: random.Random) -> QuorumSystem:
 
 
 def _draw_sets(voters: list[Voter], rng: random.Random) -> QuorumSets:
-    """Return some sets for phase 2, and for phase 1 every least set that meets all of them."""
+    """Return random phase 2 sets and, for phase 1, all minimal sets that intersect them all."""
     size = rng.randint(1, len(voters))
     phase2 = {frozenset(rng.sample(voters, size)) for _ in range(rng.randint(1, 4))}
     phase1 = [
@@ -68,7 +68,7 @@ def _draw_sets(voters: list[Voter], rng: random.Random) -> QuorumSets:
 def joined(
     latest: Configuration, new: Iterable[Member], rng: random.Random
 ) -> Configuration | None:
-    """Return it with new members."""
+    """Return the next configuration with members added."""
     fresh = list(new)
     if any(member.node < latest.next_node for member in fresh):
         return None
@@ -78,7 +78,7 @@ def joined(
 def with_parts(
     latest: Configuration, parts: dict[int, Part], rng: random.Random
 ) -> Configuration | None:
-    """Return it with other parts for some members; those that are none are passed over."""
+    """Return the next configuration with member roles changed. Non-members are ignored."""
     members = [
         member._replace(part=parts.get(member.node, member.part)) for member in latest.members
     ]
@@ -90,7 +90,7 @@ def with_parts(
 def without(
     latest: Configuration, nodes: Collection[int], rng: random.Random
 ) -> Configuration | None:
-    """Return it without some members."""
+    """Return the next configuration with members removed."""
     left = [member for member in latest.members if member.node not in nodes]
     if len(left) == len(latest.members) or not any(member.part for member in left):
         return None
@@ -98,7 +98,7 @@ def without(
 
 
 def with_quorums(latest: Configuration, rng: random.Random) -> Configuration | None:
-    """Return it with other quorums, or another priority of one member."""
+    """Return the next configuration with new quorums or a new priority for one member."""
     if rng.random() < 0.2:
         members = list(latest.members)
         place = rng.randrange(len(members))

@@ -1,8 +1,8 @@
-"""The nemesis: it carries a schedule of spells out, and in the end undoes them all.
+"""The nemesis, which injects the scheduled faults and heals them at the end.
 
-It draws nothing itself: what strikes, when and for how long is data, and what a spell chooses comes
-from that spell's own chance. It keeps the account of what each spell changed, so that a nemesis
-that does nothing shows.
+The schedule fixes the type, start time and duration of each fault (``Spell``), and each fault has a
+separate random stream. The nemesis counts each fault's effects, so that ineffective faults are
+detected.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ KINDS: dict[str, Begin] = {
     **clocks.KINDS,
     **churn.KINDS,
 }
-"""How each kind of spell that is drawn begins. Its names are ``plan.SPELLS`` and ``plan.CHURN``."""
+"""The function that starts each fault type. The keys match ``plan.SPELLS`` and ``plan.CHURN``."""
 
 _BEGIN = {**KINDS, **recorded.KINDS}
 
 
 class Nemesis:
-    """Brings what a schedule holds, and undoes it.
+    """Starts and ends the faults in a schedule.
 
     Args:
-        site: Where it strikes.
-        schedule: What, and when.
+        site: The targets of the faults.
+        schedule: The faults and their times.
 
     Attributes:
-        episodes: What became of each spell that began.
+        episodes: The record of each fault that has started.
     """
 
     def __init__(self, site: Site, schedule: Schedule) -> None:
@@ -53,11 +53,11 @@ class Nemesis:
         self._site = site
         self._world = site.world
         self._schedule = schedule
-        self._under_way: dict[int, tuple[Episode, Undo]] = {}  # by the spell's number
+        self._under_way: dict[int, tuple[Episode, Undo]] = {}  # by fault number
 
     @property
     def effective(self) -> tuple[int, ...]:
-        """The numbers of the spells that changed something so far."""
+        """The numbers of the faults that have had an effect so far."""
         return tuple(
             episode.spell.number
             for episode in self.episodes
@@ -65,7 +65,7 @@ class Nemesis:
         )
 
     def start(self) -> None:
-        """Let the schedule come."""
+        """Schedule all faults."""
         for spell in self._schedule.spells:
             self._world.at(spell.at_s, self._begin, spell)
 
@@ -93,7 +93,7 @@ class Nemesis:
         undo()
 
     def heal(self, healed: Sequence[SimNode]) -> None:
-        """Let nothing go wrong any more among ``healed`` nodes. What is wrong outside stays so."""
+        """End all faults among the ``healed`` nodes. Faults on other nodes remain."""
         site = self._site
         site.active = False
         for episode, _ in self._under_way.values():
@@ -109,7 +109,7 @@ class Nemesis:
                 caller.link.thaw()
 
     def condemn(self, outside: Sequence[SimNode], rng: random.Random) -> None:
-        """Give each node outside what is healed its fate, for ever."""
+        """Inject a permanent fault into each of the ``outside`` nodes."""
         for node in outside:
             spell = Spell(0, self._world.now, "for ever", float("inf"), 0)
             episode = Episode(spell, self._world.now, str(node.voter))

@@ -1,10 +1,9 @@
-"""A simulated network between nodes: connections, and what goes wrong on them.
+"""The simulated network between nodes, with fault injection.
 
-A connection gives what the transport port promises: whole frames, in order, at most once, until
-it closes. The faults break those promises one by one where a seed says so: frames are lost,
-doubled, late, overtaken, garbled, or come back long after their connection is gone; links are slow
-or clogged, and outboxes overflow. Each direction of each pair has streams of chance of its own. It
-knows nothing of what is in a frame.
+Without faults, a connection follows the transport contract: it delivers whole frames, in order and
+at most once, until it closes. Faults drop, duplicate, delay, reorder or corrupt frames, or replay
+them after their connection has closed. Links can also be slow or clogged, which overflows send
+buffers. Each direction of each link has separate random streams.
 """
 
 from __future__ import annotations
@@ -29,18 +28,18 @@ Link = tuple[int, int]
 """(from, to)."""
 
 DETECT_S = 0.05
-"""Longest time until the other side notices that a connection closed."""
+"""Maximum time for a peer to detect a closed connection."""
 RETRY_S = 0.1
-"""Longest pause between two attempts to connect."""
+"""Maximum delay between connection attempts."""
 
 
 class Cut:
-    """One reason why a link lets nothing pass.
+    """A fault that blocks a link.
 
     Args:
-        mode: What becomes of frames: "drop" loses them silently, "hold" and "clog" keep them until
-            the link is mended, as far as the sender's outbox goes, "break" closes the connection.
-        episode: Counts what was stopped.
+        mode: "drop" discards frames silently. "hold" and "clog" buffer them, up to the send buffer
+            limit, until the link is restored. "break" closes the connection.
+        episode: Counts the blocked frames.
     """
 
     __slots__ = ("episode", "mode")
@@ -51,33 +50,33 @@ class Cut:
 
 
 class _Pair:
-    """Two nodes: whether they are connected, and which connection it is."""
+    """The connection state of two nodes. ``epoch`` identifies the current connection."""
 
     __slots__ = ("epoch", "high", "low", "rng", "up")
 
     def __init__(self, low: int, high: int, rng: random.Random) -> None:
         self.low = low
         self.high = high
-        self.rng = rng  # for connecting and noticing
+        self.rng = rng  # for connection and detection delays
         self.up = False
         self.epoch = 0
 
 
 class _Way:
-    """One direction of a pair: its streams of chance, made when first asked, and what is on it."""
+    """One direction of a link: its buffered frames, faults and random streams."""
 
     def __init__(self, seed: int, sender: int, to: int, pair: _Pair) -> None:
         self.sender = sender
         self.to = to
         self.pair = pair
-        self.arrival = 0.0  # of the last frame: frames do not overtake
+        self.arrival = 0.0  # arrival time of the last frame, to preserve order
         self.cuts: list[Cut] = []
         self.held: list[Sequence[PeerMessage]] = []
         self.held_bytes = 0
-        self.bytes_per_s = 0.0  # what a slow link carries; 0 for no bound
-        self.draining = False  # a slow link is carrying the first of what is held
-        self.slowed: Episode | None = None  # why it is slow
-        self.flaky = 0.0  # share that is lost, for a while
+        self.bytes_per_s = 0.0  # bandwidth limit; 0 for unlimited
+        self.draining = False  # a slow link is transmitting the first held frames
+        self.slowed: Episode | None = None  # the fault that limits the bandwidth
+        self.flaky = 0.0  # temporary loss rate
         self.faulty = True
         self.latency = stream(seed, "latency", sender, to).random
         self._seed = seed
@@ -122,7 +121,7 @@ class Network:
         self._ways: dict[Link, _Way] = {}
 
     def add(self, node: SimNode) -> None:
-        """Let a node take part."""
+        """Attach a node to the network."""
         number, seed = node.voter.node, self._world.seed
         for other in self._nodes:
             pair = _Pair(other, number, stream(seed, "connections", other, number))
@@ -134,7 +133,7 @@ class Network:
     # --- frames ---
 
     def send(self, sender: int, to: int, messages: Sequence[PeerMessage]) -> None:
-        """Send what one pass of a node produced for one peer."""
+        """Send the messages that one event loop iteration produced for one peer."""
         way = self._ways[sender, to]
         if not way.pair.up:
             return
@@ -151,7 +150,7 @@ class Network:
         self._carry(way, messages)
 
     def _carry(self, way: _Way, messages: Sequence[PeerMessage]) -> None:
-        """Let frames leave: at once, or as fast as a slow link takes them."""
+        """Transmit frames immediately, or queue them if the link has a bandwidth limit."""
         if way.bytes_per_s:
             self._queue(way, messages)
         else:
@@ -180,13 +179,13 @@ class Network:
         world.at(arrival, self._arrive, way, sender, epoch, messages)
 
     def _garble(self, way: _Way, sender: Voter, messages: Sequence[PeerMessage]) -> None:
-        """Flip bits of a frame. Whoever notices closes the connection: nothing of it arrives."""
+        """Corrupt a frame. The receiver closes the connection, so the frames are not delivered."""
         self._world.effects["corruption"] += 1
         self._garbler.peer_frame(way.corruption, sender, way.corruption.choice(messages))
         self.break_pair(way.sender, way.to)
 
     def _queue(self, way: _Way, messages: Sequence[PeerMessage]) -> None:
-        """Put frames behind what a slow link still carries, if the outbox has room for them."""
+        """Queue frames on a slow link, or drop them if the send buffer is full."""
         if way.held_bytes > self._plan.outbox_bytes:
             self._world.effects["full outbox"] += len(messages)
             return
@@ -201,7 +200,7 @@ class Network:
             self._world.after(delay, self._drain, way, way.pair.epoch)
 
     def _drain(self, way: _Way, epoch: int) -> None:
-        """A slow link has carried its first frames."""
+        """Transmit the first queued frames of a slow link, and schedule the next."""
         if epoch != way.pair.epoch:
             return
         if not way.held or way.cuts or not way.bytes_per_s:
@@ -217,7 +216,7 @@ class Network:
             way.draining = False
 
     def _let_go(self, way: _Way) -> None:
-        """Let leave what was held up, if nothing stands in its way any more."""
+        """Release the held frames if the link is no longer blocked."""
         if not way.cuts:
             held, way.held, way.held_bytes = way.held, [], 0
             for messages in held:
@@ -252,10 +251,10 @@ class Network:
         self, way: _Way, sender: Voter, epoch: int | None, messages: Sequence[PeerMessage]
     ) -> None:
         if epoch is not None and epoch != way.pair.epoch:
-            return  # that connection is gone, and what was in flight on it too
+            return  # frames in flight are lost with their connection
         if way.cuts:
-            # What is held leaves later in the name of whoever is at that end of the connection: a
-            # node that was wiped since did not send it.
+            # Held frames are later attributed to the node's current incarnation, so drop frames
+            # sent before the node was wiped.
             if way.pair.up and sender == self._nodes[way.sender].voter:
                 self._blocked(way, messages)
             return
@@ -278,12 +277,12 @@ class Network:
     # --- connections ---
 
     def join(self, number: int) -> None:
-        """A node is up: connect it with all others."""
+        """Connect a started node to all others."""
         for pair in self._pairs_of(number):
             self._world.after(pair.rng.random() * RETRY_S, self._connect, pair)
 
     def leave(self, number: int, silent: bool) -> None:
-        """A node is down. Its peers notice soon, or (silent) only when it comes back."""
+        """Disconnect a stopped node. Peers detect it one second later if ``silent`` is set."""
         for pair in self._pairs_of(number):
             if pair.up:
                 self._close(pair)
@@ -292,10 +291,10 @@ class Network:
                 self._world.after(delay, self._notice, pair, number, other, pair.epoch)
 
     def break_pair(self, one: int, other: int) -> bool:
-        """Close a connection between two nodes that live; they connect again when they can.
+        """Close the connection between two running nodes, which then try to reconnect.
 
         Returns:
-            Whether there was one.
+            Whether the nodes were connected.
         """
         pair = self._pairs[min(one, other), max(one, other)]
         if not pair.up:
@@ -317,7 +316,7 @@ class Network:
             way.held_bytes = 0
 
     def _notice(self, pair: _Pair, gone: int, node: int, epoch: int) -> None:
-        """``node`` notices that its connection to ``gone`` closed, unless there is a new one."""
+        """Notify ``node`` that its connection to ``gone`` closed, unless they have reconnected."""
         if self._nodes[node].up and pair.epoch == epoch:
             self._nodes[node].peer_disconnected(self._nodes[gone].voter)
 
@@ -344,7 +343,7 @@ class Network:
     # --- faults ---
 
     def cut(self, links: Iterable[Link], cut: Cut) -> None:
-        """Let nothing pass on ``links`` until they are mended."""
+        """Block ``links`` until ``mend`` is called."""
         for link in links:
             self._ways[link].cuts.append(cut)
             if cut.mode == "break" and self.break_pair(*link):
@@ -352,7 +351,7 @@ class Network:
                 cut.episode.effects += 1
 
     def mend(self, links: Iterable[Link], cut: Cut) -> None:
-        """Undo one ``cut``. What was held comes now, late."""
+        """Undo one ``cut``, and deliver the held frames if no other cut remains."""
         for link in links:
             way = self._ways[link]
             if cut in way.cuts:
@@ -360,7 +359,7 @@ class Network:
             self._let_go(way)
 
     def slow(self, links: Iterable[Link], bytes_per_s: float, episode: Episode | None) -> None:
-        """Let links carry no more than this from now on; 0 for no bound."""
+        """Limit the bandwidth of ``links``. 0 removes the limit."""
         for link in links:
             way = self._ways[link]
             way.bytes_per_s, way.slowed = bytes_per_s, episode
@@ -368,13 +367,13 @@ class Network:
                 self._let_go(way)
 
     def lose(self, sender: int, rate: float) -> None:
-        """Lose this share of what a node sends, from now on."""
+        """Set the fraction of a node's outgoing messages that is dropped."""
         for way in self._ways.values():
             if way.sender == sender:
                 way.flaky = rate
 
     def heal(self, nodes: Collection[int]) -> None:
-        """Be a good network among these nodes from now on. All other links stay as they are."""
+        """Disable all faults on the links among ``nodes``. Other links are unchanged."""
         for link, way in self._ways.items():
             if way.sender in nodes and way.to in nodes:
                 for cut in list(way.cuts):

@@ -1,7 +1,7 @@
-"""A simulated node: the production replica between a simulated disk and network.
+"""A simulated node: the production replica on a simulated disk and network.
 
-It makes the same passes as the node that ships, by the same code, and decides nothing about the
-protocol. Every record, message and command that passes through is shown to the checkers.
+The node shares its event loop iteration code with the production runtime and contains no protocol
+logic. It reports every record, message and command to the invariant checkers.
 """
 
 from __future__ import annotations
@@ -68,22 +68,22 @@ if TYPE_CHECKING:
     from jepsen_like.sim.client_link import ClientLink
 
 ROUNDING_S = 1e-7
-"""How early a wake-up may come because two clocks are converted into one another."""
+"""Tolerance for timers that fire early because of rounding in clock conversions."""
 
 RETRY_START_S = 0.2
-"""A node that finds no room to begin with is started again after this long."""
+"""Delay before retrying a start that failed because the disk was full."""
 
 
 class SimNode(Machine):
-    """One node, over all its lives.
+    """A simulated node, which persists across process restarts.
 
     Args:
-        world: Time and chance.
-        network: Its connections to its peers.
-        invariants: The checkers.
-        voter: Who it is.
-        setup: What its replicas are made with.
-        witness: It votes and keeps no state.
+        world: The simulation.
+        network: The network between nodes.
+        invariants: The invariant checkers.
+        voter: The node's identity.
+        setup: The parameters for creating replicas.
+        witness: Whether the node votes without running state machines.
     """
 
     def __init__(
@@ -96,35 +96,35 @@ class SimNode(Machine):
         witness: bool = False,
     ) -> None:
         super().__init__(world, invariants, voter, witness)
-        self.lost = False  # what it promised is gone for ever: it will never be a voter again
-        self.retired = False  # the machine is gone, and with it all it had
+        self.lost = False  # its promises are permanently lost, so it can never vote again
+        self.retired = False  # the machine and its data are gone
         self._inline_sync = world.plan.inline_sync
         self._network = network
         self._setup = setup
         self.witness = witness
-        self.configurations = setup.configurations()  # what it believes; anew in each life
+        self.configurations = setup.configurations()  # its view; reset at each start
         self._replica: Replica | None = None
         self._desk: SnapshotDesk | None = None
         self._roles = frozenset({Role.ACCEPTOR}) if witness else ALL_ROLES
         self._submissions: list[Submission] = []
         self._reads: list[tuple[ClientId, Read]] = []
-        self._event: Event = DeadlinePassed()  # what the replica was given last
+        self._event: Event = DeadlinePassed()  # the last event passed to the replica
         self._to_peers: dict[int, list[PeerMessage]] = {}
         self._links: dict[ClientId, ClientLink] = {}
         self._clients = 0
-        self._wake_at = 0.0  # as its monotonic clock will show
+        self._wake_at = 0.0  # in the node's monotonic time
         self._wakes = 0
 
     @property
     def replica(self) -> Replica:
-        """The replica of the present life."""
+        """The replica of the running process."""
         if self._replica is None:
             raise LookupError(f"{self.voter} is down")
         return self._replica
 
     @property
     def mended(self) -> bool:
-        """Whether it knows all that it once did, as far as that matters."""
+        """Whether the node is running and has recovered all slots and state lost to corruption."""
         replica = self._replica
         if replica is None or self.facts.doubt:
             return False
@@ -132,13 +132,13 @@ class SimNode(Machine):
 
     @property
     def leading(self) -> bool:
-        """Whether it is up and leads."""
+        """Whether the node is running and considers itself the leader."""
         return self._replica is not None and self._replica.proposer.leading
 
-    # --- life ---
+    # --- lifecycle ---
 
     def start(self) -> None:
-        """Begin a life: recover from what the disk kept, unless that is damaged."""
+        """Start the process and recover from disk. The node stays down if recovery fails."""
         if self.retired:
             return
         self.life += 1
@@ -224,19 +224,19 @@ class SimNode(Machine):
         }
 
     def _chosen_roles(self) -> dict[str, frozenset[Role]]:
-        # A variant of the replica need not know of roles to be simulated with all of them.
+        # Omit the default, so that replica variants need not accept a ``roles`` argument.
         return {} if self._roles == ALL_ROLES else {"roles": self._roles}
 
     def lose(self) -> None:
-        """Note that what this voter promised is gone for ever."""
+        """Record that this voter's promises are permanently lost."""
         self.lost = True
         self.facts.condemned = True
 
     def wipe(self, incarnation: int) -> None:
-        """Make the data directory of a node that is down anew: it is another voter from now on.
+        """Recreate a stopped node's data directory, which makes the node a different voter.
 
-        What its peers do not let in, a handshake with it, is let in here; but it asks for no votes,
-        as it could ask for them at a ballot that the voter it was had asked for.
+        Real peers would reject its handshake, but the simulator lets it connect. It loses the
+        proposer role, because it could otherwise reuse a ballot of its previous incarnation.
         """
         self.lose()
         self.voter = self._me = Voter(self.voter.node, incarnation)
@@ -245,7 +245,7 @@ class SimNode(Machine):
         self._roles -= {Role.PROPOSER}
 
     def retire(self) -> None:
-        """Be wiped, and never come back."""
+        """Wipe the node and stop it permanently."""
         self.retired = True
         if self.up:
             self.crash(power_cut=False)
@@ -255,7 +255,7 @@ class SimNode(Machine):
             self._world.say(f"{self.voter} is wiped")
 
     def crash(self, power_cut: bool) -> int:
-        """End this life. Returns how many records may be lost."""
+        """Crash the process, and return the number of records that may be lost."""
         if self._desk is not None:
             self._desk.crash()
             self._desk = None
@@ -282,13 +282,13 @@ class SimNode(Machine):
         return lost
 
     def pause(self) -> None:
-        """Do nothing until ``resume``, and do not notice (SIGSTOP, a hypervisor, a long GC)."""
+        """Freeze the process until ``resume``, as SIGSTOP, a hypervisor or a GC pause would."""
         self.paused = True
         if self._desk is not None:
             self._desk.paused = True
 
     def resume(self) -> None:
-        """Go on: all that arrived meanwhile is there at once."""
+        """Resume the process and handle all events that arrived during the pause."""
         if self.up and self.paused:
             self.paused = False
             if self._desk is not None:
@@ -296,7 +296,7 @@ class SimNode(Machine):
             self._pass()
 
     def mend(self) -> None:
-        """Be a good machine from now on, up and running."""
+        """Clear the node's disk and process faults, and start it if it is down."""
         self.spare_sync()
         self.at_write = self.at_durable = None
         self.slow = 1.0
@@ -306,42 +306,42 @@ class SimNode(Machine):
         if not self.up:
             self.start()
 
-    # --- what arrives ---
+    # --- incoming events ---
 
     def receive(self, sender: Voter, messages: Sequence[PeerMessage]) -> None:
-        """Take messages that arrived together from a peer."""
+        """Handle messages that arrived together from a peer."""
         self._world.deliveries += len(messages)
         for message in messages:
             self._inbox.append(Received(sender, message))
         self._pass()
 
     def hear_of_itself(self, peer: SimNode) -> None:
-        """A handshake with a peer, which says how far this node's log was known to reach.
+        """Simulate the handshake in which a peer reports this node's last known log position.
 
-        A log that is no older copy has all of that: a sound node must never be refused.
+        Rollback detection must have no false positives: an intact log must contain that position.
         """
         told = peer.replica.peer_logs.of(self.voter)
         text = "{} is sound, and {} has it take itself for an older copy: {}"
         require(not self.disk.lacks(told), 2, text, self.voter, peer.voter, told)
 
     def peer_connected(self, peer: Voter) -> None:
-        """A connection to a peer is up."""
+        """Handle an established peer connection."""
         self._inbox.append(PeerConnected(peer))
         self._pass()
 
     def peer_disconnected(self, peer: Voter) -> None:
-        """A connection to a peer broke."""
+        """Handle a broken peer connection."""
         self._inbox.append(PeerDisconnected(peer))
         self._pass()
 
     def leap(self, seconds: float) -> None:
-        """Let its monotonic clock leap ahead, as over a suspend that nobody else sees."""
+        """Make the node's monotonic clock jump forward, as after a suspend."""
         self.clock.leap(seconds)
         self._wake_at = float("inf")
         self._pass()
 
     def client_connected(self, link: ClientLink, name: str) -> ClientId:
-        """A client connected, and perhaps proved a name. Returns its number here."""
+        """Register a client connection, authenticated if ``name`` is set, and return its ID."""
         self._clients += 1
         if name:
             self._inbox.append(ClientProved(self._clients, name, codec.name_mark(name)))
@@ -349,13 +349,13 @@ class SimNode(Machine):
         return self._clients
 
     def client_gone(self, client: ClientId, life: int) -> None:
-        """A client's connection closed."""
+        """Handle a closed client connection."""
         if self.up and life == self.life and self._links.pop(client, None) is not None:
             self._inbox.append(ClientGone(client))
             self._pass()
 
     def client_sent(self, client: ClientId, message: ClientMessage) -> None:
-        """A client's message arrived."""
+        """Handle a client request."""
         self._world.deliveries += 1
         if client not in self._links:
             return
@@ -375,7 +375,7 @@ class SimNode(Machine):
             self._inbox.append(AdminRequested(client, message))
         self._pass()
 
-    # --- a pass ---
+    # --- event loop iteration ---
 
     def _pass(self) -> None:
         if not self.up or self.paused or (self._syncing and self._inline_sync):
@@ -404,7 +404,7 @@ class SimNode(Machine):
             self._handle(DeadlinePassed(self.disk.log_end))
 
     def _read_clocks(self) -> Instant:
-        """Within a life the monotonic clock never goes back, not by a rounding either."""
+        """Read the clocks, ensuring that rounding never moves the monotonic clock backward."""
         now = self.clock.read(self._world.now)
         if now.monotonic < self._now.monotonic:
             now = now._replace(monotonic=self._now.monotonic)
@@ -415,7 +415,7 @@ class SimNode(Machine):
         self.facts.now = self._now.monotonic
 
     def _react(self, event: Event, now: Instant) -> list[Effect]:
-        """Hand an event to the replica, under the eyes of the checkers."""
+        """Report an event to the checkers and pass it to the replica."""
         replica, facts = self.replica, self.facts
         self._event, facts.now = event, now.monotonic
         self._invariants.before(facts, event, replica)
@@ -456,7 +456,7 @@ class SimNode(Machine):
             link.answer(message)
 
     def _keep(self, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk) -> None:
-        """Carry out what concerns snapshots."""
+        """Perform a snapshot or compaction effect."""
         if self._world.tracing:
             self._world.say(f"{self.voter} . {effect}")
         replica, facts, invariants, desk = self.replica, self.facts, self._invariants, self._desk
@@ -495,7 +495,7 @@ class SimNode(Machine):
     # --- time ---
 
     def _plan_wake(self, deadline: float) -> None:
-        """Plan to wake at a deadline of the replica, unless an earlier wake-up is planned."""
+        """Set a timer for the replica's deadline, unless an earlier timer is set."""
         if deadline < self._wake_at:
             self._wake_at = deadline
             self._wakes += 1
@@ -509,7 +509,7 @@ class SimNode(Machine):
         if self.clock.when(deadline) <= self._world.now + ROUNDING_S:
             self._pass()
         else:
-            self._plan_wake(deadline)  # it was put off
+            self._plan_wake(deadline)  # the deadline was postponed
 
 
 def _contents(found: Found) -> str:

@@ -1,7 +1,8 @@
-"""What every simulated client does, whatever it asks: it thinks, asks, waits, and thinks again.
+"""The base class of simulated clients: a closed-loop workload with random think times.
 
-Its workers take turns. Each turn has a number and draws from a stream of its own, so that leaving
-one out changes no other. What is asked in a turn, a subclass says.
+A client has several workers, each of which takes one turn at a time. Each turn has a number and a
+separate random stream, so skipping one does not affect the others. Subclasses define the requests
+of a turn.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ from paxos.core.client_events import Done, Failed, Outcome, Refused
 from paxos.core.ids import Slot
 
 PATIENCE_S = 120.0
-"""Deadline of a patient operation: longer than any simulation waits for it."""
+"""Default operation timeout, longer than any simulation waits for a response."""
 
 HOPELESS_TIMEOUTS = 20.0
-"""The same, in election timeouts, where damage may leave nobody who could answer."""
+"""Operation timeout, in election timeouts, for runs in which data loss may leave no quorum."""
 
 
 def patience_s(plan: Plan) -> float:
-    """Return how long a patient operation of a run waits."""
+    """Return the default operation timeout for a plan."""
     return HOPELESS_TIMEOUTS * plan.timing.election_timeout_s if plan.beyond else PATIENCE_S
 
 
@@ -35,20 +36,20 @@ class Pacer(ABC):
     """One client's workload.
 
     Args:
-        world: Time.
-        caller: Asks for it.
-        schedule: Which turns are taken.
-        histories: The checker of what clients are told.
+        world: The simulation.
+        caller: Sends the requests.
+        schedule: Determines which turns run.
+        histories: Checks the responses.
 
     Attributes:
-        completed: Commands that are known to have run.
-        answered: Operations of any kind that were answered, and not only given up.
-        begun: Commands and reads that were asked for.
-        waiting: Those that have not ended, watches for more aside.
+        completed: Number of commands known to have been applied.
+        answered: Number of operations that received a result.
+        begun: Number of commands and reads started.
+        waiting: Number of operations in flight, excluding background watches.
     """
 
     turns: ClassVar[str]
-    """The name of the streams that turns draw from."""
+    """The name of the random streams that turns use."""
 
     def __init__(
         self, world: World, caller: Caller, schedule: Schedule, histories: Histories
@@ -63,45 +64,45 @@ class Pacer(ABC):
         self._caller = caller
         self._schedule = schedule
         self._histories = histories
-        self._working = 0  # workers that have something left to do
-        self._busy = True  # begins new operations
+        self._working = 0  # workers with turns remaining
+        self._busy = True  # whether to start new operations
         self._think_s = world.plan.think_s
         self._patience_s = patience_s(world.plan)
 
     @property
     def exhausted(self) -> bool:
-        """Whether its schedule leaves it nothing to begin, and nothing is under way."""
+        """Whether the schedule has no more turns and no operation is in flight."""
         return not self._working and not self.waiting
 
     @property
     def satisfied(self) -> bool:
-        """Whether what ``finish`` began is done."""
+        """Whether the operations started by ``finish`` have completed."""
         return not self._busy and not self.waiting
 
     def start(self) -> None:
-        """Begin to work."""
+        """Start the workers."""
         self._working = self._plan.outstanding
         for worker in range(1, self._plan.outstanding + 1):
             self._think(worker)
 
     def hurry(self) -> None:
-        """Think faster: faults are over, and what is left to do should not take long."""
+        """Shorten the think time, to finish the run quickly after faults end."""
         self._think_s /= 10
 
     def stop(self) -> None:
-        """Begin no more."""
+        """Stop starting operations."""
         self._busy = False
 
     @abstractmethod
     def finish(self) -> None:
-        """Begin no more but what must be done in the end."""
+        """Stop the workload and start the final operations, which must complete."""
 
     @abstractmethod
     def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
-        """Ask for something; when that has ended, call ``_go_on``."""
+        """Start a turn's operations, and call ``_go_on`` when they end."""
 
     def _think(self, number: int) -> None:
-        """Let a turn come."""
+        """Schedule turn ``number`` after a random think time."""
         last = self._schedule.operations_max
         if last is not None and number > last:
             self._working -= 1
@@ -110,7 +111,7 @@ class Pacer(ABC):
         self._world.after(rng.expovariate(1 / self._think_s), self._work, number, rng)
 
     def _go_on(self, number: int) -> None:
-        """Let the next turn come of the worker that took this one."""
+        """Schedule the next turn of the worker that ran turn ``number``."""
         self._think(number + self._plan.outstanding)
 
     def _work(self, number: int, rng: random.Random) -> None:
@@ -132,7 +133,7 @@ class Pacer(ABC):
         self.answered += isinstance(outcome, Done | Failed)
 
     def _command_judged(self, words: bytes, floor: Slot, outcome: Outcome) -> None:
-        """Show the checker how a command ended."""
+        """Report a command's outcome to the checker."""
         if isinstance(outcome, Done | Failed):
             self.completed += 1
             failed = isinstance(outcome, Failed)

@@ -1,8 +1,8 @@
-"""The shapes of partitions: which links between nodes each one cuts.
+"""Network partition shapes, and the links that each one cuts.
 
-Simulated clusters, live ones and scenarios of cluster tests have the same. A link is one direction,
-(sender, receiver). Who is singled out, and where groups begin, the order of the nodes says; chance
-is left to whoever makes that order.
+The simulator, live runs and cluster tests share these shapes. A link is a directed pair (sender,
+receiver). The order of the nodes determines the groups, so callers shuffle the nodes to get a
+random partition.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import TypeVar
 T = TypeVar("T")
 
 SHAPES = ("halves", "minority", "leader", "bridge", "ring", "star")
-"""Forms in which links are cut both ways. The last three leave each node with some links."""
+"""Symmetric shapes. The last three are partial partitions, in which nodes keep some links."""
 
 ONE_WAY = ("deaf", "mute")
-"""Shapes of single directions."""
+"""Asymmetric shapes, which cut one direction only."""
 
 
 def every_link(nodes: Sequence[T]) -> list[tuple[T, T]]:
@@ -33,12 +33,12 @@ def links(shape: str, nodes: Sequence[T], minority: int = 1) -> list[tuple[T, T]
     """Return the links that a shape cuts.
 
     Args:
-        shape: "halves" and "minority" part the first half, or so many, from the rest; "leader" cuts
-            off the first node, "deaf" and "mute" what it hears and says; a "bridge" leaves the
-            first node to two groups, a "star" leaves each only the first, and a "ring" each its
-            neighbours.
-        nodes: One or more.
-        minority: How many.
+        shape: "halves" and "minority" separate the first half, or the first ``minority`` nodes,
+            from the rest. "leader" isolates the first node; "deaf" cuts its incoming links and
+            "mute" its outgoing links. "bridge" leaves two groups connected only through the first
+            node. "star" connects each node only to the first, and "ring" only to its neighbors.
+        nodes: One or more nodes.
+        minority: The size of the group that the "minority" shape separates.
     """
     one, *others = nodes
     if shape == "ring":

@@ -1,8 +1,8 @@
-"""Swarm: what one seed's run looks like, drawn before it begins.
+"""The plan of a run: cluster, timing, workload and enabled faults, generated from a seed.
 
-Each seed enables its own subset of faults, with its own strengths, cluster and timing. A run in
-which everything goes wrong at once hides bugs: a fault that is missing is as telling as one that
-is there (Groce et al., "Swarm Testing", 2012). Pure data; it never touches a cluster.
+Each seed enables a different subset of faults at different rates. Enabling every fault in every run
+would hide bugs, because some faults suppress the states that others need (Groce et al., "Swarm
+Testing", 2012).
 """
 
 from __future__ import annotations
@@ -20,61 +20,64 @@ SPELLS = (
     *("failed sync", "slow sync", "disk full", "bit rot", "wiped disk", "second process"),
     *("clock jump", "time jump", "older copy"),
 )
-"""Faults that begin and end."""
+"""Fault types that have a start and an end."""
 
 CHURN = (
     *("add member", "remove member", "replace member", "add witness", "change quorums"),
     *("transfer leader", "take snapshot"),
 )
-"""What an administrator is told to do, as spells. No faults: each ends in a yes or a no."""
+"""Administrative tasks. They are scheduled like faults, but each one succeeds or is refused."""
 
 PROFILES = ("swarm", "churn", "tasks", "locks", "rights")
-"""What seeds are drawn for: anything; clusters whose members come and go all the time; the task
-log, a lock on a lease, or clients with rights, instead of the registers."""
+"""Simulation profiles.
+
+"swarm" is the general mix and "churn" changes membership constantly. "tasks", "locks" and "rights"
+replace the register workload with the task log, a leased lock, or ACL checks.
+"""
 
 CHURN_SHARE = 0.3
-"""Of all seeds that can: their members come and go."""
+"""Fraction of eligible seeds that run administrative tasks."""
 
 JOINERS_MAX = 8
-"""New nodes in one run."""
+"""Maximum number of nodes added in one run."""
 
 SNAPSHOT_SHARE = 0.6
-"""Of all seeds that can: their snapshots are due all the time."""
+"""Fraction of eligible seeds that take very frequent snapshots."""
 
 FIRST_FEATURE_SHARE = 0.1
-"""Of all seeds: their clusters were founded by a release before snapshots and changes."""
+"""Fraction of seeds that bootstrap at feature level 1, without snapshots or membership changes."""
 
 DRAW_OFTEN = ("dying leader", "bit rot")
-"""Spells drawn once more: their effect depends on what their target had in flight."""
+"""Faults with double weight, because their effect depends on what the target has in flight."""
 
 SOUGHT = (
     *("partition", "sleeping leader", "stale leader", "dying leader", "dying leaders"),
     "dying candidate",
 )
-"""Spells that are worth a run that has little else."""
+"""Faults favored for runs that focus on a single fault."""
 
 ROT = ("bit rot",)
 
 BESIDE_ROT = ("partition", "disconnect", "kill", "dying leader", "pause", "time jump")
-"""What makes others lead, who then ask those that have lost a part of what they accepted."""
+"""Faults that force elections, so that a new leader needs promises from corrupted nodes."""
 
 COPIES = ("older copy",)
-"""Drawn apart from the others."""
+"""Faults that are generated separately from the others."""
 
 COPIES_SHARE = 0.3
-"""Of all seeds that can: directories are put back from older copies."""
+"""Fraction of eligible seeds that roll data directories back to older copies."""
 
 READER_SHARE = 0.4
-"""Of all seeds: one more client only reads, at any replica. Drawn apart too."""
+"""Fraction of seeds with an extra read-only client that uses any replica. Generated separately."""
 
 REAL_LOG_ONLY = (*ROT, "second process")
-"""Spells that need the log that ships: a list of records neither rots nor is locked."""
+"""Faults that require the production log, since ``SimDisk`` has no bit rot or directory lock."""
 
 BACKGROUND = (
     *("loss", "duplication", "delay", "reordering", "late replay", "corruption"),
     "clock rate",
 )
-"""Faults that may strike every message, or every clock, while faults last."""
+"""Faults that can affect any message or clock throughout the fault phase."""
 
 EFFECTS = (
     *("loss", "duplication", "delay", "reordering", "late replay", "corruption", "partition"),
@@ -85,18 +88,20 @@ EFFECTS = (
     *("member replaced", "witness added", "quorums changed", "leader transferred"),
     *("snapshot taken", "machine wiped", "older copy"),
 )
-"""What faults change, in the order in which it is told. A partition may be one-way."""
+"""Names of the effect counters, in report order. "partition" includes one-way partitions."""
 
 CUT_MODES = ("drop", "hold", "break")
-"""What a cut link does: lose frames silently, keep them until it heals, or break the connection."""
+"""Behaviors of a cut link: drop frames, hold them until it heals, or break the connection."""
 
 
 REAL_LOG_SHARE = 0.2
-"""Of all seeds: their nodes are slower to simulate, and fail in more ways."""
+"""Fraction of seeds that use the production log, which is slower but has more failure modes."""
 
 LATENCY_MAX = 0.05
-"""Mean of what is added to the shortest latency, in election timeouts. One that is not well above
-the slowest round trip makes leaders come and go without any fault."""
+"""Maximum mean of the random extra latency, in election timeouts.
+
+Unless the timeout is well above the slowest round trip, leaders change even without faults.
+"""
 
 RECORDED_SHARE = 0.1
 
@@ -105,51 +110,53 @@ REAL_LOG_LIMITS = Limits(submission_bytes_max=8_192, batch_bytes_max=8_192)
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One seed's draw. Durations are in seconds of virtual time, rates are per message.
+    """The parameters of one run. Durations are in simulated seconds; rates are per message.
 
     Attributes:
-        nodes: Voters, 1 to 7.
-        phase1: Size of a phase-1 quorum.
-        phase2: Size of a phase-2 quorum.
-        alpha: Slots in flight.
-        limits: The core's bounds, sometimes tiny so that they bind.
-        timing: The core's durations.
-        codec: Whether every frame and record goes through bytes, so that nothing is shared.
-        inline_sync: Whether a node does nothing else while it syncs.
-        sync_s: (shortest, longest) write and sync.
-        latency_s: (shortest, mean of what is added).
-        clients: How many.
-        outstanding: Operations a client keeps in flight.
-        burst: Most commands that a worker submits before it waits.
-        spacing_s: Between two commands of a burst; 0 to submit them together.
-        think_s: Mean pause between two operations of a worker (a client has ``outstanding``).
-        reads: Share of operations that read.
-        watchers: Clients that also watch a list, and the edge configuration if there is one.
-        edge_config: Whether the cluster hosts an edge configuration beside the registers.
-        keys: How many.
-        impatient: Share of operations with a deadline short enough to pass.
-        faults: The enabled ones, in a fixed order.
-        churn: What administrators are told to do now and then, in a fixed order.
-        churn_s: Mean time between two such tasks.
-        loss, duplication, spikes, overtaking, replays, corruption: Rates.
-        drift: Largest relative error of a clock's speed.
-        calm_s: Mean time between two spells.
-        spell_s: Mean length of a spell.
-        outbox_bytes: What a sender keeps for a peer that takes nothing; above it, it drops.
-        real_log: Whether nodes write the log that ships, to a simulated file system.
-        feature: What the cluster is founded with: 1 has no snapshots and no changes of membership.
-        beyond: Whether damage may leave no quorum, so that nothing can be known any more.
-        permanent: Whether only a quorum heals in the end, and faults outside it stay for ever.
-        recorded: Whether what clients saw is judged by the linearizability checker too.
-        faults_s: Shortest and longest time that faults last; in between they end when both of the
-            following are reached.
-        deliveries: So many messages handed over. They end in any case after half as many more.
-        commands: So many commands completed; the healed cluster goes on until they are, or until
-            a few times as many operations were begun.
-        task_log: Whether clients ask a task log, and nothing else.
-        locks: Whether clients fight for a lock, and do nothing else.
-        reader: Whether one more client only reads, at whatever replica it is connected to.
-        rights: Whether clients have names and rights, and do nothing but what needs them.
+        nodes: Number of voters, 1 to 7.
+        phase1: Size of a phase 1 quorum.
+        phase2: Size of a phase 2 quorum.
+        alpha: Maximum number of slots in flight.
+        limits: The core's limits, sometimes tiny so that runs reach them.
+        timing: The core's timeouts and intervals.
+        codec: Whether every frame and record is encoded and decoded, so that nodes share no
+            objects.
+        inline_sync: Whether a node blocks during an fsync.
+        sync_s: (minimum, maximum) duration of a write and its fsync.
+        latency_s: (minimum latency, mean extra latency).
+        clients: Number of clients.
+        outstanding: Number of concurrent workers per client.
+        burst: Maximum number of commands that a worker submits before it waits.
+        spacing_s: Delay between the commands of a burst; 0 submits them together.
+        think_s: Mean delay between a worker's operations.
+        reads: Fraction of operations that are reads.
+        watchers: Number of clients that also watch a list and, if present, the configuration store.
+        edge_config: Whether the cluster hosts a configuration store in addition to the registers.
+        keys: Number of keys.
+        impatient: Fraction of operations with a timeout short enough to expire.
+        faults: The enabled faults, in a fixed order.
+        churn: The enabled administrative tasks, in a fixed order.
+        churn_s: Mean time between administrative tasks.
+        loss, duplication, spikes, overtaking, replays, corruption: Rates of the network faults.
+        drift: Maximum relative clock drift.
+        calm_s: Mean time between faults.
+        spell_s: Mean duration of a fault.
+        outbox_bytes: Send buffer limit per peer. Further messages are dropped.
+        real_log: Whether nodes use the production log on a simulated file system.
+        feature: The feature level at bootstrap. Level 1 has no snapshots or membership changes.
+        beyond: Whether data loss may leave the cluster without a quorum.
+        permanent: Whether some nodes may stay faulty at the end. A quorum is still healed.
+        recorded: Whether the linearizability checker also checks the client history.
+        faults_s: (minimum, maximum) duration of the fault phase. Within this range, the phase ends
+            when both ``deliveries`` and ``commands`` are reached.
+        deliveries: Target number of delivered messages. The fault phase always ends at 1.5 times
+            this number.
+        commands: Target number of completed commands. The healed cluster runs until it is reached,
+            or until several times as many operations have started.
+        task_log: Whether clients run only the task log workload.
+        locks: Whether clients run only the lock workload.
+        reader: Whether an extra read-only client reads from any replica.
+        rights: Whether clients authenticate and run only the ACL workload.
     """
 
     nodes: int
@@ -200,15 +207,15 @@ class Plan:
 
 
 def draw_plan_of(profile: str, seed: int) -> Plan:
-    """Return what a seed's run looks like in one of ``PROFILES``."""
+    """Generate the plan for a seed in one of ``PROFILES``."""
     plan = draw_plan(seed)
     if profile == "tasks":
-        # Too many tasks for what a session may have open, or a node may store, prove little.
+        # A run that exceeds the session or storage limits with tasks tests little.
         return replace(
             plan, task_log=True, beyond=False, edge_config=False, watchers=0, reader=False
         )
     if profile == "locks":
-        # Leases need a calendar; a session that is lost for want of room takes its lease along.
+        # Leases need the replicated clock. An evicted session also loses its lease.
         return replace(
             plan,
             locks=True,
@@ -241,7 +248,7 @@ def _churning(seed: int, plan: Plan) -> Plan:
 
 
 def draw_plan(seed: int) -> Plan:
-    """Return what a seed's run looks like."""
+    """Generate the plan for a seed in the default profile."""
     plan = _draw_any(seed)
     rng = random.Random(seed * 7919 + 2)
     if rng.random() < COPIES_SHARE and plan.faults and plan.feature >= FEATURE_COPIES:
@@ -251,7 +258,7 @@ def draw_plan(seed: int) -> Plan:
 
 
 def _rotting(plan: Plan) -> Plan:
-    """Rot is worth most where slots are open when it strikes: often, and with many in flight."""
+    """Make faults more frequent and keep more slots in flight, so bit rot hits undecided slots."""
     return replace(plan, alpha=max(plan.alpha, 4), calm_s=plan.calm_s * 0.4, deliveries=1_800)
 
 
@@ -267,7 +274,7 @@ def _draw_any(seed: int) -> Plan:
     clients, outstanding, burst = rng.randint(2, 5), rng.choice((1, 2, 4)), rng.choice((1, 3, 8))
     rate_s = (
         rng.choice((25.0, 50.0, 100.0)) / timing.election_timeout_s
-    )  # operations a second that clients try for
+    )  # target operations per second
     shortest = rng.choice((0.0005, 0.004, 0.015))
     sync = rng.choice((0.0005, 0.002, 0.01))
 
@@ -331,7 +338,7 @@ def _draw_quorums(rng: random.Random, nodes: int) -> tuple[int, int]:
 
 
 def _draw_timing(rng: random.Random, nodes: int) -> Timing:
-    """Many nodes send many heartbeats: they get longer intervals, to spend a run on more."""
+    """Generate timing. Large clusters get longer intervals so that heartbeats do not dominate."""
     election = rng.choice((0.3, 0.5, 1.0) if nodes < 5 else (0.7, 1.2))
     return Timing(
         heartbeat_interval_s=election / rng.choice((2.5, 4)),
@@ -342,7 +349,7 @@ def _draw_timing(rng: random.Random, nodes: int) -> Timing:
 
 
 def _draw_limits(rng: random.Random, real_log: bool) -> Limits:
-    # A node always has room for a batch on disk: segments of the size of a run want small ones.
+    # A node reserves disk space for one batch, so small segments require small batches.
     defaults = REAL_LOG_LIMITS if real_log else Limits()
     return replace(
         defaults,
@@ -356,7 +363,7 @@ def _draw_limits(rng: random.Random, real_log: bool) -> Limits:
 
 
 def _draw_snapshots(rng: random.Random, limits: Limits) -> Limits:
-    """Snapshots all the time and little kept, mostly; or as rarely as the defaults have it."""
+    """Usually select frequent snapshots and short log retention; otherwise keep the defaults."""
     tiny = rng.random() < SNAPSHOT_SHARE
     entries, kept = rng.randint(3, 50), rng.choice((0, 0, 1, 5, 20))
     log_bytes, chunk = rng.choice((2_000, 10_000, 10**9)), rng.choice((64, 300, 4_000))
@@ -373,7 +380,7 @@ def _draw_snapshots(rng: random.Random, limits: Limits) -> Limits:
 
 
 def _draw_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
-    """Usually about half of it, or one thing again and again; in most seeds none."""
+    """Select administrative tasks: none for most seeds, otherwise a random subset or just one."""
     chance, one = rng.random(), rng.choice(CHURN)
     some = tuple(name for name in CHURN if rng.random() < 0.6)
     if feature == FEATURE_FIRST or chance >= CHURN_SHARE:
@@ -382,14 +389,14 @@ def _draw_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
 
 
 def _draw_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
-    """Usually about half of all faults; often one again and again; rarely none."""
+    """Select faults: usually about half of them, often one main fault, and rarely none."""
     apart = COPIES if real_log else (*COPIES, *REAL_LOG_ONLY)
     spells = [name for name in SPELLS if name not in apart]
     chance = rng.random()
     if chance < 0.02:
         return ()
     if chance < 0.3:
-        rotting = ROT * 48 if real_log else ()  # few seeds can have it
+        rotting = ROT * 48 if real_log else ()  # weighted up because few seeds are eligible
         one = rng.choice((*spells, *SOUGHT * 2, *rotting))
         background = tuple(name for name in BACKGROUND if rng.random() < 0.3)
         if (one,) == ROT:

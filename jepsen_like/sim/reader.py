@@ -1,7 +1,7 @@
-"""A simulated client that only reads, at whatever replica it is connected to.
+"""A simulated read-only client that tests follower reads.
 
-It asks for linearizable answers and for those of a bounded age, and shows each to the checkers. It
-never writes, so nothing but trouble sends it to the leader.
+The client issues linearizable and bounded staleness reads to whichever replica it is connected to,
+and reports the results to the checkers. It never writes, so only failures move it to the leader.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from paxos.core.messages import Level
 
 
 class Reader(Pacer):
-    """One client that only reads. What it does not explain, ``Pacer`` does."""
+    """A read-only client. See ``Pacer`` for the arguments."""
 
     turns = "fresh read"
 
@@ -34,7 +34,7 @@ class Reader(Pacer):
         self._finals = stream(world.seed, "last fresh read", self.number)
 
     def finish(self) -> None:
-        """Begin no more, but read once, which must be done."""
+        """Stop the workload and issue a final read, which must complete."""
         self._busy = False
         self._read(self._finals, 0, self._patience_s, None)
 

@@ -1,7 +1,8 @@
-"""Records what simulated clients asked of the registers, and has it judged without the log.
+"""Recording of the register workload's history for the linearizability checker.
 
-Beside the log as a witness (``invariants.histories``) this is a second opinion that trusts nothing
-but what clients saw. Weaker reads and the edge configuration have judges of their own.
+``invariants.histories`` checks responses against the replicated log. This check is independent of
+it and uses only what clients observed. Weaker reads and the configuration store have separate
+checkers.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ from jepsen_like.workload.registers import SEPARATOR
 from paxos.core.client_events import Done, Failed, Outcome, Refused
 
 BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
-"""For one kind of object of one run, which has a few hundred operations."""
+"""The checker's budget per object type. A run has a few hundred operations."""
 
 KINDS = {b"p": "register", b"c": "register", b"a": "list", b"i": "counter"}
-"""What an operation of the registers is about; ``x`` is about nothing."""
+"""The object type of each register operation. ``x`` accesses no object."""
 
 MODELS = {"register": "cas-register", "list": "append", "counter": "counter"}
 
@@ -29,7 +30,7 @@ COMMANDS = {b"p": "write", b"c": "cas", b"a": "append", b"i": "add"}
 
 @dataclass(slots=True)
 class Asked:
-    """An operation that was begun."""
+    """An invoked operation."""
 
     process: int
     f: str
@@ -44,10 +45,10 @@ class Recorder:
         self.entries: list[Entry] = []
         self._world = world
         self._processes = 0
-        self._idle: list[int] = []  # processes that ask nothing now
+        self._idle: list[int] = []  # processes with no operation in flight
 
     def commands(self, words: bytes) -> Asked | None:
-        """A command is asked for."""
+        """Record the invocation of a command."""
         name, key, *arguments = words.split(SEPARATOR)
         if name not in COMMANDS:
             return None
@@ -59,12 +60,12 @@ class Recorder:
         return self._begin(COMMANDS[name], _key(name, key), value)
 
     def reads(self, words: bytes) -> Asked:
-        """A linearizable read is asked for."""
+        """Record the invocation of a linearizable read."""
         name, key, *_ = words.split(SEPARATOR)
         return self._begin("read", _key(name, key), None)
 
     def ends(self, asked: Asked | None, outcome: Outcome) -> None:
-        """It ended."""
+        """Record an operation's outcome."""
         if asked is None:
             return
         if isinstance(outcome, Done):
@@ -73,7 +74,7 @@ class Recorder:
                 value = _answer(asked.key, outcome.data)
             self._end(asked, "ok", value)
         elif isinstance(outcome, Failed):
-            # The one command of the registers that can fail is a compare-and-set that was told no.
+            # Among the recorded commands, only a compare-and-set can fail.
             self._end(asked, "fail", asked.value)
         elif isinstance(outcome, Refused):
             self._end(asked, "fail", asked.value, outcome.reason)
@@ -107,14 +108,14 @@ class Recorder:
         self.entries.append(Entry(process, kind, f, key, value, time, error))
 
     def of(self, kind: str) -> list[Entry]:
-        """Return the part of the history that is about one kind of object."""
+        """Return the history entries for one object type."""
         return [entry for entry in self.entries if str(entry.key).startswith(kind)]
 
     def judge(self) -> None:
-        """Have the whole history judged.
+        """Check the whole history for linearizability. An inconclusive check passes.
 
         Raises:
-            Violation: It is not linearizable. What cannot be shown in time is let pass.
+            Violation: The history is not linearizable.
         """
         for kind, model in MODELS.items():
             found = check(self.of(kind), model, BUDGET)

@@ -1,7 +1,7 @@
-"""A run as a file: seed, plan and schedule as JSON, to be run again whatever its seed draws today.
+"""The JSON file format of a saved run: seed, plan and schedule.
 
-Owns the format of that file. A seed alone replays only with the code that draws from it; a shrunk
-run has no seed at all that would draw it.
+A seed alone reproduces a run only as long as the generators do not change, and no seed generates a
+shrunk run. A saved run has neither limitation.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ FORMAT = 2
 
 
 class CaseInvalid(PaxosError):
-    """A file that holds no run, or one of another version. The text says why."""
+    """The file is not a saved run, or has an unsupported format version."""
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One run: what it draws from, what it looks like, and what is done to it."""
+    """The inputs that determine a run: seed, plan and schedule."""
 
     seed: int
     plan: Plan
@@ -35,7 +35,7 @@ class Case:
 
 
 def to_fields(case: Case) -> dict[str, Any]:
-    """Return a run as what JSON can say."""
+    """Return a run as a JSON-serializable dict."""
     schedule = asdict(case.schedule)
     schedule["skip"] = sorted(case.schedule.skip)
     return {"format": FORMAT, "seed": case.seed, "plan": asdict(case.plan), "schedule": schedule}
@@ -47,10 +47,10 @@ def to_json(case: Case) -> str:
 
 
 def from_json(text: str) -> Case:
-    """Return the run that a JSON text holds.
+    """Parse a run from JSON.
 
     Raises:
-        CaseInvalid: It holds none, or one of another version.
+        CaseInvalid: The text is not a saved run, or has an unsupported format version.
     """
     try:
         fields = parse_json(text)
@@ -62,11 +62,11 @@ def from_json(text: str) -> Case:
 
 
 def load(path: Path) -> Case:
-    """Return the run that a file holds.
+    """Read a run from a file.
 
     Raises:
-        CaseInvalid: It holds none, or one of another version.
-        OSError: It cannot be read.
+        CaseInvalid: The file is not a saved run, or has an unsupported format version.
+        OSError: The file cannot be read.
     """
     try:
         return from_json(read_text(path))
@@ -80,7 +80,7 @@ def save(case: Case, path: Path) -> None:
 
 
 def _plan(fields: dict[str, Any]) -> Plan:
-    # JSON knows no tuples.
+    # JSON stores tuples as lists.
     plain: dict[str, Any] = {
         name: tuple(value) if isinstance(value, list) else value for name, value in fields.items()
     }

@@ -1,7 +1,6 @@
-"""What a report tells of simulated runs: of one in full, of many in sums.
+"""Report data for simulations: the details of one run, or the totals of a sweep.
 
-It runs a case once more with everything written down, and puts it into the form of a report. It
-judges nothing.
+To collect the details, the run is repeated with tracing enabled.
 """
 
 from __future__ import annotations
@@ -23,19 +22,19 @@ from jepsen_like.sim.world import World
 from jepsen_like.verdict import Verdict
 
 SLOTS_MAX = 400
-"""Rows of the table of slots: the last ones."""
+"""Maximum number of rows in the slot table. The highest slots are shown."""
 
 
 def tell_case(
     case: Case, factory: ReplicaFactory, replay: str, story: Sequence[Step] = ()
 ) -> Facts:
-    """Run a case with everything written down.
+    """Run a case with tracing and return its report data.
 
     Args:
         case: The run.
-        factory: Makes its replicas.
-        replay: The line that runs it again.
-        story: What led to its violation; the end of the trace if it is left out.
+        factory: Creates the replicas.
+        replay: The command line that reproduces the run.
+        story: The steps that led to the violation. Defaults to the end of the trace.
     """
     trace: list[str] = []
     simulation = Simulation(World(case.seed, case.plan, trace.append), factory, case.schedule)
@@ -69,7 +68,7 @@ def tell_case(
 
 
 def tell_summary(summary: Summary, verdict: Verdict, sentence: str, replay: str) -> Facts:
-    """Tell of many runs, none of which violated anything."""
+    """Return the report data for a sweep that found no violation."""
     return Facts(
         title=f"simulation of {summary.seeds} seeds",
         verdict=verdict,
@@ -137,7 +136,7 @@ def _cell(node: SimNode, slot: int) -> str:
 
 
 def _impossible(recorder: Recorder) -> dict[str | None, int]:
-    """Return where each kind of object's history first cannot be explained."""
+    """Return the index of the first non-linearizable entry for each failing object type."""
     positions: dict[str | None, int] = {}
     for kind, model in MODELS.items():
         found = check(recorder.of(kind), model, BUDGET)

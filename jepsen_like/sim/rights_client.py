@@ -1,8 +1,8 @@
-"""Simulated clients that have names and rights: some grant and revoke, all do what they may or not.
+"""Simulated authenticated clients that test access control lists (ACLs).
 
-The first two administer, so that rights change while others write and read below and beside the
-paths that they were given. Whether anybody did what was not allowed in that slot, or was refused
-what was, is judged at the end. They know nothing of replicas or connections.
+The first two clients grant and revoke permissions, while all clients read and write keys inside and
+outside the granted paths. A check at the end of the run verifies that each request was allowed or
+denied according to the permissions in effect at its slot.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ from statemachines.edge_config.client import get_query, put_command, watch_query
 
 ADMINISTRATORS = 2
 PATHS = ("", "site-1", "site-1/cam", "site-10")
-"""Rights are given below these."""
+"""The paths on which permissions are granted."""
 
 KEYS = ("site-1/fps", "site-1/cam/fps", "site-1/camera", "site-10/fps", "site-2")
 
 REFUSAL = "not allowed: "
-"""How it begins what somebody is told who has no right to it."""
+"""The prefix of a permission-denied error."""
 
 
 class RightsClient(Pacer):
-    """One client with a name. What it does not explain, ``Pacer`` does.
+    """An authenticated client. See ``Pacer`` for the other arguments.
 
     Args:
-        charter: What all clients of the run did and were told, to be judged.
+        charter: Collects all clients' grants and requests for the final check.
     """
 
     turns = "rights operation"
@@ -58,13 +58,13 @@ class RightsClient(Pacer):
         caller.name = name_of(self.number)
 
     def start(self) -> None:
-        """Begin to work; the first client sees to it that there are rights at all."""
+        """Start the workload. The first client also creates the initial grants."""
         if self.number == 1:
             self._found()
         super().start()
 
     def finish(self) -> None:
-        """Begin no more, but ask for one's rights, which anybody may."""
+        """Stop the workload and read this client's permissions, which is always allowed."""
         self._busy = False
         self._begin(1)
         ended = partial(self._told, None, 0)
@@ -98,12 +98,12 @@ class RightsClient(Pacer):
         else:
             self._put(key, number, patience)
 
-    # --- what is asked ---
+    # --- requests ---
 
     def _change(
         self, verb: str, rights: list[Right], turn: int, patience: float | None = None
     ) -> None:
-        """Grant or revoke."""
+        """Grant or revoke permissions."""
         grants = [Grant(who, r, "" if r == ADMINISTER else LOCKS, path) for who, r, path in rights]
         ended = partial(self._changed, verb == "grant", rights, turn)
         self._begin(1)
@@ -112,7 +112,7 @@ class RightsClient(Pacer):
         self._caller.leave()
 
     def _put(self, key: str, turn: int, patience: float) -> None:
-        # Equal commands are told apart by their numbers, so that one that runs twice shows.
+        # Number each command so that the checkers can detect duplicate execution.
         self._asked += 1
         command = numbered(self.number << 32 | self._asked, put_command(key, b"x"))
         floor = self._histories.begins()
@@ -133,20 +133,20 @@ class RightsClient(Pacer):
         self.completed += isinstance(outcome, Done | Failed)
         self._told(needed, turn, outcome)
         is_over = isinstance(outcome, Done | Failed) or outcome.reason.startswith(REFUSAL)
-        if not turn and not is_over:  # else there are rights: the second client may have begun
+        if not turn and not is_over:  # a denial means that the second client created grants first
             self._world.after(self._think_s, self._found)
 
     def _put_ended(
         self, command: bytes, floor: int, needed: Right, turn: int, outcome: Outcome
     ) -> None:
         if isinstance(outcome, Failed):
-            self.completed += 1  # it was judged, and never ran
+            self.completed += 1  # denied, so it never reached the state machine
         else:
             self._command_judged(command, floor, outcome)
         self._told(needed, turn, outcome)
 
     def _told(self, needed: Right | None, turn: int, outcome: Outcome) -> None:
-        """Note a deed: what was done, or refused for want of a right."""
+        """Record whether an operation was allowed or denied, and continue the workload."""
         self._end(outcome)
         refused = isinstance(outcome, Failed) and outcome.reason.startswith(REFUSAL)
         if needed is not None and (refused or isinstance(outcome, Done)):
@@ -161,5 +161,5 @@ class RightsClient(Pacer):
 
 
 def name_of(number: int) -> str:
-    """Return what a client is called."""
+    """Return a client's authenticated name."""
     return f"client-{number}"

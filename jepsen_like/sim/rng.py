@@ -1,7 +1,8 @@
-"""Streams of chance: one for each purpose, so that leaving one thing out changes no other draw.
+"""Independent random streams, one per purpose.
 
-Guards invariant 15 and the shrinking of schedules: what a link, a node, a spell or an operation
-draws depends on the seed and on what it is, never on what else was drawn before.
+The values that a link, node, fault or operation draws depend only on the seed and on its identity.
+Removing a fault therefore changes no other random choice, which shrinking relies on. Runs are also
+deterministic (invariant 15).
 """
 
 from __future__ import annotations
@@ -11,5 +12,5 @@ import random
 
 def stream(seed: int, purpose: str, *numbers: int) -> random.Random:
     """Return the stream of one purpose, such as ``stream(seed, "loss", sender, to)``."""
-    # A text is seeded by its SHA-512, not by `hash`: equal in every process.
+    # A string seed is hashed with SHA-512, not `hash`, so it is equal in every process.
     return random.Random("/".join((str(seed), purpose, *map(str, numbers))))

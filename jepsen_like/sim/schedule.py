@@ -1,8 +1,8 @@
-"""A schedule: which spells of fault strike when, and which operations are begun. Data, no more.
+"""The schedule of a run: which faults start when, and which operations run.
 
-A run is a function of (seed, plan, schedule). Each spell draws its own choices from its own seed,
-and each operation from its own number, so that leaving one out changes no other draw: this is what
-lets a schedule be shortened. It knows nothing of a cluster.
+A run is a function of (seed, plan, schedule). Each fault (``Spell``) and each operation has a
+separate random stream, so removing one changes no other random choice. This makes schedules
+shrinkable.
 """
 
 from __future__ import annotations
@@ -14,26 +14,26 @@ from jepsen_like.sim.plan import COPIES, DRAW_OFTEN, SPELLS, Plan
 from jepsen_like.sim.rng import stream
 
 COPIES_FROM = 901
-"""The number of the first copy of a data directory, for the same reason as the next."""
+"""Number of the first data directory rollback, fixed so that other faults do not renumber it."""
 
 COPIES_MAX = 4
-"""Copies in one run."""
+"""Maximum number of data directory rollbacks in one run."""
 
 TASKS_FROM = 1001
-"""The number of the first task of an administrator: leaving faults out renames none of them."""
+"""Number of the first administrative task, fixed so that other faults do not renumber it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Spell:
-    """One fault that begins, and ends by itself or when everything heals.
+    """A scheduled fault, which ends after its duration or when the cluster is healed.
 
     Attributes:
-        number: Its name in a run, from 1.
-        at_s: When it begins.
+        number: Its ID within the run, starting at 1.
+        at_s: The start time.
         kind: One of ``plan.SPELLS`` or ``plan.CHURN``.
-        length_s: How long it lasts at most. Some kinds have a length of their own.
-        seed: Decides its target and every other choice.
-        nodes: Whom it strikes, if that is not drawn: of what ``incident`` made of a real cluster.
+        length_s: The maximum duration. Some kinds choose their own.
+        seed: Determines the target and all other random choices.
+        nodes: Explicit targets, which ``incident`` sets to reproduce a real fault.
     """
 
     number: int
@@ -49,12 +49,12 @@ class Spell:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """What a run does to its cluster, and asks of it.
+    """The faults and operations of a run.
 
     Attributes:
-        spells: By rising time.
-        skip: Operations that are not begun, as (client, number). Their time passes all the same.
-        operations_max: No client begins an operation of a higher number; None for no bound.
+        spells: The faults, by start time.
+        skip: Operations to skip, as (client, number). Their think time still elapses.
+        operations_max: The highest operation number that a client runs, or None for no limit.
     """
 
     spells: tuple[Spell, ...]
@@ -62,7 +62,7 @@ class Schedule:
     operations_max: int | None = None
 
     def begins(self, client: int, number: int) -> bool:
-        """Whether a client begins its operation of this number, counted from 1."""
+        """Return whether a client runs operation ``number``, counted from 1."""
         if self.operations_max is not None and number > self.operations_max:
             return False
         return (client, number) not in self.skip
@@ -70,14 +70,14 @@ class Schedule:
 
 @dataclass(slots=True)
 class Episode:
-    """What became of one spell.
+    """The record of an injected fault.
 
     Attributes:
-        spell: Which.
-        target: Whom it struck, in a few words; empty if it found no target.
-        start_s: When it began.
-        stop_s: When it ended, or None while it lasts.
-        effects: How often it changed something.
+        spell: The scheduled fault.
+        target: A short description of the target, or "" if there was none.
+        start_s: The start time.
+        stop_s: The end time, or None while the fault is active.
+        effects: Number of times that the fault had an effect.
     """
 
     spell: Spell
@@ -88,7 +88,7 @@ class Episode:
 
 
 def draw_schedule(seed: int, plan: Plan) -> Schedule:
-    """Return what a seed's plan schedules: spells one after another, overlapping, to the end."""
+    """Generate a schedule of possibly overlapping faults for the whole fault phase."""
     rng = stream(seed, "spells")
     faults = [name for name in plan.faults if name not in COPIES]
     often: Sequence[str] = [name for name in (*SPELLS, *DRAW_OFTEN) if name in faults]
@@ -106,7 +106,7 @@ def draw_schedule(seed: int, plan: Plan) -> Schedule:
 
 
 def _draw_copies(seed: int, plan: Plan) -> list[Spell]:
-    """Return when data directories are copied. They are put back some time later."""
+    """Generate the times at which data directories are copied, to be restored later."""
     rng = stream(seed, "copies")
     count = rng.randint(1, COPIES_MAX) if set(COPIES) & set(plan.faults) else 0
     times = sorted(rng.random() * plan.faults_s[0] for _ in range(count))
@@ -117,7 +117,7 @@ def _draw_copies(seed: int, plan: Plan) -> list[Spell]:
 
 
 def _draw_tasks(seed: int, plan: Plan) -> list[Spell]:
-    """Return what administrators are told to do: often several things in a row."""
+    """Generate administrative tasks, sometimes several at the same time."""
     rng = stream(seed, "churn")
     tasks: list[Spell] = []
     at = 0.0

@@ -1,7 +1,4 @@
-"""What a simulated node is made with: its replica, and state machines that are looked at.
-
-It makes nothing itself and decides nothing: whoever runs a cluster says what it is made of.
-"""
+"""The parameters for creating a simulated node, and instrumented state machine wrappers."""
 
 from __future__ import annotations
 
@@ -31,7 +28,7 @@ from paxos.core.state_machine import (
 
 
 class ReplicaFactory(Protocol):
-    """Makes what is simulated: the production Replica, or a variant of it."""
+    """Creates the replica under test: the production ``Replica`` or a variant."""
 
     def __call__(
         self,
@@ -47,18 +44,18 @@ class ReplicaFactory(Protocol):
         timing: Timing,
         roles: frozenset[Role] = ...,
     ) -> Replica:
-        """Return a replica that has recovered."""
+        """Return a replica initialized from the recovered state."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeSetup:
-    """What every node of a cluster is made with.
+    """The parameters shared by all nodes of a cluster.
 
     Attributes:
-        founding: Who votes from slot 1 on.
-        alpha: The slots in flight.
-        factory: Makes a node's replica, at each start.
-        machines: Makes the state machines that a node hosts, at each start.
+        founding: The bootstrap configuration, active from slot 1.
+        alpha: Maximum number of slots in flight.
+        factory: Creates a node's replica at each start.
+        machines: Creates a node's state machines at each start.
         unpack: Decodes a batch.
     """
 
@@ -69,12 +66,12 @@ class NodeSetup:
     unpack: Unpack
 
     def configurations(self) -> Configurations:
-        """Return what a node that knows only the founding believes of who votes: its own."""
+        """Return a new configuration history that contains only the bootstrap configuration."""
         return Configurations(self.founding, self.alpha)
 
 
 class Observed:
-    """A state machine that tells the checkers what it runs."""
+    """A state machine wrapper that reports applied commands to the checkers."""
 
     def __init__(
         self, name: str, machine: StateMachine, facts: NodeFacts, invariants: Invariants
@@ -89,7 +86,7 @@ class Observed:
         self._runs = invariants.machines.runs
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Run and report."""
+        """Apply a command and report its result."""
         try:
             result = self._machine.apply(command, at)
         except Exception as error:
@@ -99,42 +96,42 @@ class Observed:
         return result
 
     def query(self, query: bytes) -> bytes:
-        """Pass on."""
+        """Delegate to the wrapped state machine."""
         return self._machine.query(query)
 
     def watch(self, query: bytes) -> bytes | None:
-        """Pass on."""
+        """Delegate to the wrapped state machine."""
         return None if self._watched is None else self._watched.watch(query)
 
     def due(self) -> int | None:
-        """Pass on."""
+        """Delegate to the wrapped state machine."""
         return None if self._timed is None else self._timed.due()
 
     def pass_time(self, at: Stamp) -> None:
-        """Pass on."""
+        """Delegate to the wrapped state machine."""
         if self._timed is not None:
             self._timed.pass_time(at)
 
     def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
-        """Pass on."""
+        """Delegate to the wrapped state machine."""
         return () if self._guarded is None else self._guarded.command_needs(command)
 
     def query_needs(self, query: bytes) -> Iterable[Need]:
-        """Pass on."""
+        """Delegate to the wrapped state machine."""
         return () if self._guarded is None else self._guarded.query_needs(query)
 
     def snapshot(self) -> Iterable[bytes]:
-        """Pass on."""
+        """Delegate to the wrapped state machine."""
         return self._machine.snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Pass on, and report: what the snapshot reflects need not run here."""
+        """Restore a snapshot and report it, so that the checkers expect skipped commands."""
         self._machine.restore(chunks)
         self._runs_of.restored(self._facts)
 
 
 class ObservedTogether(Observed):
-    """The same of one that is given several commands at a time."""
+    """The ``Observed`` wrapper for a state machine that applies commands in batches."""
 
     def __init__(
         self, name: str, machine: Batched, facts: NodeFacts, invariants: Invariants
@@ -143,11 +140,11 @@ class ObservedTogether(Observed):
         self._batched = machine
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
-        """Run and report."""
+        """Apply a command and report its result."""
         return super().apply(command, at)
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> Sequence[bytes | Exception]:
-        """Run, and report each."""
+        """Apply a batch of commands and report each result."""
         given = self._batched.apply_all(commands, at)
         for position, (command, data) in enumerate(zip(commands, given, strict=True), at.position):
             failed = isinstance(data, Exception)
@@ -159,7 +156,7 @@ class ObservedTogether(Observed):
 def observed(
     name: str, machine: StateMachine, facts: NodeFacts, invariants: Invariants
 ) -> Observed:
-    """Return a state machine that tells the checkers what it runs, and how."""
+    """Wrap a state machine so that it reports applied commands to the checkers."""
     together = batched(machine)
     if together is None:
         return Observed(name, machine, facts, invariants)

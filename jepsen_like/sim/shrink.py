@@ -1,12 +1,11 @@
-"""Shrinking: from a seed that violates an invariant to the least of it that still does.
+"""Shrinking of a failing run to a small one with the same violation.
 
-A run is a function of (seed, plan, schedule), and leaving a spell or an operation out changes no
-other draw. So a smaller run is a smaller value, and this file only searches: spells are left out
-(delta debugging), background faults go off one by one, then nodes, clients, keys and operations.
-A candidate counts if it breaks the same rule of the same invariant: one invariant has many, and a
-smaller run may break another by another bug. It never knows what went wrong, or why.
+A run is a function of (seed, plan, schedule), and removing a fault or an operation changes no other
+random choice. The search removes scheduled faults (delta debugging), disables background faults,
+and reduces nodes, clients, keys and operations. A candidate is kept only if it violates the same
+rule of the same invariant, because a different rule may indicate a different bug.
 
-After Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input" (2002).
+See Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input" (2002).
 """
 
 from __future__ import annotations
@@ -29,14 +28,16 @@ from paxos.core.limits import Limits
 from paxos.core.replica import Replica
 
 RUNS_DEFAULT = 150
-"""Simulations that a search may take: enough for the last fault, a matter of seconds."""
+"""Default maximum number of simulations per search."""
 
 OVERTIME = 1.3
-"""A candidate that has violated nothing after so many times what the best one took is given up."""
+"""A candidate is abandoned after this multiple of the best case's simulated duration."""
 
 BOUNDS = (0, 1, 2, 4, 8, 16)
-"""How many operations of each client are tried. Whether fewer will do is no matter of more or less:
-each bound is another run."""
+"""Per-client operation limits to try.
+
+Each limit gives a different run, so failure is not monotonic in the limit.
+"""
 
 RATES = {
     "loss": "loss",
@@ -47,22 +48,22 @@ RATES = {
     "corruption": "corruption",
     "clock rate": "drift",
 }
-"""Background faults, and the plan's rate of each."""
+"""The ``Plan`` field that holds the rate of each background fault."""
 
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
 class Shrunk:
-    """What is left.
+    """The result of shrinking.
 
     Attributes:
-        case: The seed with its plan and schedule, to be run again or saved.
-        outcome: What that comes to: the same rule is broken.
-        steps: Its length: spells, background faults and operations begun until the violation.
-        runs: How many simulations it took to get here.
-        trace: The whole trace.
-        story: The trace in the protocol's words, the violation last.
+        case: The shrunk run, which can be replayed or saved.
+        outcome: Its outcome, which violates the same rule as the original.
+        steps: Its size: scheduled faults, background faults and operations started.
+        runs: Number of simulations that the search used.
+        trace: The full trace.
+        story: The failure report, ending with the violation.
     """
 
     case: Case
@@ -74,21 +75,21 @@ class Shrunk:
 
 
 class NothingToShrink(ValueError):
-    """The run violates nothing."""
+    """The run violates no invariant."""
 
 
 def shrink(case: Case, factory: ReplicaFactory = Replica, runs: int = RUNS_DEFAULT) -> Shrunk:
-    """Return the least of a run that still breaks the rule that it breaks.
+    """Return the smallest run found that violates the same rule as ``case``.
 
-    Equal arguments give an equal result.
+    The result is deterministic.
 
     Args:
-        case: The run.
-        factory: Makes its replicas.
-        runs: How many simulations the search may take.
+        case: The failing run.
+        factory: Creates the replicas.
+        runs: Maximum number of simulations.
 
     Raises:
-        NothingToShrink: It violates nothing.
+        NothingToShrink: The run violates no invariant.
     """
     search = _Search(case, factory, runs)
     search.run()
@@ -99,23 +100,23 @@ def shrink(case: Case, factory: ReplicaFactory = Replica, runs: int = RUNS_DEFAU
 
 
 def whole_case(seed: int, profile: str = PROFILES[0]) -> Case:
-    """Return the run that a seed draws."""
+    """Return the unshrunk run that a seed generates."""
     plan = draw_plan_of(profile, seed)
     return Case(seed, plan, draw_schedule(seed, plan))
 
 
 def length(case: Case, outcome: Outcome) -> int:
-    """Return how many spells, background faults and operations a run needs."""
+    """Return a run's total number of scheduled faults, background faults and operations."""
     return len(case.schedule.spells) + len(background(case.plan)) + outcome.operations
 
 
 def background(plan: Plan) -> list[str]:
-    """Return the background faults that a plan has."""
+    """Return the background faults that a plan enables."""
     return [fault for fault, rate in RATES.items() if getattr(plan, rate)]
 
 
 class _TooLate(BaseException):
-    """The run has lasted long enough. No Exception: a replica would swallow that."""
+    """The run reached its time limit. Not an ``Exception``, because a replica would catch that."""
 
 
 def run_case(
@@ -128,7 +129,7 @@ def run_case(
 
     try:
         simulation = Simulation(World(case.seed, case.plan, sink), factory, case.schedule)
-    except Violation as violation:  # its quorums need not meet: nothing has to happen for that
+    except Violation as violation:  # non-intersecting quorums are detected before the run
         return Outcome(case.seed, violation.number, violation.text, rule=violation.rule)
     if until_s < math.inf:
         simulation.world.at(until_s, stop)
@@ -143,7 +144,7 @@ def run_case(
 
 
 class _Search:
-    """The best case so far, and how many runs are left."""
+    """The search state: the smallest failing case so far and the remaining budget."""
 
     def __init__(self, case: Case, factory: ReplicaFactory, runs: int) -> None:
         self.best = case
@@ -156,7 +157,7 @@ class _Search:
         self._trim()
 
     def run(self) -> None:
-        """Make the case smaller until nothing helps any more, or the runs are used up."""
+        """Shrink the case until no step makes progress or the budget is exhausted."""
         before = -1
         while self.taken < self._runs and before != self._size():
             before = self._size()
@@ -170,7 +171,7 @@ class _Search:
         return length(self.best, self._outcome)
 
     def _accept(self, plan: Plan | None = None, schedule: Schedule | None = None) -> bool:
-        """Try a change of the best case; keep it if the same rule is still broken."""
+        """Try a variant of the best case, and keep it if it violates the same rule."""
         best = self.best
         candidate = Case(best.seed, plan or best.plan, schedule or best.schedule)
         if candidate == best or self.taken >= self._runs:
@@ -185,12 +186,12 @@ class _Search:
         return True
 
     def _trim(self) -> None:
-        """Leave out what would have come after the violation: that changes nothing."""
+        """Remove the faults scheduled after the violation, which cannot affect it."""
         schedule = self.best.schedule
         spells = tuple(each for each in schedule.spells if each.at_s <= self._outcome.seconds)
         self.best = replace(self.best, schedule=replace(schedule, spells=spells))
 
-    # --- what is made smaller ---
+    # --- shrinking steps ---
 
     def _drop_spells(self) -> None:
         def keep(spells: Sequence[object]) -> bool:
@@ -211,7 +212,7 @@ class _Search:
             self._accept(change(self.best.plan))
 
     def _begin_few(self) -> None:
-        """Bound the operations of each client, the tightest bound first: fewer are quicker too."""
+        """Limit the operations per client, trying the lowest limit first since it runs fastest."""
         most = self.best.schedule.operations_max or self._outcome.operations
         for bound in (*BOUNDS, most - 1):
             if bound < most and self._accept(
@@ -237,7 +238,7 @@ class _Search:
 
 
 def minimize(left: Callable[[], Sequence[_T]], keep: Callable[[Sequence[_T]], bool]) -> None:
-    """Leave out as many things as ``keep`` agrees to: all, then parts of them, then each one."""
+    """Remove as many items as ``keep`` accepts: first all, then ever smaller chunks."""
     if not left() or keep(()):
         return
     size = len(left())
@@ -257,7 +258,7 @@ def _without(plan: Plan, faults: Sequence[str]) -> Plan:
 
 
 def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
-    """Yield changes that make a plan easier to think about, the most telling first."""
+    """Yield simplifications of a plan, the most significant first."""
     yield lambda p: replace(
         p, edge_config=False, watchers=0, codec=False, impatient=0.0, permanent=False
     )

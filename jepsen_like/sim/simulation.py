@@ -1,8 +1,8 @@
-"""One seed's run: a cluster under faults, then healed, then judged.
+"""One simulation run: a fault phase, a healing phase and the final checks.
 
-It puts the parts together, decides when faults have lasted long enough, and guards invariant 13: a
-healed cluster has one leader, equal state on all nodes, and does what it is asked, within a bound
-counted from its last progress.
+This module assembles the cluster, clients and nemesis. It also checks liveness (invariant 13): a
+healed cluster must elect one leader, converge to equal state and complete all requests. The time
+limit is measured from the cluster's most recent progress.
 """
 
 from __future__ import annotations
@@ -42,43 +42,53 @@ from paxos.core.ids import Slot
 from paxos.core.replica import Replica
 
 LOOK_S = 0.05
-"""How often the simulation asks itself whether a phase is over."""
+"""Interval between checks for the end of a phase."""
 
 PROGRESS_TIMEOUTS = 20
-"""A healed cluster that gets nothing done for this many election timeouts (and the constant) is
-stuck: an election needs a few, and clients may wait that long again to find the leader."""
+"""A healed cluster is stuck after ``PROGRESS_S`` plus this many election timeouts without progress.
+
+An election takes a few timeouts, and clients may need as long again to find the leader.
+"""
 PROGRESS_S = 5.0
 
 FETCH_TIMEOUTS = 40
-"""How many more election timeouts it gets while a node fetches a snapshot: a piece that was lost is
-asked for again after ten, on a clock that may be slow, and may be lost again on a slow link."""
+"""Extra election timeouts allowed during a snapshot transfer.
+
+A lost chunk is requested again after ten timeouts on a possibly slow clock, and a slow link may
+lose it again.
+"""
 
 OPERATIONS_PER_COMMAND = 6
-"""A healed cluster that refuses most of what it is asked, as its bounds are drawn tiny, is asked
-for no more than this many times the commands that are wanted of it."""
+"""Limit on operations started, as a multiple of ``Plan.commands``.
+
+It ends runs in which tiny limits make the cluster refuse most requests.
+"""
 
 RARE_COLLECTIONS = (200_000, 5, 1000)
-"""Thresholds of the collector of cycles while a run lasts. A run makes few cycles and many objects
-that stay until it ends, which the usual thresholds have it look through again and again."""
+"""Garbage collector thresholds during a run.
+
+A run creates few cycles but many long-lived objects, which the default thresholds would scan
+repeatedly.
+"""
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What one seed's run came to.
+    """The result of one run.
 
     Attributes:
-        seed: Which.
-        number: The invariant that was violated, or None.
-        text: What was seen then.
-        deliveries: Messages handed to a node or client.
-        commands: Client commands that are known to have run.
-        elections: Ballots that began to lead.
-        effects: By fault: how often it changed something.
-        marks: By rare state: how often it was reached.
-        spells: The numbers of the spells that changed something.
-        operations: Commands and reads that clients began.
-        seconds: Virtual time.
-        rule: Which rule of the invariant was broken: a bug is known by that.
+        seed: The seed.
+        number: The number of the violated invariant, or None.
+        text: The description of the violation.
+        deliveries: Number of messages delivered to nodes and clients.
+        commands: Number of client commands known to have been applied.
+        elections: Number of ballots that won an election.
+        effects: Number of effects per fault type.
+        marks: Number of hits per coverage point.
+        spells: The numbers of the faults that had an effect.
+        operations: Number of commands and reads that clients started.
+        seconds: Simulated duration.
+        rule: The violated rule within the invariant, which identifies the bug.
     """
 
     seed: int
@@ -109,11 +119,11 @@ def simulate(
     """Run one seed to its end or to the first violation.
 
     Args:
-        seed: Decides everything.
-        factory: Makes the replicas.
-        sink: Takes the trace, line by line.
-        plan: Replaces what the seed would draw.
-        schedule: Replaces what the seed would draw for its plan.
+        seed: Determines every random choice.
+        factory: Creates the replicas.
+        sink: Receives the trace, line by line.
+        plan: Overrides the generated plan.
+        schedule: Overrides the generated schedule.
     """
     plan = draw_plan(seed) if plan is None else plan
     schedule = draw_schedule(seed, plan) if schedule is None else schedule
@@ -131,19 +141,19 @@ def _collecting_rarely() -> Iterator[None]:
 
 
 class Simulation:
-    """A cluster, its clients and its nemesis, in one world.
+    """A cluster with its clients and nemesis.
 
     Attributes:
-        world: Time, chance and the trace.
-        recorder: What clients saw, if it is recorded.
-        healed_s: When faults ended, or None while they last.
+        world: The clock, event queue and trace.
+        recorder: The client history, or None if it is not recorded.
+        healed_s: The end time of the fault phase, or None until then.
     """
 
     def __init__(self, world: World, factory: ReplicaFactory, schedule: Schedule) -> None:
         plan = world.plan
         self.world = world
         self._plan = plan
-        numbered = plan.locks or plan.rights  # an edge configuration of which all is asked
+        numbered = plan.locks or plan.rights  # both use a store with numbered commands
         machines = partial(make_machines, plan.edge_config, plan.task_log, numbered)
         self._cluster = Cluster(world, factory, machines)
         self._invariants = self._cluster.invariants
@@ -152,7 +162,7 @@ class Simulation:
             Caller(world, number, self._cluster.endpoints, self._cluster.garbler)
             for number in range(1, plan.clients + plan.reader + 1)
         ]
-        # A traced run is recorded too, for whoever tells of it.
+        # Traced runs also record the history, which reports display.
         self.recorder = Recorder(world) if plan.recorded or world.tracing else None
         self._board = TaskBoard(world) if plan.task_log else None
         self._fence = Fence()
@@ -194,21 +204,21 @@ class Simulation:
 
     @property
     def nodes(self) -> list[SimNode]:
-        """The nodes, in order of id."""
+        """The nodes, ordered by ID."""
         return self._nodes
 
     @property
     def episodes(self) -> list[Episode]:
-        """What became of each spell so far."""
+        """The record of each fault started so far."""
         return self._nemesis.episodes
 
     @property
     def chosen_through(self) -> Slot:
-        """The last slot without a gap below in which a value is chosen."""
+        """The highest slot such that it and all lower slots are chosen."""
         return self._invariants.ledger.chosen_through
 
     def carry_out(self) -> Outcome:
-        """Run to the end or to the first violation, and sum up."""
+        """Run to the end or to the first violation, and return the outcome."""
         broken: Violation | None = None
         try:
             with _collecting_rarely():
@@ -219,10 +229,10 @@ class Simulation:
         return self.outcome(broken)
 
     def run(self) -> None:
-        """Let faults strike until enough was done, heal, and see that all comes right.
+        """Run the fault phase, heal the cluster and perform the final checks.
 
         Raises:
-            Violation: An invariant does not hold.
+            Violation: An invariant is violated.
         """
         self._begin()
         self._run_faults()
@@ -243,10 +253,12 @@ class Simulation:
             self.recorder.judge()
 
     def is_led_by(self, leaders: tuple[int, ...]) -> bool:
-        """Run until faults end, or another node leads than these one after another; say which.
+        """Run the fault phase and return whether it elects exactly ``leaders``, in order.
+
+        The run stops at the first mismatch.
 
         Raises:
-            Violation: An invariant does not hold.
+            Violation: An invariant is violated.
         """
         self._begin()
         look = 0.0
@@ -284,7 +296,7 @@ class Simulation:
         return now >= least and had >= wanted and self._commands() >= self._plan.commands
 
     def _heal(self) -> None:
-        """End the faults among some sound nodes for good, and leave the others what they have."""
+        """Heal some or all of the intact nodes, and give the others permanent faults."""
         rng, fault_budget = stream(self.world.seed, "healed"), self._site.fault_budget
         self._healed = sound = fault_budget.sound
         if self._plan.permanent:
@@ -300,7 +312,7 @@ class Simulation:
         self._nemesis.heal(self._healed)
         self._nemesis.condemn(outside, rng)
         if outside:
-            self._invariants.recoverable()  # leaders may come and go through what is still wrong
+            self._invariants.recoverable()  # the remaining faults may still cause elections
         else:
             self._invariants.healed()
         for client in self._clients:
@@ -332,12 +344,12 @@ class Simulation:
                 require(stuck_s < bound + patience, 13, text, stuck_s, lacking)
 
     def _fetches(self) -> bool:
-        """Whether some node lacks what others have let go of: that is had in pieces only."""
+        """Return whether a node needs a snapshot transfer because peers compacted their logs."""
         gone = max(node.facts.compacted_through for node in self._healed)
         return any(node.up and node.facts.decided_through < gone for node in self._healed)
 
     def _progress(self) -> tuple[int, int]:
-        """Operations answered. Slots count only while nobody waits: retries fill slots too."""
+        """Measure progress. Slots count only when no client waits, since retries also use slots."""
         answered = self._admin.steps + sum(client.answered for client in self._clients)
         if any(client.waiting for client in self._clients):
             return answered, 0
@@ -345,7 +357,7 @@ class Simulation:
         return answered, sum(node.replica.executor.applied_through for node in self._healed)
 
     def _lacking(self) -> str:
-        """Return what a healed cluster still owes, or nothing."""
+        """Describe what the healed cluster has yet to complete, or return "" if nothing."""
         waiting = [client.number for client in self._clients if not client.satisfied]
         if waiting:
             return f"clients {waiting} wait"
@@ -354,7 +366,7 @@ class Simulation:
         return self._cluster.lacking([node for node in self._healed if not node.retired])
 
     def _run_hopeless(self) -> None:
-        """No quorum is left: nothing more can be done, and every client must be told so in time."""
+        """Check that every client operation ends in time although no quorum remains."""
         self._invariants.marks.hit("no quorum was left")
         for client in self._clients:
             client.stop()
@@ -374,7 +386,7 @@ class Simulation:
         return sum(client.completed for client in self._clients)
 
     def outcome(self, broken: Violation | None) -> Outcome:
-        """Sum up a run that ended by itself, or by what was broken."""
+        """Return the outcome of the run. ``broken`` is the violation that ended it, if any."""
         return Outcome(
             seed=self.world.seed,
             number=None if broken is None else broken.number,

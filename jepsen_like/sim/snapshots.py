@@ -1,8 +1,8 @@
-"""A simulated node's desk for snapshots: it saves, serves and fetches them, a little at a time.
+"""Incremental saving, serving and fetching of snapshots on a simulated node.
 
-It carries out ``SaveSnapshot``, ``ServeSnapshot`` and ``StoreChunk`` as the runtime does: the parts
-of a snapshot are asked for over a while, in which the node goes on; it is named only once it is
-durable; what was fetched is compared with its name. It decides nothing about which and when.
+``SnapshotDesk`` performs ``SaveSnapshot``, ``ServeSnapshot`` and ``StoreChunk`` as the runtime
+does. A snapshot is serialized in steps while the node keeps running, and is announced only once it
+is durable. A fetched snapshot is verified against its size and digest.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ if TYPE_CHECKING:
     from paxos.storage.base import SnapshotWriter
 
 PIECES = (1, 1, 2, 5, 50)
-"""How many pieces are made at once."""
+"""Choices for the number of snapshot pieces serialized in one step."""
 
 PAUSE_S = 0.02
-"""Longest time between two such moments."""
+"""Maximum delay between steps."""
 
 CHECK_S = 0.5
-"""Longest time that the check of what was fetched takes: it may be of gigabytes."""
+"""Maximum time to verify a fetched snapshot, which in production can be gigabytes."""
 
 
 def recall(disk: NodeDisk, name: SnapshotName) -> Snapshot:
-    """Return a durable snapshot; its parts are read from the disk when they are asked for."""
+    """Open a durable snapshot. Its parts are read from disk lazily."""
 
     def read_at(offset: int, length: int) -> bytes:
         return disk.read_snapshot(name, offset, length)
@@ -51,15 +51,15 @@ def recall(disk: NodeDisk, name: SnapshotName) -> Snapshot:
 
 
 class SnapshotDesk:
-    """The snapshots of one life of a node.
+    """The snapshot I/O of one node process.
 
     Args:
-        world: Time.
-        rng: How long things take, and where a crash finds them.
-        disk: Where snapshots lie.
-        tell: Hands an event to the replica.
+        world: The simulation.
+        rng: The random stream for delays and crash points.
+        disk: Stores the snapshots.
+        tell: Passes an event to the replica.
         send: Sends a message to a peer.
-        fail: The disk failed: the process ends.
+        fail: Crashes the process after a disk failure.
     """
 
     def __init__(
@@ -79,17 +79,17 @@ class SnapshotDesk:
         self._send = send
         self._fail = fail
         self._open = True
-        # What is being saved.
+        # The snapshot being saved.
         self._saving: Snapshot | None = None
         self._pieces: Iterator[bytes] = iter(())
         self._draft: SnapshotWriter | None = None
         self._finishing = False
-        # What is being fetched.
+        # The snapshot being fetched.
         self._fetching: SnapshotName | None = None
         self._fetched: SnapshotWriter | None = None
 
     def crash(self) -> None:
-        """The process ends; what was about to be made durable may just have become so."""
+        """Stop all I/O. A snapshot in its final fsync may still become durable."""
         self._open = False
         if self._finishing and self._draft is not None and self._rng.random() < 0.5:
             self._disk.finish_in_crash(self._draft, self._rng)
@@ -112,10 +112,10 @@ class SnapshotDesk:
     def _sync_s(self) -> float:
         return self._rng.uniform(*self._world.plan.sync_s)
 
-    # --- the node's own ---
+    # --- saving ---
 
     def save(self, snapshot: Snapshot) -> None:
-        """Begin to save a snapshot of this moment."""
+        """Start saving a snapshot."""
         if self._saving is not None:
             raise Violation(0, f"snapshot {snapshot.head.through} while one is being saved")
         self._saving = snapshot
@@ -169,10 +169,10 @@ class SnapshotDesk:
         if saving is not None:
             self._tell(SnapshotNotSaved(saving.head.through))
 
-    # --- for others ---
+    # --- serving ---
 
     def serve(self, effect: ServeSnapshot) -> None:
-        """Send a piece of a snapshot, when there is time for it."""
+        """Send a snapshot chunk after a random delay."""
         self._after(self._rng.random() * PAUSE_S, lambda: self._serve(effect))
 
     def _serve(self, effect: ServeSnapshot) -> None:
@@ -188,10 +188,10 @@ class SnapshotDesk:
             self._tell(SnapshotSpoilt(name))
         self._send(effect.to, SnapshotChunk(name, offset, data))
 
-    # --- from others ---
+    # --- fetching ---
 
     def store(self, chunk: StoreChunk) -> None:
-        """Keep a piece of a fetched snapshot."""
+        """Store a chunk of a fetched snapshot."""
         name = chunk.name
         try:
             if chunk.offset == 0:
@@ -236,7 +236,7 @@ class SnapshotDesk:
         try:
             snapshot = recall(self._disk, name)
         except LookupError:
-            # This node's own have become newer meanwhile.
+            # Newer local snapshots have already replaced it.
             self._tell(SnapshotSpoilt(name))
             return
         self._world.effects["snapshot fetched"] += 1

@@ -1,7 +1,7 @@
-"""Many seeds, on several processes, and what they prove together.
+"""Sweeps: many seeds run in parallel processes, with aggregate statistics.
 
-A sweep that finds nothing says little if it did little: ``Summary.shortfalls`` says where the
-averages lie below what makes a sweep worth believing.
+A sweep without violations is meaningful only if it exercised the cluster. ``Summary.shortfalls``
+lists the coverage targets that a sweep missed.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from jepsen_like.sim.simulation import Outcome, simulate
 from paxos.core.errors import ConfigurationInvalid
 
 PRODUCTION = "paxos.core.replica:Replica"
-"""What is simulated unless something else is named."""
+"""The default replica class under test."""
 
 CHUNK = 5
-"""Seeds handed to a process at once: few, so that progress shows and none waits long at the end."""
+"""Seeds per work item. Small, for frequent progress updates and even load at the end."""
 
 DELIVERIES_MIN = 3000
 COMMANDS_MIN = 200
@@ -31,25 +31,25 @@ LEADER_CHANGES_MIN = 1
 FAULTS_MIN = 3
 
 LONG_SEEDS = 2_000
-"""From so many seeds on, every fault must have had effect and every mark been reached."""
+"""Sweep size from which every fault must have an effect and every expected mark must be hit."""
 
 
 @dataclass(slots=True)
 class Summary:
-    """What a sweep did, over all its seeds.
+    """The totals of a sweep.
 
     Attributes:
-        profile: What they were drawn for.
-        seeds: How many ran.
-        deliveries: Messages handed to a node or client.
-        commands: Client commands that are known to have run.
-        elections: Ballots that began to lead.
-        leader_changes: Elections beyond the first of their seed.
-        faults: Kinds of fault with effect, counted per seed.
-        effects: By fault: how often it changed something.
-        marks: By rare state: how often it was reached.
-        simulated_s: Virtual time.
-        violations: The outcomes that broke an invariant, by rising seed.
+        profile: The simulation profile.
+        seeds: Number of seeds run.
+        deliveries: Number of messages delivered to nodes and clients.
+        commands: Number of client commands known to have been applied.
+        elections: Number of ballots that won an election.
+        leader_changes: Number of elections, excluding each seed's first.
+        faults: Number of fault types that had an effect, summed over seeds.
+        effects: Number of effects per fault type.
+        marks: Number of hits per coverage point.
+        simulated_s: Total simulated time.
+        violations: The outcomes with a violation, ordered by seed.
     """
 
     profile: str = PROFILES[0]
@@ -66,7 +66,7 @@ class Summary:
 
     @property
     def crashes(self) -> int:
-        """How often a node ended: struck, or because its sync failed."""
+        """Number of node crashes, from kills and failed fsyncs."""
         return self.effects["kill"] + self.effects["failed sync"]
 
     def add(self, outcome: Outcome) -> None:
@@ -84,7 +84,7 @@ class Summary:
             self.violations.append(outcome)
 
     def shortfalls(self) -> list[str]:
-        """Return one line for each thing that is too little for the sweep to prove much."""
+        """Return one line for each coverage target that the sweep missed."""
         wanted = (
             ("deliveries", self.deliveries, DELIVERIES_MIN),
             ("completed commands", self.commands, COMMANDS_MIN),
@@ -102,19 +102,19 @@ class Summary:
         return short
 
     def idle_faults(self) -> list[str]:
-        """Return the faults that changed nothing in any run."""
+        """Return the faults that had no effect in any run."""
         return [name for name, count in self.effects_by_fault().items() if not count]
 
     def effects_by_fault(self) -> dict[str, int]:
-        """Return the effects in a fixed order, faults without any included."""
+        """Return the effect counts in report order, including zeros."""
         return {name: self.effects[name] for name in EFFECTS}
 
 
 def load_factory(name: str) -> ReplicaFactory:
-    """Return what ``module:Class`` names.
+    """Import a replica factory given as ``module:Class``.
 
     Raises:
-        ConfigurationInvalid: It cannot be imported, or is not there.
+        ConfigurationInvalid: The module cannot be imported or lacks the attribute.
     """
     module_name, _, attribute = name.partition(":")
     try:
@@ -144,17 +144,17 @@ def sweep(
     tell: Callable[[Outcome], None],
     profile: str = PROFILES[0],
 ) -> Summary:
-    """Run seeds and sum up.
+    """Run seeds and aggregate their outcomes.
 
     Args:
-        seeds: Which.
-        jobs: On how many processes.
-        factory_name: Makes the replicas, as ``module:Class``.
-        tell: Called for each outcome, by rising seed.
-        profile: What they are drawn for: one of ``PROFILES``.
+        seeds: The seeds to run.
+        jobs: Number of processes.
+        factory_name: The replica factory, as ``module:Class``.
+        tell: Called with each outcome, in seed order.
+        profile: One of ``PROFILES``.
 
     Returns:
-        The sum, equal for every number of jobs.
+        The totals, which do not depend on ``jobs``.
     """
     load_factory(factory_name)
     summary = Summary(profile)

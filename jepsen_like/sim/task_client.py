@@ -1,8 +1,7 @@
-"""Simulated clients of the task log: the load of the live runs, on the simulated network.
+"""Simulated clients that run the task log workload of the live tests.
 
-They share what they learn and write one history, which is judged at the end by the checkers of the
-live runs. What is asked is drawn by the workload, each operation from a stream of its own number.
-They know nothing of replicas or connections.
+The clients share their knowledge of tasks and write a single history, which the live tests'
+checkers verify at the end. Each operation is generated from a separate random stream.
 """
 
 from __future__ import annotations
@@ -29,17 +28,19 @@ from paxos.core.ids import Slot
 from paxos.core.messages import Level
 
 WORKLOAD = replace(TASKS, closing=closing(impatient_rounds=12))
-"""As in live runs, but a clock that was set wrong by hours can stop replicated time for hours: what
-waits for it at the end is cancelled soon."""
+"""The live workload, with earlier cancellation of waiting tasks at the end.
+
+A simulated clock jump can stall the replicated clock for hours.
+"""
 
 CLOSING_MAX = 2_500
-"""Operations that the end may take, all together."""
+"""Maximum total number of operations in the closing phase."""
 
 BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
 
 
 class Asked(NamedTuple):
-    """An operation under way."""
+    """An operation in flight."""
 
     number: int
     draw: Draw
@@ -47,11 +48,11 @@ class Asked(NamedTuple):
 
 
 class TaskBoard:
-    """What the clients of one run share: what they learnt, and the history.
+    """The task knowledge and history shared by all clients of a run.
 
     Attributes:
-        history: Of all of them.
-        settled: Whether the last list showed that every task is at its end.
+        history: The operations of all clients.
+        settled: Whether a listing in the closing phase showed every task in a final state.
     """
 
     def __init__(self, world: World) -> None:
@@ -65,7 +66,7 @@ class TaskBoard:
         self._closings = 0
 
     def begin(self, rng: random.Random, floor: Slot, *, final: bool) -> Asked:
-        """Draw an operation, and note that it begins."""
+        """Generate an operation and record its invocation."""
         process = self._idle.pop() if self._idle else self._processes
         self._processes += process == self._processes
         self._number += 1
@@ -79,7 +80,7 @@ class TaskBoard:
         return Asked(self._number, drawn, floor)
 
     def end(self, asked: Asked, reply: Reply | None) -> None:
-        """Note how it ended; None if nobody knows."""
+        """Record an operation's result. ``reply`` is None if the outcome is unknown."""
         drawn = asked.draw
         if reply is None:
             self._note(drawn, "info", drawn.value, "outcome unknown")
@@ -93,10 +94,10 @@ class TaskBoard:
         self.settled = self.settled or (self._closings > 0 and WORKLOAD.settled(entry))
 
     def judge(self) -> None:
-        """Have the whole history judged.
+        """Check the whole history. An inconclusive check passes.
 
         Raises:
-            Violation: A checker refutes it. What cannot be shown in time is let pass.
+            Violation: A checker rejects the history.
         """
         for found in (check_queue(self.history), check_each_task(self.history, BUDGET)):
             require(found.verdict != "no", 11, "tasks: {}", found.reason)
@@ -109,10 +110,10 @@ class TaskBoard:
 
 
 class TaskClient(Pacer):
-    """One client's share of the load. What it does not explain, ``Pacer`` does.
+    """A client of the task log workload. See ``Pacer`` for the other arguments.
 
     Args:
-        board: What it shares with the others.
+        board: The state shared with the other clients.
     """
 
     turns = "task operation"
@@ -132,28 +133,28 @@ class TaskClient(Pacer):
 
     @property
     def satisfied(self) -> bool:
-        """Whether nothing is under way, and every task was seen at its end."""
+        """Whether no operation is in flight and every task has reached a final state."""
         return super().satisfied and (self._board.settled or not self._closing)
 
     def finish(self) -> None:
-        """Begin no more; the first client brings every task to its end."""
+        """Stop the workload. The first client then drives every task to a final state."""
         self._busy = False
         if self.number == 1:
             self._closing = True
             self._ask(self._finals, self._patience_s, None)
 
-    # --- what is asked ---
+    # --- requests ---
 
     def _take_turn(self, number: int, rng: random.Random, patience: float) -> None:
         self._ask(rng, patience, number)
 
     def _ask(self, rng: random.Random, patience: float, number: int | None) -> None:
-        """Ask for the next operation; ``number`` is its turn's, None at the end."""
+        """Start the next operation. ``number`` is the turn number, or None in the closing phase."""
         asked = self._board.begin(rng, self._histories.begins(), final=number is None)
         self._begin(1)
         request = WORKLOAD.request(asked.draw.f, None, asked.draw.value)
         if request.kind == "command":
-            # Equal commands are told apart by their numbers, so that one that runs twice shows.
+            # Number each command so that the checkers can detect duplicate execution.
             command = numbered(asked.number, request.data)
             ended = partial(self._command_ended, asked, command, number)
             self._caller.submit(TASK_LOG, [command], patience, [ended])
@@ -184,11 +185,11 @@ class TaskClient(Pacer):
 
 
 _LOOKS = frozenset({"show", "list", "watch"})
-"""Operations that change nothing: without an answer they did not happen."""
+"""Read-only operations, which count as failed if they get no response."""
 
 
 def _reply(drawn: Draw, outcome: Outcome) -> Reply | None:
-    """Say what an outcome means; None if nobody knows."""
+    """Convert an outcome to a workload reply, or to None if the outcome is unknown."""
     if isinstance(outcome, Done):
         try:
             return WORKLOAD.reply(drawn.f, drawn.value, outcome.data)

@@ -1,8 +1,8 @@
-"""Virtual time: a heap of events, one seed's randomness, and the trace.
+"""The discrete-event scheduler: simulated time, the event queue and the trace.
 
-Everything that happens in a simulation happens because ``step`` took the earliest event. Events
-at one instant happen in the order they were planned. No real clock, no global randomness, no
-order of a hash: the same seed gives the same trace, byte for byte (invariant 15).
+Events run in time order, and simultaneous events run in the order in which they were scheduled.
+Nothing depends on a real clock, global randomness or hash order, so a seed always produces a
+byte-identical trace (invariant 15).
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from jepsen_like.sim.plan import Plan
 Sink = Callable[[str], None]
 
 STEPS_AT_ONE_INSTANT_MAX = 20_000
-"""More than this without time moving on is a loop (a deadline that stays in the past)."""
+"""More events at one instant indicate a livelock, such as a deadline stuck in the past."""
 
 
 class World:
-    """Time, chance and what is written down about them.
+    """The clock, event queue and trace of one run.
 
     Args:
-        seed: Decides everything.
-        plan: What this seed drew.
-        sink: Takes the trace line by line, or None to write none (several times faster).
+        seed: Determines every random choice.
+        plan: The parameters of the run.
+        sink: Receives the trace line by line, or None to disable tracing, which is faster.
     """
 
     def __init__(self, seed: int, plan: Plan, sink: Sink | None) -> None:
@@ -36,33 +36,33 @@ class World:
         self.plan = plan
         self.now = 0.0
         self.rng = random.Random(seed * 7919 + 1)
-        self.effects: Counter[str] = Counter()  # by fault: how often it changed something
+        self.effects: Counter[str] = Counter()  # number of effects per fault type
         self.deliveries = 0
         self.tracing = sink is not None
         self._sink = sink
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._sequence = 0
-        self._steps_now = 0  # taken without time moving on
+        self._steps_now = 0  # events run at the current instant
 
     def at(self, when: float, act: Callable[..., None], *arguments: Any) -> None:
-        """Plan ``act(*arguments)`` for the time ``when``, or for now if that has passed."""
+        """Schedule ``act(*arguments)`` at time ``when``, or now if that time has passed."""
         self._sequence += 1
         heappush(self._heap, (max(when, self.now), self._sequence, act, arguments))
 
     def after(self, delay: float, act: Callable[..., None], *arguments: Any) -> None:
-        """Plan ``act(*arguments)`` for ``delay`` seconds from now."""
+        """Schedule ``act(*arguments)`` in ``delay`` seconds."""
         self._sequence += 1
         heappush(self._heap, (self.now + delay, self._sequence, act, arguments))
 
     def step(self) -> None:
-        """Let the earliest event happen."""
+        """Run the earliest event."""
         self.advance(self.now)
 
     def advance(self, until: float) -> None:
-        """Let events happen, through the first that is not before ``until``.
+        """Run events up to and including the first one at or after ``until``.
 
         Raises:
-            Violation: An invariant does not hold, or time does not move on.
+            Violation: An invariant is violated, or time stops advancing.
         """
         heap = self._heap
         now = -1.0
@@ -78,6 +78,6 @@ class World:
             act(*arguments)
 
     def say(self, line: str) -> None:
-        """Write one line of the trace. Callers on hot paths ask ``tracing`` first."""
+        """Write one line of the trace. Callers on hot paths check ``tracing`` first."""
         if self._sink is not None:
             self._sink(f"{self.now:11.6f} {line}")

@@ -1,1 +1,1 @@
-"""What can go wrong with a simulated cluster: one function for each kind of spell."""
+"""Fault injection for the simulator, with one function per fault type."""

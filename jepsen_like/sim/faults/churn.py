@@ -1,4 +1,4 @@
-"""No faults, but spells like them: what an administrator is told to do."""
+"""Administrative tasks, scheduled through the same mechanism as faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults of clocks: wall clocks are set wrong and put right, the monotonic one leaps ahead."""
+"""Clock faults: temporary wall clock skew and forward jumps of the monotonic clock."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ MINUTE_US = 60 * 1_000_000
 YEAR_US = 365 * 24 * 60 * MINUTE_US
 
 AHEAD_US = (MINUTE_US, 60 * MINUTE_US, YEAR_US)
-"""What all clocks of a site are ahead by: nobody has asked a time server yet."""
+"""Choices for an offset shared by all wall clocks, as at a site without time synchronization."""
 
 
 def clock_jump(strike: Strike) -> Undo | None:
-    """Set one node's wall clock wrong by a millisecond or by hours, or all by minutes or a year.
+    """Skew one wall clock by a millisecond to hours, or all of them by a minute to a year.
 
-    They are put right at the spell's end, when everything else is healed too.
+    The skew is undone after the fault's full duration, even if the cluster is healed earlier.
     """
     node = strike.rng.choice(strike.site.nodes)
     jump = strike.rng.choice((-1, 1)) * int(10 ** strike.rng.uniform(3, 10))
@@ -36,7 +36,7 @@ def clock_jump(strike: Strike) -> Undo | None:
 
 
 def time_jump(strike: Strike) -> Undo | None:
-    """Let one node's monotonic clock leap ahead, as over a suspend."""
+    """Make one node's monotonic clock jump forward, as after a suspend."""
     node = strike.leader_or_any()
     if not node.up or node.paused:
         return None

@@ -1,4 +1,4 @@
-"""Faults of disks: of syncs, room and bytes; a directory made anew, or put back from a copy."""
+"""Disk faults: failed and slow fsyncs, full disks, bit rot, and wiped or rolled-back data."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from jepsen_like.sim.node import SimNode
 from paxos.core.messages import NO_LOG_END
 
 TOGETHER_SHARE = 0.5
-"""How often all lose power when one disk rots."""
+"""Probability that bit rot coincides with a cluster-wide power failure."""
 
 COPY_TIMEOUTS = 12
-"""A copy is put back within so many election timeouts: much has been written since."""
+"""Maximum age of a copy when it is restored, in election timeouts."""
 
 UNHEARD_TIMEOUTS = 0.5
-"""For how many election timeouts a leader then hears of no vote before that, at most."""
+"""Maximum time, in election timeouts, that votes are dropped before that power failure."""
 
 
 def failed_sync(strike: Strike) -> Undo | None:
-    """Let one node's next sync fail."""
+    """Make an upcoming fsync fail on one node."""
     node = strike.leader_or_any()
 
     def failed() -> None:
@@ -37,7 +37,7 @@ def failed_sync(strike: Strike) -> Undo | None:
 
 
 def slow_sync(strike: Strike) -> Undo | None:
-    """Let one node's syncs take long."""
+    """Slow down one node's fsyncs."""
     node = strike.leader_or_any()
     slowness = strike.rng.choice((10.0, 100.0))
     if node.slow != 1.0:
@@ -52,7 +52,7 @@ def slow_sync(strike: Strike) -> Undo | None:
 
 
 def disk_full(strike: Strike) -> Undo | None:
-    """Leave one node's disk no room."""
+    """Fill one node's disk."""
     node = strike.leader_or_any()
     if node.fills is not None:
         return None
@@ -61,7 +61,7 @@ def disk_full(strike: Strike) -> Undo | None:
 
 
 def bit_rot(strike: Strike) -> Undo | None:
-    """Flip bits on the disk of a node that may be lost, and let it start from that."""
+    """Flip bits on one node's disk, within the fault budget, and restart the node."""
     if strike.rng.random() < TOGETHER_SHARE:
         return _rot_in_a_power_cut(strike)
     node = strike.rng.choice(strike.site.nodes)
@@ -77,14 +77,14 @@ def bit_rot(strike: Strike) -> Undo | None:
 
 def _rot(strike: Strike, node: SimNode, disk: LogDisk) -> None:
     strike.effect("bit rot", disk.rot(strike.rng))
-    node.facts.peer_logs.clear()  # what it had noted may be lost
+    node.facts.peer_logs.clear()  # its records of peer log positions may be lost
 
 
 def _rot_in_a_power_cut(strike: Strike) -> Undo | None:
-    """Let votes not reach the leader for a moment, then all lose power, and one disk rot.
+    """Briefly drop votes to the leader, then cut power to all nodes and corrupt one disk.
 
-    Nobody decides meanwhile what is forgotten: the next leader has to do with a node that does not
-    know whether it voted in slots that are open.
+    The affected slots stay undecided, so the next leader must recover them although one node does
+    not know what it accepted.
     """
     site, rng = strike.site, strike.rng
     leader = strike.leader_or_any().voter.node
@@ -114,7 +114,7 @@ def _rot_in_a_power_cut(strike: Strike) -> Undo | None:
 
 
 def wiped_disk(strike: Strike) -> Undo | None:
-    """Make the data directory of a node that may be lost anew, under the same id."""
+    """Recreate one node's data directory under the same node ID, within the fault budget."""
     node = strike.rng.choice(strike.site.nodes)
     if not strike.site.fault_budget.spend(node):
         return None
@@ -127,10 +127,11 @@ def wiped_disk(strike: Strike) -> Undo | None:
 
 
 def older_copy(strike: Strike) -> Undo | None:
-    """Copy the data directory of a node now, and put the copy back later.
+    """Copy a node's data directory now, and roll the node back to the copy later.
 
-    Only if a peer that is there has heard of more: nobody else could tell (``docs/guarantees.md``).
-    That peer tells the node first; then it must end before it says anything.
+    The rollback happens only if a running peer knows a later log position, because otherwise it is
+    undetectable (``docs/guarantees.md``). The peer reports that position first, and the node must
+    stop before it sends anything.
     """
     site = strike.site
     node = strike.rng.choice(site.nodes)
@@ -138,7 +139,7 @@ def older_copy(strike: Strike) -> Undo | None:
     if not node.up or node.lost:
         return None
     voter, copy = node.voter, node.disk.copy()
-    held = node.disk.log_end.batch + 1  # what was under way may have reached the copy
+    held = node.disk.log_end.batch + 1  # the copy may contain the in-flight write
 
     def put_back() -> None:
         if not site.active or node.voter != voter or node.retired or node.lost:
@@ -161,7 +162,7 @@ def older_copy(strike: Strike) -> Undo | None:
 
 
 def second_process(strike: Strike) -> Undo | None:
-    """Start a second process on the data directory of a node that runs."""
+    """Check that a second process cannot open a running node's data directory."""
     node = strike.rng.choice(strike.site.nodes)
     strike.aim(node)
     if not node.up or not isinstance(node.disk, LogDisk):

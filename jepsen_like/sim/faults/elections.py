@@ -1,7 +1,8 @@
-"""Faults that seek out rare states around elections: each aims at a leader, or at who would be one.
+"""Targeted faults that produce rare states during leader failover.
 
-A leader dies of which only the last words arrived; a candidate dies with its ballot on disk; one
-leads that nobody follows any more. Chance alone finds these once in a thousand runs.
+For example, a leader crashes after only its last messages were delivered, a candidate crashes after
+persisting its ballot, or a deposed leader keeps running. Untargeted faults rarely reach these
+states.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from jepsen_like.sim.partitions import between
 from paxos.core.records import IssuedRecord, Record
 
 LOSS = 0.9
-"""Of what the dying send."""
+"""Loss rate for the messages of a node that is about to crash."""
 
 
 def sleeping_leader(strike: Strike) -> Undo | None:
-    """Stop a leader until another leads, and let its clients reach it before its peers do."""
+    """Pause a leader long enough for a failover. Clients reach it again before its peers do."""
     site, rng = strike.site, strike.rng
     leaders = [node for node in site.leaders() if not node.paused]
     if not leaders or len(site.nodes) < 2:
@@ -44,10 +45,10 @@ def sleeping_leader(strike: Strike) -> Undo | None:
 
 
 def stale_leader(strike: Strike) -> Undo | None:
-    """Hold up everything between a leader and the rest, who think that it is gone.
+    """Hold all messages between a leader and its peers, which consider it disconnected.
 
-    They elect another. When what was held passes, the old leader has answers to old questions, and
-    they have its questions, while clients that know no better still read from it.
+    The peers elect a new leader while clients still read from the old one. When the messages are
+    released, both sides receive stale requests and responses.
     """
     site, rng = strike.site, strike.rng
     leaders = [node for node in site.leaders() if not node.paused]
@@ -62,7 +63,7 @@ def stale_leader(strike: Strike) -> Undo | None:
     mend_inward, mend_outward = cut(strike, inward, "hold"), cut(strike, outward, "hold")
     for other in others:
         if other.up:
-            other.peer_disconnected(node.voter)  # half of a connection closed
+            other.peer_disconnected(node.voter)  # a half-open connection
     timeout = site.plan.timing.election_timeout_s
     passed = timeout * rng.uniform(0.2, 1.5)
     site.world.after(passed, mend_inward)
@@ -71,9 +72,9 @@ def stale_leader(strike: Strike) -> Undo | None:
 
 
 def dying_leader(strike: Strike) -> Undo | None:
-    """Lose what a leader sends, let what it sends next pass, and stop it.
+    """Drop most of a leader's messages briefly, deliver the next ones, then crash it.
 
-    Its successor finds holes below what passed.
+    The next leader finds holes below the delivered slots.
     """
     leaders = strike.site.leaders()
     if not leaders:
@@ -83,7 +84,7 @@ def dying_leader(strike: Strike) -> Undo | None:
 
 
 def dying_leaders(strike: Strike) -> Undo | None:
-    """The same, and then to its successor: two ballots for the slots of one hole."""
+    """Apply ``dying_leader`` to two successive leaders, so that one hole gets two ballots."""
     site, rng = strike.site, strike.rng
     leaders = site.leaders()
     if not leaders:
@@ -112,7 +113,7 @@ def _die(strike: Strike, node: SimNode) -> None:
     number, life = node.voter.node, node.life
     site.network.lose(number, LOSS)
     shortest, mean = plan.latency_s
-    resend = plan.timing.resend_interval_s  # both end before anything is sent again
+    resend = plan.timing.resend_interval_s  # both periods end before a retransmission
     lossy = resend * rng.uniform(0.1, 0.4)
     clear = resend * rng.uniform(0.1, 0.5) + shortest + mean
 
@@ -126,9 +127,9 @@ def _die(strike: Strike, node: SimNode) -> None:
 
 
 def dying_candidate(strike: Strike) -> Undo | None:
-    """Let whoever next has a ballot on disk send few of its requests, and die at its next write.
+    """Drop most messages of the next node that persists a ballot; crash it at its next write.
 
-    It must never issue that ballot again.
+    The node must never issue that ballot again.
     """
     site, rng = strike.site, strike.rng
 

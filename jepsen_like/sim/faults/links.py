@@ -1,4 +1,4 @@
-"""Faults of links: partitions of every shape, cut connections, clients that reach nobody."""
+"""Network faults: partitions, broken connections, slow links and unreachable nodes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from jepsen_like.sim.plan import CUT_MODES
 
 
 def partition(strike: Strike) -> Undo | None:
-    """Split the nodes, in one of several shapes."""
+    """Partition the nodes in a random shape."""
     if len(strike.site.nodes) < 2:
         return None
     shape, mode = strike.rng.choice(SHAPES), strike.rng.choice(CUT_MODES)
@@ -19,7 +19,7 @@ def partition(strike: Strike) -> Undo | None:
 
 
 def one_way(strike: Strike) -> Undo | None:
-    """Let one node hear others that do not hear it, or the reverse."""
+    """Cut some of one node's incoming or outgoing links (an asymmetric partition)."""
     if len(strike.site.nodes) < 2:
         return None
     one = strike.leader_or_any().voter.node
@@ -30,7 +30,7 @@ def one_way(strike: Strike) -> Undo | None:
 
 
 def cut(strike: Strike, links: list[Link], mode: str) -> Undo:
-    """Cut links; what is returned mends them."""
+    """Cut links, and return a function that restores them."""
     network, made = strike.site.network, Cut(mode, strike.episode)
     network.cut(links, made)
     return lambda: network.mend(links, made)
@@ -48,7 +48,7 @@ def _links_of(strike: Strike, shape: str) -> list[Link]:
 
 
 def disconnect(strike: Strike) -> Undo | None:
-    """Close about half of all connections; they are made again."""
+    """Close about half of all connections. The nodes reconnect."""
     broken = 0
     for a, b in every_link(strike.site.ids):
         if a < b and strike.rng.random() < 0.5:
@@ -58,7 +58,7 @@ def disconnect(strike: Strike) -> Undo | None:
 
 
 def client_cut(strike: Strike) -> Undo | None:
-    """Keep one client from one node: it cannot dial it, and its connection freezes or breaks."""
+    """Make one node unreachable for one client, and possibly freeze or break its connection."""
     site, rng = strike.site, strike.rng
     if not site.callers:
         return None
@@ -85,7 +85,7 @@ def client_cut(strike: Strike) -> Undo | None:
 
 
 def slow_link(strike: Strike) -> Undo | None:
-    """Let the links of one node, or half of all, carry little."""
+    """Limit the bandwidth of one node's links, or of about half of all links."""
     links = _some_links(strike)
     if not links:
         return None
@@ -95,7 +95,7 @@ def slow_link(strike: Strike) -> Undo | None:
 
 
 def clogged_link(strike: Strike) -> Undo | None:
-    """Let the links of one node, or half of all, carry nothing, while their outboxes fill."""
+    """Block one node's links, or about half of all links, so that send buffers fill."""
     links = _some_links(strike)
     return cut(strike, links, "clog") if links else None
 

@@ -1,4 +1,4 @@
-"""Faults that stay for ever: what becomes of the nodes outside the quorum that is healed."""
+"""Permanent faults for the nodes outside the healed quorum."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from jepsen_like.sim.partitions import between
 from jepsen_like.sim.schedule import Episode
 
 FATES = ("as it is", "down", "cut off", "deaf", "mute", "paused", "slow", "full", "flaky")
-"""What a node outside is from now on. A deaf one is heard, a mute one hears."""
+"""The permanent faults. A "deaf" node cannot receive, and a "mute" node cannot send."""
 
 SLOWNESS = 100.0
-"""How many times longer than usual a slow node's syncs take."""
+"""Multiplier for a slow node's fsync latency."""
 
 SLOW_BYTES_PER_S = 3_000.0
 FLAKY_LOSS = 0.5
 
 
 def condemn(site: Site, rng: random.Random, node: SimNode, episode: Episode) -> None:
-    """Give one node outside its fate. ``episode`` counts what a cut stops."""
+    """Inject a random permanent fault into a node. ``episode`` counts the blocked frames."""
     fate = rng.choice(FATES)
     number = node.voter.node
     others = [other for other in site.ids if other != number]

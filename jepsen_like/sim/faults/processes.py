@@ -1,4 +1,4 @@
-"""Faults of processes: they end, in the middle of a write or not, and they stand still."""
+"""Process faults: crashes (possibly during a write), power failures and pauses."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ def kill(strike: Strike) -> Undo | None:
 
 
 def power_cut(strike: Strike) -> Undo | None:
-    """Cut the power of one node, up to half of them."""
+    """Cut the power to between one node and half of the nodes."""
     nodes = strike.site.nodes
     count = strike.rng.randint(1, max(1, len(nodes) // 2))
     return _down(strike, strike.rng.sample(nodes, count), power_cut=True)
 
 
 def kill_all(strike: Strike) -> Undo | None:
-    """Kill every node, or cut the power of all."""
+    """Kill all nodes, or cut the power to all."""
     return _down(strike, strike.site.nodes, power_cut=strike.rng.random() < 0.5)
 
 
 def _down(strike: Strike, nodes: Sequence[SimNode], power_cut: bool) -> Undo | None:
-    """Stop nodes: at once, or in the middle of the next write of one of them."""
+    """Crash nodes immediately, or during the next write of one of them."""
     struck = [node for node in nodes if node.up]
     strike.aim(*struck)
     at_once = strike.rng.random() < 0.4
@@ -50,7 +50,7 @@ def _down(strike: Strike, nodes: Sequence[SimNode], power_cut: bool) -> Undo | N
 
 
 def pause(strike: Strike) -> Undo | None:
-    """Let one node stand still for a while, or its whole machine sleep."""
+    """Pause one node's process, or suspend its whole machine."""
     node = strike.leader_or_any()
     if not node.up or node.paused:
         return None

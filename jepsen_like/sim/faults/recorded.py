@@ -1,4 +1,4 @@
-"""Faults that a real cluster had: they strike whom they struck there, and nothing is drawn."""
+"""Faults replayed from a real incident, with fixed targets and no randomness."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _struck(strike: Strike) -> list[SimNode]:
 
 
 def down(strike: Strike) -> Undo | None:
-    """Stop the process of each node, and start it again at the end."""
+    """Crash the target nodes, and restart them when the fault ends."""
     struck = [node for node in _struck(strike) if node.up]
     for node in struck:
         node.crash(False)
@@ -34,7 +34,7 @@ def down(strike: Strike) -> Undo | None:
 
 
 def pause(strike: Strike) -> Undo | None:
-    """Let each node stand still."""
+    """Pause the target nodes."""
     struck = [(node, node.life) for node in _struck(strike) if node.up and not node.paused]
     for node, _ in struck:
         node.pause()
@@ -49,7 +49,7 @@ def pause(strike: Strike) -> Undo | None:
 
 
 def apart(strike: Strike) -> Undo | None:
-    """Let two nodes hear nothing of each other."""
+    """Drop all messages between the two target nodes."""
     return cut(strike, every_link([node.voter.node for node in _struck(strike)]), "drop")
 
 

@@ -1,6 +1,6 @@
-"""Where faults strike: the parts of a cluster that a fault may touch, and how spells take hold.
+"""The context of a fault: the cluster components it can affect, and its per-fault state.
 
-It knows nodes, links, clocks and clients, and nothing of the protocol but who seems to lead.
+Faults see nodes, links, clocks and clients, and can ask which nodes consider themselves leader.
 """
 
 from __future__ import annotations
@@ -19,22 +19,22 @@ from jepsen_like.sim.world import World
 
 Undo = Callable[[], None]
 Begin = Callable[["Strike"], Undo | None]
-"""Begins a spell. Returns what ends it, or None if there is nothing to end."""
+"""Starts a fault. Returns a function that ends it, or None if there is nothing to undo."""
 
 
 class Site:
-    """What faults act upon.
+    """The cluster components that faults act on.
 
     Args:
-        world: Time, and the counts of effects.
-        network: What they cut.
-        nodes: What they stop, in order of id.
-        callers: Whom they cut off; may be empty.
-        fault_budget: What they may break for ever.
-        administrator: Who is told what to do; None if nobody is there.
+        world: The simulation, including the effect counters.
+        network: The network between nodes.
+        nodes: The nodes, ordered by ID.
+        callers: The clients. May be empty.
+        fault_budget: Limits permanent data loss.
+        administrator: Runs administrative tasks, or None.
 
     Attributes:
-        active: Whether faults still strike.
+        active: Whether the fault phase is still running.
     """
 
     def __init__(
@@ -57,26 +57,26 @@ class Site:
 
     @property
     def ids(self) -> list[int]:
-        """The nodes' ids, in order."""
+        """The node IDs, in order."""
         return [node.voter.node for node in self.nodes]
 
     def leaders(self) -> list[SimNode]:
-        """The nodes that lead, as far as they know."""
+        """Return the nodes that consider themselves leader."""
         return [node for node in self.nodes if node.leading]
 
     def restart(self, node: SimNode, life: int) -> None:
-        """Start a node, unless it was started since, or faults are over."""
+        """Restart a node, unless it has restarted since ``life`` or the fault phase is over."""
         if self.active and not node.up and node.life == life:
             node.start()
 
 
 class Strike:
-    """One spell at work: its own chance, and the account of what it changes.
+    """The state of one active fault.
 
     Attributes:
-        site: Where.
-        episode: The account.
-        rng: Every choice of this spell, and of nothing else.
+        site: The components that the fault acts on.
+        episode: The record of its target and effects.
+        rng: The fault's private random stream.
     """
 
     def __init__(self, site: Site, episode: Episode) -> None:
@@ -85,16 +85,16 @@ class Strike:
         self.rng: random.Random = stream(episode.spell.seed, episode.spell.kind)
 
     def effect(self, name: str, count: int = 1) -> None:
-        """Note that something changed because of this spell."""
+        """Count an effect of this fault."""
         self.site.world.effects[name] += count
         self.episode.effects += count
 
     def aim(self, *nodes: SimNode) -> None:
-        """Note whom this spell strikes."""
+        """Record the fault's targets."""
         self.episode.target = " ".join(str(node.voter) for node in nodes)
 
     def leader_or_any(self) -> SimNode:
-        """Return a leader, mostly, or any node; it is the target."""
+        """Choose and record the target: usually a leader, otherwise any node."""
         leaders = self.site.leaders()
         drawn = self.rng.random()
         node = self.rng.choice(leaders if leaders and drawn < 0.7 else self.site.nodes)
@@ -102,18 +102,18 @@ class Strike:
         return node
 
     def stop(self, nodes: Sequence[SimNode], power_cut: bool) -> Undo:
-        """Stop nodes now, in whatever they do. What is returned starts them again."""
+        """Crash nodes immediately, and return a function that restarts them."""
         world = self.site.world
         struck = [node for node in nodes if node.up]
         for node in struck:
             self.effect("kill")
             world.effects["lost writes"] += node.crash(power_cut)
-        if self.rng.random() < 0.3:  # they have a supervisor
+        if self.rng.random() < 0.3:  # as if restarted by a supervisor
             self.start_soon(struck)
         return lambda: self.start_soon(struck)
 
     def start_soon(self, nodes: Sequence[SimNode]) -> None:
-        """Start nodes again, one after another."""
+        """Restart nodes, each after a short random delay."""
         world = self.site.world
         for node in nodes:
             world.after(self.rng.random() * 0.2, self.site.restart, node, node.life)

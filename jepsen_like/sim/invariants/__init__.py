@@ -1,9 +1,9 @@
-"""What must hold after every step, checked from outside the product.
+"""Invariant checkers that observe the cluster after every simulation step.
 
-Each module guards the invariants of docs/invariants.md that its first line names, and knows only
-what it was shown: records that became durable, messages that left or arrived, commands that ran,
-answers that clients got. None of them asks a replica what it thinks of itself where there is
-another way to know. ``Invariants`` shows each fact to those whom it concerns.
+Each module's first line names the invariants of docs/invariants.md that it checks. The checkers use
+observed facts (durable records, messages, applied commands and client responses) and inspect a
+replica's internal state only when there is no alternative. ``Invariants`` dispatches each
+observation to the relevant checkers.
 """
 
 from jepsen_like.sim.invariants.checkers import Invariants

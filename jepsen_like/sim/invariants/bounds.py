@@ -1,7 +1,7 @@
-"""Invariant 16: everything that a node holds for others is within its named bound.
+"""Invariant 16: every buffer and table on a node stays within its configured limit.
 
-Looked at where it can have grown, which is after a few kinds of event, and with every deadline.
-Reads and watches that wait are counted here, from what came and what was answered.
+Sizes are checked after each event that can increase them, and at every deadline. Pending reads and
+watches are counted independently, from observed requests and responses.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from paxos.core.replica import Replica
 
 
 class Bounds:
-    """Compares what nodes hold with the bounds they were given.
+    """Checks resource usage against the configured limits.
 
     Args:
-        limits: Those bounds.
-        alpha: The slots that may be in flight.
-        ledger: What is chosen.
+        limits: The configured limits.
+        alpha: Maximum number of slots in flight.
+        ledger: The chosen values.
     """
 
     def __init__(self, limits: Limits, alpha: int, ledger: Ledger) -> None:
@@ -29,14 +29,14 @@ class Bounds:
         self._alpha = alpha
 
     def everything(self, facts: NodeFacts, replica: Replica) -> None:
-        """Look at all of it."""
+        """Check all limits."""
         self.submissions(facts, replica)
         self.slots(facts, replica)
         self.waiting(facts, replica)
 
     def submissions(self, facts: NodeFacts, replica: Replica) -> None:
-        """Commands that have no slot yet, and sessions."""
-        # One submission that is larger than the bound by itself is taken when nothing else waits.
+        """Check the size of pending submissions and the number of sessions."""
+        # A single oversized submission is accepted if the queue is empty.
         held = replica.proposer.pending_bytes
         bound = max(self._limits.pending_bytes_max, facts.submission_bytes)
         within(facts, "bytes of submissions without a slot", held, bound)
@@ -47,12 +47,12 @@ class Bounds:
             require(False, 16, text, facts.voter, sessions, most, why)
 
     def slots(self, facts: NodeFacts, replica: Replica) -> None:
-        """Slots proposed and undecided."""
+        """Check the number of proposed but undecided slots."""
         within(facts, "slots in flight", len(replica.proposer.in_flight), self._alpha)
         within(facts, "slots whose votes are counted", len(replica.learner.votes), self._alpha)
 
     def waiting(self, facts: NodeFacts, _: Replica) -> None:
-        """Reads and watches, each per client connection."""
+        """Check the pending reads and watches of each client connection."""
         for reads in facts.reads.values():
             within(facts, "waiting reads of one client", len(reads), self._limits.reads_max)
         for watches in facts.watches.values():
@@ -60,7 +60,7 @@ class Bounds:
 
 
 def within(facts: NodeFacts, what: str, count: int, bound: int) -> None:
-    """Invariant 16, for one kind of thing."""
+    """Raise a violation of invariant 16 if ``count`` exceeds ``bound``."""
     if count > bound:
         text = "{} holds {} {}, and at most {} are allowed"
         require(False, 16, text, facts.voter, count, what, bound)

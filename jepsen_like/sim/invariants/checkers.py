@@ -1,7 +1,7 @@
-"""Shows each fact of a run to the checkers that it concerns.
+"""The dispatcher that routes observations to the invariant checkers.
 
-Whoever runs a cluster calls these methods, each before or after exactly what its docstring says.
-Nothing else knows which checkers there are.
+The simulated nodes call the hooks of ``Invariants``. Each hook must be called exactly at the point
+that its docstring states.
 """
 
 from __future__ import annotations
@@ -91,15 +91,16 @@ class Invariants:
     """All checkers of one run.
 
     Args:
-        configurations: Who is founded with, and alpha.
-        models: By name, a state machine of each kind, to be run beside the cluster's.
-        limits: The bounds that the nodes were given.
-        timing: Their durations.
+        configurations: The bootstrap configuration and alpha.
+        models: Reference state machines, by name, to compare with the cluster's.
+        limits: The nodes' limits.
+        timing: The nodes' timing settings.
 
     Attributes:
-        facts: What is known of each node.
-        marks: How often the run was in each rare state.
-        timeline, ledger, machines, histories, leadership, snapshots: Checkers that others ask.
+        facts: The observed state of each node.
+        marks: The coverage counters.
+        timeline, ledger, machines, histories, leadership, snapshots: Checkers that other components
+            use directly.
     """
 
     def __init__(
@@ -132,7 +133,7 @@ class Invariants:
         self._route_effects()
 
     def _route_events(self) -> None:
-        """Say who looks at what comes to a node, by type."""
+        """Register the handlers for incoming events, by type."""
         self._arriving: dict[type, Callable[[NodeFacts, Voter, Any, Replica], None]] = {
             Promise: self._promise_arrives,
             Accepted: self._sightings.accepted_arrives,
@@ -165,7 +166,7 @@ class Invariants:
         }
 
     def _route_effects(self) -> None:
-        """Say who looks at what a node wants done, by type."""
+        """Register the handlers for effects, by type."""
         self._leaving: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
             Accepted: votes.accepted_leaves,
             Promise: votes.promise_leaves,
@@ -199,20 +200,20 @@ class Invariants:
             PeerLogRecord: votes.peer_log_durable,
         }
 
-    # --- lives ---
+    # --- node lifecycle ---
 
     def add(self, voter: Voter, executes: bool = True) -> NodeFacts:
-        """Watch a node from now on, one that runs state machines or does not."""
+        """Start tracking a node. ``executes`` is whether it runs state machines."""
         facts = self.facts[voter.node] = NodeFacts(voter, executes=executes)
         return facts
 
     def restarting(self, facts: NodeFacts) -> None:
-        """A node's machines are made anew, before it recovers."""
+        """Called before a node recreates its state machines and recovers."""
         facts.life += 1
         facts.applied = facts.learned_through = 0
 
     def started(self, facts: NodeFacts, replica: Replica) -> None:
-        """A replica was made from what its disk kept."""
+        """Called after a replica has recovered from disk."""
         facts.up = True
         facts.full = facts.failed = False
         facts.unwritten.clear()
@@ -226,7 +227,7 @@ class Invariants:
         self._watermarks.started(facts, replica)
 
     def died(self, facts: NodeFacts, survived: Sequence[Record]) -> None:
-        """A process ended; ``survived`` turned out durable of what was not known to be."""
+        """Called after a crash. ``survived`` are the in-flight records that became durable."""
         self.durable(facts, survived)
         facts.up = False
         if survived:
@@ -237,7 +238,7 @@ class Invariants:
     def found(
         self, facts: NodeFacts, survived: Sequence[Record], torn: bool, kept: Recovered
     ) -> None:
-        """A node read its disk; ``survived`` is there though it was not known to be durable."""
+        """Called after a node reads its disk. ``survived`` are the in-doubt records it found."""
         self.durable(facts, survived)
         name = None if kept.snapshot is None else kept.snapshot[0]
         facts.restoring = facts.snapshot_through = 0 if name is None else name.through
@@ -256,14 +257,14 @@ class Invariants:
             self.marks.hit("torn tail was cut")
 
     def healed(self) -> None:
-        """Nothing goes wrong from now on."""
+        """Called when all faults have ended."""
         self.recoverable()
         self.leadership.healed()
 
     # --- events ---
 
     def before(self, facts: NodeFacts, event: Event, replica: Replica) -> None:
-        """A replica is about to handle an event."""
+        """Called before a replica handles an event."""
         if type(event) is Received:
             arrives = self._arriving.get(type(event.message))
             if arrives is not None:
@@ -274,7 +275,7 @@ class Invariants:
                 comes(facts, event, replica)
 
     def handled(self, facts: NodeFacts, event: Event, replica: Replica) -> None:
-        """A replica handled an event, and all its effects were taken note of."""
+        """Called after a replica has handled an event and all its effects have been reported."""
         promised = replica.acceptor.promised
         if promised is not facts.promised:
             votes.holds(facts, promised)
@@ -362,7 +363,7 @@ class Invariants:
     # --- effects ---
 
     def staged(self, facts: NodeFacts, records: Sequence[Record], replica: Replica) -> None:
-        """A node asks for records to be written."""
+        """Called when a node stages records for writing."""
         if facts.full and records:
             require(False, 14, "{} writes to a full disk", facts.voter)
         for record in records:
@@ -376,7 +377,7 @@ class Invariants:
     ) -> None:
         votes.accepts(facts, record)
         if record.ballot.node == facts.voter.node:
-            # A leader takes its own Accept without sending it.
+            # A leader handles its own Accept without sending it.
             accept = Accept(record.ballot, record.slot, record.value, 0)
             self._accept_leaves(facts, accept, replica)
 
@@ -390,7 +391,7 @@ class Invariants:
             self.marks.hit("decided above a hole")
 
     def answers(self, facts: NodeFacts, event: Event, reply: Reply) -> None:
-        """A replica that handles ``event`` answers a client."""
+        """Called when a replica responds to a client while handling ``event``."""
         look = self._answering.get(type(reply.message))
         if look is not None:
             look(facts, event, reply, reply.message)
@@ -407,7 +408,7 @@ class Invariants:
         self._sightings.read_answered(facts, event, reply, answer)
 
     def leaves(self, facts: NodeFacts, message: PeerMessage, replica: Replica) -> None:
-        """A message leaves its node (or goes to the node itself)."""
+        """Called when a node sends a message, including to itself."""
         self._watermarks.claims(facts, message, replica)
         check = self._leaving.get(type(message))
         if check is not None:
@@ -426,7 +427,7 @@ class Invariants:
 
     def _accept_leaves(self, facts: NodeFacts, accept: Accept, replica: Replica) -> None:
         if accept is facts.proposed:
-            return  # the same object goes to all voters
+            return  # the same object is sent to all voters
         facts.proposed = accept
         if facts.failed:
             votes.refuse(facts, accept)
@@ -443,7 +444,7 @@ class Invariants:
     # --- disks ---
 
     def durable(self, facts: NodeFacts, records: Sequence[Record]) -> None:
-        """Records became durable, or turned out to be."""
+        """Called when records become durable, or are found to have survived a crash."""
         for record in records:
             votes.durable(facts, record)
             self._durable[type(record)](facts, record)
@@ -478,7 +479,7 @@ class Invariants:
         facts.mends((record.slot,), "its decided value", self.marks)
 
     def recoverable(self) -> None:
-        """Invariant 10: what was chosen can be had from every phase-1 quorum of disks."""
+        """Check invariant 10: every phase 1 quorum of disks can recover every chosen value."""
         self._recovery.recoverable()
 
     def at_stake(self) -> list[Configuration]:

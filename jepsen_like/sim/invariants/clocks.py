@@ -1,7 +1,7 @@
-"""Invariant 17: replicated time measures real time, and the calendar comes back to the truth.
+"""Invariant 17: the replicated clock tracks elapsed time, and the calendar converges.
 
-It looks at each stamp when a leader makes it, and compares it with the clocks themselves: those
-that are shown to the nodes, and the simulation's own time, which no node sees.
+Each timestamp is checked when a leader creates it, against both the nodes' clocks and simulation
+time, which nodes cannot read.
 """
 
 from __future__ import annotations
@@ -15,34 +15,35 @@ from paxos.core.replicated_clock import CORRECTION_MIN
 from paxos.core.value import Value
 
 ROUNDING_US = 100
-"""What conversions between a node's clocks and the simulation's time may lose."""
+"""Tolerance for rounding in conversions between node clocks and simulation time."""
 
 SETTLED_TIMEOUTS = 6
-"""After so many election timeouts a leader has read a majority's clocks anew, or leads no more."""
+"""Election timeouts within which a leader samples a majority of clocks again or steps down."""
 
 READING_TIMEOUTS = 2
-"""A reading of another's clock may be so many election timeouts old when it comes."""
+"""Maximum age of a peer's clock reading on arrival, in election timeouts."""
 
 
 class Clocks:
-    """The clocks of a run, and the stamps that are made by them."""
+    """Checks proposed timestamps against the nodes' clocks."""
 
     def __init__(self) -> None:
         self._clocks: dict[NodeId, Clock] = {}
         self._timeout_s = 0.0
-        self._highest = 0  # of all stamps
-        self._last: dict[Ballot, tuple[int, int]] = {}  # stamp, and its maker's elapsed time
-        # Since all clocks are right: from when on, by how much replicated time led real time then,
-        # and who has led.
+        self._highest = 0  # highest timestamp so far
+        # last timestamp, and the leader's elapsed time
+        self._last: dict[Ballot, tuple[int, int]] = {}
+        # For the current period of correct clocks: its start, how far the replicated clock was
+        # ahead of real time then, and the ballots that have led since.
         self._right_from = 0.0
         self._lead: int | None = None
         self._led: set[Ballot] = set()
-        # The most by which any stamp led real time: so far, and before all clocks were right.
+        # The largest lead of any timestamp over real time: overall, and before this period.
         self._lead_max: int | None = None
         self._misled = 0
 
     def add(self, node: NodeId, clock: Clock, timeout_s: float) -> None:
-        """Watch a node's clock from now on."""
+        """Register a node's clock."""
         self._clocks[node] = clock
         self._timeout_s = timeout_s
 
@@ -51,7 +52,7 @@ class Clocks:
         return self._clocks[node]
 
     def proposed(self, ballot: Ballot, value: Value, voting: Configuration, is_new: bool) -> None:
-        """A value is proposed in a slot, for the first time in the whole run or not."""
+        """Check a proposed value. ``is_new`` is whether it is the slot's first proposal."""
         if value.stamp is None or value.calendar is None:
             return
         clock = self._clocks.get(ballot.node)
@@ -63,24 +64,24 @@ class Clocks:
         self._highest = max(self._highest, value.stamp)
 
     def _rises_by_one_clock(self, ballot: Ballot, stamp: int, elapsed: int) -> None:
-        """While one node leads, nothing that is done to anybody's time of day moves its stamps."""
+        """Check that timestamps within a ballot follow elapsed time despite wall clock changes."""
         before, self._last[ballot] = self._last.get(ballot), (stamp, elapsed)
         if before is None:
             return
         gained, own = stamp - before[0], elapsed - before[1]
         text = "{}: replicated time rose by {} us while its leader's clock measured {} us"
         require(gained >= own - ROUNDING_US, 17, text, ballot, gained, own)
-        # It may have to go on from what an earlier leader proposed.
+        # A leader may have to catch up with an earlier leader's timestamp.
         fair = gained <= own + ROUNDING_US or stamp <= self._highest
         require(fair, 17, text, ballot, gained, own)
 
     def _shows_the_truth(
         self, ballot: Ballot, stamp: int, calendar: int, now: float, voting: Configuration
     ) -> None:
-        """Once enough clocks are right, and none is touched, both parts are.
+        """Check the timestamp and the calendar once enough clocks are correct and stable.
 
-        A leader may have read no more clocks than those of a majority, whichever it is. The lower
-        median of so few must be right: one wrong clock of three is too many, one of five is not.
+        A leader may have sampled only a majority of clocks, and the lower median of any majority
+        must be correct. One wrong clock is therefore too many among three, but not among five.
         """
         touched = max(clock.touched_at for clock in self._clocks.values())
         right_from = touched + SETTLED_TIMEOUTS * self._timeout_s
@@ -105,8 +106,8 @@ class Clocks:
         self._led.add(ballot)
         text = "{}: replicated time is off by {} us since {} s, after {} leaders"
         drift = lead - self._lead
-        # A leader whom wrong clocks misled may have run ahead. What it stamped can be decided any
-        # time later, and time never goes back: so it may leap that far, and no further.
+        # A leader misled by wrong clocks may have run ahead. Its values can be decided at any later
+        # time, and the replicated clock never goes back, so it may jump that far.
         slack = late * len(self._led)
         fair = self._lead - slack <= lead <= self._misled + slack
         require(fair, 17, text, ballot, drift, self._right_from, len(self._led))

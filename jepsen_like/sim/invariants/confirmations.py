@@ -1,10 +1,10 @@
-"""Invariant 11 for linearizable reads, at the node that answers: who confirmed its lead, and when.
+"""Invariant 11: linearizable reads are confirmed by a quorum (ReadIndex in Raft).
 
-Histories show a stale read only if somebody's write ended at the wrong moment. Here it shows in
-every run: a phase-2 quorum must have answered heartbeats after the read came, none of which had
-promised a higher ballot, and the answer must reflect whatever any node had run by then. The node
-that answers confirms itself by the same rule: it, too, may have promised more than it leads with.
-It knows when messages left and arrived, and nothing of the rounds that a node believes in.
+A history reveals a stale read only if a write happens to complete at the wrong moment, so this
+checker tests the rule directly at the responding node. After the read arrives, a phase 2 quorum
+must respond to heartbeats without having promised a higher ballot. The same condition applies to
+the leader's own vote. The response must also reflect every slot that any node had applied when the
+read arrived. The checker uses the observed message order, not the replica's round numbers.
 """
 
 from __future__ import annotations
@@ -23,40 +23,40 @@ _DONE = Status.DONE.value
 
 
 class Confirmations:
-    """What every voter confirmed, in the order in which its answers left.
+    """Tracks heartbeat responses in the order in which they were sent.
 
     Args:
-        timeline: Who votes.
-        facts: What is known of each node.
+        timeline: The membership configurations.
+        facts: The observed state of each node.
     """
 
     def __init__(self, timeline: Timeline, facts: Mapping[int, NodeFacts]) -> None:
         self._timeline = timeline
         self._facts = facts
-        self._step = 0  # counts answers that left
-        self._left: dict[tuple[NodeId, int], int] = {}  # when a voter first answered a number
-        self._heard: dict[NodeId, dict[Voter, int]] = {}  # by node: when what it heard had left
+        self._step = 0  # number of responses sent
+        self._left: dict[tuple[NodeId, int], int] = {}  # step of the first response per number
+        self._heard: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
         self._came: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
 
     def started(self, facts: NodeFacts) -> None:
-        """A node begins a life in which it has heard nothing."""
+        """Forget the responses that a node received before it restarted."""
         self._heard[facts.voter.node] = {}
 
     def read_comes(self, facts: NodeFacts, client: ClientId, read: Read) -> None:
-        """A linearizable read arrives."""
+        """Record the arrival of a linearizable read."""
         applied = max(each.applied_through for each in self._facts.values())
         key = (facts.voter.node, client, read.number)
         self._came.setdefault(key, (self._step, applied, facts.promised))
 
     def answer_leaves(self, facts: NodeFacts, answer: HeartbeatAnswer, _: Replica) -> None:
-        """A voter answers a heartbeat. A number that it answered before tells nothing new."""
+        """Record a heartbeat response. Only the first response to each number counts."""
         self._step += 1
         self._left.setdefault((facts.voter.node, answer.number), self._step)
 
     def answer_arrives(
         self, facts: NodeFacts, sender: Voter, answer: HeartbeatAnswer, replica: Replica
     ) -> None:
-        """It arrives at the node whose heartbeat it was, which may lead."""
+        """Record a response's arrival, unless its sender has promised a higher ballot."""
         if answer.promised > replica.proposer.ballot:
             return
         left = self._left.get((sender.node, answer.number), 0)
@@ -66,14 +66,14 @@ class Confirmations:
     def read_answered(
         self, facts: NodeFacts, client: ClientId, read: Read, answer: ReadAnswer
     ) -> None:
-        """A linearizable read is answered."""
+        """Check the response to a linearizable read."""
         me = facts.voter
         came, applied, promised = self._came.pop((me.node, client, read.number))
         if answer.status != _DONE:
             return
         heard = self._heard.get(me.node, {})
         confirmed = [voter for voter, left in heard.items() if left > came]
-        if promised <= facts.issued:  # the ballot of a leader is the last that it issued
+        if promised <= facts.issued:  # a leader's ballot is the last one it issued
             confirmed.append(me)
         voters = frozenset(confirmed)
         text = (

@@ -1,4 +1,4 @@
-"""Marks of what passes between a node and its peers and clients, which no checker asks about."""
+"""Detection of coverage points in peer and client messages that no checker examines."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ _EXPIRED, _REFUSED = Status.EXPIRED.value, Status.REFUSED.value
 
 
 class Sightings:
-    """Sees messages come and answers go.
+    """Observes messages and counts the coverage points that they reach.
 
     Args:
-        marks: Takes note of what is rare.
+        marks: The coverage counters.
     """
 
     def __init__(self, marks: Marks) -> None:
@@ -40,7 +40,7 @@ class Sightings:
     def accepted_arrives(
         self, facts: NodeFacts, sender: Voter, message: Accepted, replica: Replica
     ) -> None:
-        """A vote for a value arrives at its proposer."""
+        """Detect a duplicate vote."""
         votes = replica.learner.votes.get(message.slot)
         if votes is not None and sender in votes and message.ballot == replica.proposer.ballot:
             self._hit("vote counted twice")
@@ -48,7 +48,7 @@ class Sightings:
     def decided_arrives(
         self, facts: NodeFacts, sender: Voter, message: Decided, replica: Replica
     ) -> None:
-        """Decided values arrive at a node that may lack them."""
+        """Detect catch-up through decided values."""
         last = message.first + len(message.values) - 1
         if message.first <= replica.learner.decided_through + 1 <= last:
             self._hit("caught up by decided values")
@@ -56,21 +56,21 @@ class Sightings:
     def answer_arrives(
         self, facts: NodeFacts, sender: Voter, message: HeartbeatAnswer, replica: Replica
     ) -> None:
-        """A heartbeat's answer arrives; where a campaign is due, it is a pre-vote."""
+        """Detect a refused pre-vote. Heartbeat responses act as pre-votes before a campaign."""
         if replica.elector.waiting and message.leader.node not in (0, facts.voter.node):
             self._hit("pre-vote refused")
 
     # --- to peers ---
 
     def nack_leaves(self, message: Nack, led: bool) -> None:
-        """A refusal leaves; ``led`` says whether either of its ballots ever proposed anything."""
+        """Detect dueling campaigns. ``led`` is whether either ballot ever proposed a value."""
         if not led:
             self._hit("campaigns duelled")
 
     # --- to clients ---
 
     def results_leave(self, facts: NodeFacts, event: Event, reply: Reply, message: Results) -> None:
-        """Results leave for a client."""
+        """Detect evicted sessions, refused commands and deduplicated retries."""
         for _, status, slot, _ in message.results:
             if status == _EXPIRED:
                 self._hit("session was evicted")
@@ -82,13 +82,13 @@ class Sightings:
     def overload_leaves(
         self, facts: NodeFacts, event: Event, reply: Reply, message: Overloaded
     ) -> None:
-        """A submission is refused."""
+        """Count a submission refused because of overload."""
         self._hit("submission was overloaded")
 
     def redirect_leaves(
         self, facts: NodeFacts, event: Event, reply: Reply, message: Redirect
     ) -> None:
-        """A client is sent elsewhere: what it waits for here at the highest level is lost."""
+        """Forget a redirected client's pending linearizable reads."""
         reads = facts.reads.get(reply.client)
         if not reads or type(event) is Submitted:
             return
@@ -101,7 +101,7 @@ class Sightings:
     def read_answered(
         self, facts: NodeFacts, event: Event, reply: Reply, message: ReadAnswer
     ) -> None:
-        """A read or watch is answered."""
+        """Remove a completed read or watch, and detect how it was served."""
         facts.watches.get(reply.client, {}).pop(message.number, None)
         read = facts.reads.get(reply.client, {}).pop(message.number, None)
         if read is None:

@@ -1,4 +1,4 @@
-"""What differs between two snapshots that should be equal: their digests do not tell."""
+"""Description of the difference between two snapshots that should be equal."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from itertools import zip_longest
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
 
 SHOWN_BYTES = 60
-"""Of a piece, from a little before the first byte that differs."""
+"""Length of the excerpt shown, which starts shortly before the first differing byte."""
 
 
 def difference(one: Snapshot, other: Snapshot) -> str:
-    """Return the first thing that differs, and what it is in each."""
+    """Describe the first difference, with its value in each snapshot."""
     for name, here, there in zip(one.head._fields, one.head, other.head, strict=True):
         if here != there and name != "results_digest":
             return f"its {name} is {here!r}, and not {there!r}"

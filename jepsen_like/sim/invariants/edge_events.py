@@ -1,8 +1,8 @@
-"""Invariant 12's own account of an edge configuration: every change there was, in order.
+"""Invariant 12: an independent model of the configuration store's change events.
 
-Clients say what a command of theirs means before they send it, and the log says which ran. From
-that alone it is known what a watch must tell. It never asks the state machine that it judges, or
-another of the same kind: that one would leave out the same.
+Clients declare the effect of each command before sending it, and the log determines which commands
+were applied. Together these give the events that a watch must deliver. The model does not use the
+production state machine, because a second instance would share its bugs.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from jepsen_like.workload.registers import EDGE_CONFIG
 
 
 class Happened(NamedTuple):
-    """One change of one key. A deletion has no value."""
+    """A change to one key. ``value`` is None for a deletion."""
 
     revision: int
     key: str
@@ -27,13 +27,13 @@ class Happened(NamedTuple):
 
 
 class Meaning(NamedTuple):
-    """What a command does, if its condition holds and if it does not.
+    """The declared effect of a conditional command.
 
     Attributes:
-        key: Which key the condition is about; "" for none.
-        present: Whether there must be one of that name.
-        then: What is written if so, by key; None deletes.
-        otherwise: What is written if not.
+        key: The key that the condition tests, or "" if there is no condition.
+        present: Whether the key must exist or must be absent.
+        then: The writes if the condition holds, by key. None deletes the key.
+        otherwise: The writes if the condition does not hold.
     """
 
     key: str
@@ -43,10 +43,10 @@ class Meaning(NamedTuple):
 
 
 class EdgeEvents:
-    """Every change so far.
+    """The expected change events so far.
 
     Attributes:
-        revision: The latest.
+        revision: The latest revision.
     """
 
     def __init__(self) -> None:
@@ -57,11 +57,11 @@ class EdgeEvents:
         self._revisions: list[int] = []  # of each event
 
     def means(self, command: bytes, meaning: Meaning) -> None:
-        """A client is about to send a command."""
+        """Register a command's effect before the client sends it."""
         self._meanings[command] = meaning
 
     def ran(self, ran: Ran) -> None:
-        """A command has run. What it does follows from those before it."""
+        """Append the events of an applied command."""
         if ran.machine != EDGE_CONFIG:
             return
         key, present, then, otherwise = self._meanings[ran.command]
@@ -77,6 +77,6 @@ class EdgeEvents:
             self._revisions.append(self.revision)
 
     def between(self, pattern: str, after: int, through: int) -> list[Happened]:
-        """Return what happened to keys that begin with ``pattern``, above one revision."""
+        """Return the events in revisions (after, through] for keys with prefix ``pattern``."""
         start, stop = (bisect_right(self._revisions, each) for each in (after, through))
         return [each for each in self._events[start:stop] if each.key.startswith(pattern)]

@@ -1,9 +1,9 @@
-"""Invariant 13, in part: nobody unseats a leader that others hear, and nobody leads without them.
+"""Invariant 13, in part: the pre-vote, quorum check and voter catch-up rules.
 
-Nor is anybody made a voter that has yet to catch up. A healed cluster comes to rest only by these
-rules, and by luck without them; so each is looked at whenever a node acts on it. It keeps account
-of heartbeats and their answers by what passes, and asks no replica whom it takes to be reached,
-willing or connected.
+A node must not campaign against a leader that others still hear. A leader must step down when it
+cannot reach a quorum. A node must catch up before it becomes a voter. A healed cluster often
+stabilizes by luck without these rules, so each is checked whenever a node acts on it. The checker
+uses observed heartbeats and responses, not the replica's view of its peers.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ from paxos.core.records import IssuedRecord
 from paxos.core.replica import Replica
 
 SENT_MAX = 256
-"""Heartbeats whose time of leaving is remembered, by node: far more than in an election timeout."""
+"""Number of heartbeat send times kept per node, far more than one election timeout needs."""
 
 
 @dataclass(slots=True)
 class Contacts:
-    """One node's heartbeats, in one life. Times are on its own monotonic clock.
+    """A node's heartbeats since it started. Times are on its monotonic clock.
 
     Attributes:
-        sent: When each heartbeat left.
-        knew: What its sender knew decided then.
-        answers: The answer to the highest number, by voter.
-        reached: When the latest heartbeat left that the voter answered.
-        claims: The ballot at which it claims to lead.
-        since: When it first did.
-        led: It has led.
-        summoned: A leader told it to take over, and it has not campaigned since.
+        sent: The send time of each heartbeat.
+        knew: The node's decided watermark in each heartbeat.
+        answers: Each voter's response to its highest heartbeat number.
+        reached: The send time of the latest heartbeat that each voter responded to.
+        claims: The ballot at which the node claims leadership.
+        since: The time of the first such claim.
+        led: Whether the node has been leader.
+        summoned: Whether it received a leadership transfer and has not campaigned since.
     """
 
     sent: dict[int, float] = field(default_factory=dict)
@@ -53,29 +53,29 @@ class Contacts:
 
 
 class Elections:
-    """Who campaigns, and who goes on leading.
+    """Checks when nodes may campaign and when leaders must step down.
 
     Args:
-        timeline: Who votes.
-        timing: What the nodes were given.
+        timeline: The membership configurations.
+        timing: The nodes' timing settings.
     """
 
     def __init__(self, timeline: Timeline, timing: Timing) -> None:
         self._timeline = timeline
-        # A leader judges itself once in a heartbeat interval, and may have done so just before.
+        # A leader checks its quorum once per heartbeat interval, and may have just done so.
         self._patience_s = timing.election_timeout_s + 2 * timing.heartbeat_interval_s
         self._interval_s = timing.heartbeat_interval_s
         self._contacts: defaultdict[int, Contacts] = defaultdict(Contacts)
 
     def started(self, facts: NodeFacts) -> None:
-        """A node begins a life in which it has heard nobody."""
+        """Reset a node's heartbeat state when it starts."""
         self._contacts[facts.voter.node] = Contacts()
 
     def heartbeat_leaves(self, facts: NodeFacts, heartbeat: Heartbeat, _: Replica) -> None:
-        """A node's heartbeat leaves for one voter more."""
+        """Record a sent heartbeat, and check any claim to leadership."""
         contacts, now = self._contacts[facts.voter.node], facts.now
         if heartbeat.number in contacts.sent:
-            return  # the same one goes to all voters
+            return  # the same heartbeat is sent to all voters
         contacts.sent[heartbeat.number] = now
         contacts.knew[heartbeat.number] = heartbeat.decided_through
         if len(contacts.sent) > SENT_MAX:
@@ -89,18 +89,18 @@ class Elections:
             self._goes_on(facts, contacts, now)
 
     def answer_arrives(self, facts: NodeFacts, sender: Voter, answer: HeartbeatAnswer) -> None:
-        """A node is handed an answer to one of its heartbeats."""
+        """Record the arrival of a heartbeat response."""
         contacts = self._contacts[facts.voter.node]
         sent = contacts.sent.get(answer.number)
         if sent is None:
-            return  # to one of an earlier life
+            return  # the heartbeat was sent before a restart
         contacts.reached[sender] = max(sent, contacts.reached.get(sender, sent))
         known = contacts.answers.get(sender)
         if known is None or known.number <= answer.number:
             contacts.answers[sender] = answer
 
     def campaigns(self, facts: NodeFacts, record: IssuedRecord) -> None:
-        """A node issues a ballot. One that has led may take its lead back without asking."""
+        """Check the pre-votes for a new ballot. Former leaders and transfer targets are exempt."""
         me = facts.voter
         contacts = self._contacts[me.node]
         self._may_campaign(facts, record)
@@ -118,23 +118,23 @@ class Elections:
             require(enough, 13, text, me, record.ballot, names)
 
     def _may_campaign(self, facts: NodeFacts, record: IssuedRecord) -> None:
-        """Only who votes, and has the state, may lead; or who never did, a proposer alone."""
+        """Check that the candidate is a full voter, or a standalone proposer and never a member."""
         live = self._timeline.live(facts.knows_through)
         member = [each for each in live if facts.voter in each.full_voters]
         text = "{} campaigns at {}, and is no full voter of any configuration that it knows"
         require(member or self._is_outsider(facts), 13, text, facts.voter, record.ballot)
 
     def _is_outsider(self, facts: NodeFacts) -> bool:
-        """Whether it was never named by any configuration."""
+        """Return whether the node was never a member of any configuration."""
         every = self._timeline.since(1)
         return not any(each.member(facts.voter.node) for each in every)
 
     def takes_over(self, facts: NodeFacts) -> None:
-        """A leader told a node to campaign."""
+        """Record that a leadership transfer asked a node to campaign."""
         self._contacts[facts.voter.node].summoned = True
 
     def _goes_on(self, facts: NodeFacts, contacts: Contacts, now: float) -> None:
-        """A node has judged itself, and still claims to lead: it must have reached a quorum."""
+        """Check that a node that still claims leadership has recently reached a quorum."""
         me, since = facts.voter, now - self._patience_s
         if contacts.since > since:
             return
@@ -146,16 +146,16 @@ class Elections:
             require(enough, 13, text, me, contacts.claims, names, self._patience_s)
 
     def changes(self, facts: NodeFacts, configuration: Configuration) -> None:
-        """A leader proposes a change, of its own accord: its new voters must have caught up.
+        """Check that the new voters in a newly proposed change have caught up.
 
-        With what the leader knew three intervals before the heartbeat that they answered last:
-        nobody can hear of a decision sooner than it is told, and a leader remembers what it knew
-        at moments that are up to two intervals apart.
+        A voter is compared with the leader's watermark three heartbeat intervals before the last
+        heartbeat that it responded to. This allows for the delay in announcing decisions, and for
+        the leader sampling its own watermark up to two intervals apart.
         """
         latest = self._timeline.latest
         contacts = self._contacts[facts.voter.node]
         if configuration.version != latest.version + 1 or not contacts.sent:
-            return  # void; or nobody was asked yet, and there is nothing to compare with
+            return  # a void change, or no heartbeat to compare with yet
         text = "{} proposes version {}, in which {} is to vote, which {}"
         for voter in configuration.voters:
             if voter in latest.voters or voter == facts.voter:

@@ -1,7 +1,6 @@
-"""What the checkers know of one node, by watching what passes through it.
+"""The observed state of one node, shared by all checkers.
 
-Shared by all checkers of a run, so that a record is taken note of once. It says nothing of what the
-node thinks of itself.
+It is derived from the node's records and messages, independently of the replica's own bookkeeping.
 """
 
 from __future__ import annotations
@@ -21,42 +20,42 @@ from paxos.core.value import Value
 
 @dataclass(slots=True)
 class NodeFacts:
-    """One node, over all its lives.
+    """The observed state of one node, across restarts.
 
     Attributes:
-        executes: It runs state machines.
-        life: How often it was started.
-        up: It runs.
-        promised: The highest ballot in any record it asked to have written, in this life.
-        unwritten: What it asked to have written that is not durable, in that order.
+        executes: Whether it runs state machines.
+        life: Number of starts.
+        up: Whether it is running.
+        promised: The highest ballot in any record staged since it started.
+        unwritten: The staged records that are not yet durable, in order.
         durable_promised: The highest ballot in any durable record.
         durable_issued: Every ballot durably recorded as issued.
-        issued: The highest of them.
+        issued: The highest ballot in ``durable_issued``.
         durable_votes: Every (ballot, slot) durably accepted.
         held: The latest durable acceptance of each slot.
-        open: Slots held that no durable record marks decided.
-        known: The value of each slot that recovery would believe decided.
+        open: The slots in ``held`` that no durable record marks as decided.
+        known: The value of each slot that recovery would treat as decided.
         snapshot_through: The slot of its latest durable snapshot.
-        compacted_through: It was asked to let go of slots through this one.
-        doubt: Slots of which damage hides what it accepted, until they are mended.
-        restoring: The slot of the snapshot that its machines are made from, when they are.
-        configurations: What it believes of who governs; its own object of this life.
-        believed: The latest of them, as last seen.
+        compacted_through: The highest slot for which it requested compaction.
+        doubt: Slots whose accepted values were lost to corruption and are not yet repaired.
+        restoring: The slot of the snapshot from which its state machines are being restored.
+        configurations: The running replica's configuration history.
+        believed: The latest configuration in that history, as last observed.
         highest: The highest slot in ``held``.
-        decided_through, applied_through: As last seen.
-        learned_through: What it knows decided while its effects are looked at.
-        applied: How many commands its state machines ran in this life.
-        full: It was told that its disk has no room.
-        failed: A sync of its present process failed.
-        condemned: Its disk has damage that may hide a promise, or was lost: it must never vote.
-        proposed: The last Accept that left. One object goes to many.
-        led: It led when a deadline passed or its disk ran full.
-        reads: Reads that wait in it, by client connection and number.
-        watches: Watches that wait in it, by client connection and number.
-        peer_logs: How far it has durably noted that the logs of others reached.
-        submission_bytes: The size of the largest submission that came in this life.
-        now: Its monotonic clock, as it last read it.
-        due: It handles a deadline: when a leader judges itself.
+        decided_through, applied_through: The watermarks, as last observed.
+        learned_through: The decided watermark while the current effects are being checked.
+        applied: Number of commands that its state machines reflect.
+        full: Whether it was notified that its disk is full.
+        failed: Whether an fsync failed in the current process.
+        condemned: Whether its disk was lost or may have lost a promise, so it must never vote.
+        proposed: The last Accept sent, which is shared by all recipients.
+        led: Whether it was leader just before the last deadline or disk-full event.
+        reads: Pending reads, by client connection and number.
+        watches: Pending watches, by client connection and number.
+        peer_logs: The peer log positions that it has durably recorded.
+        submission_bytes: The size of the largest submission received since it started.
+        now: Its last monotonic clock reading.
+        due: Whether it is handling a deadline, which is when a leader checks its quorum.
     """
 
     voter: Voter
@@ -97,24 +96,24 @@ class NodeFacts:
 
     @property
     def knows_through(self) -> Slot:
-        """What it knows decided at this moment."""
+        """The node's current decided watermark."""
         return max(self.decided_through, self.learned_through)
 
     def decided_durably(self, through: Slot) -> bool:
-        """Whether recovery would believe every slot through this one decided."""
+        """Return whether recovery would treat all slots up to ``through`` as decided."""
         if self.condemned:
             return False
         return all(slot in self.known for slot in range(self.snapshot_through + 1, through + 1))
 
     def gives_back(self, slot: Slot, value: Value) -> bool:
-        """Whether a promise of this node, or its snapshot, would give a chosen value back."""
+        """Return whether a chosen value is recoverable from this node's promise or snapshot."""
         if slot <= self.snapshot_through or slot in self.known:
             return True
         _, held = self.held.get(slot, (BALLOT_ZERO, None))
         return held is value or held == value
 
     def mends(self, slots: Iterable[Slot], how: str, marks: Marks) -> None:
-        """What damage hid does not matter any more."""
+        """Mark corrupt slots as repaired."""
         if not self.doubt:
             return
         for slot in slots:
@@ -123,7 +122,7 @@ class NodeFacts:
                 marks.hit(f"unknown slot was mended by {how}")
 
     def damaged(self, kept: Recovered) -> None:
-        """A disk lost what it held in some slots; the node knows in which it may have."""
+        """Update the observed state for the slots that recovery reported as unknown."""
         for slot in list(dict.fromkeys((*self.held, *self.known))):
             if slot <= kept.compacted_through:
                 continue
@@ -136,13 +135,13 @@ class NodeFacts:
             for lost in (self.held, self.known, self.open):
                 lost.pop(slot, None)
             self.durable_votes = {vote for vote in self.durable_votes if vote[1] != slot}
-            if found is not None:  # from before what was lost
+            if found is not None:  # an older acceptance survived
                 self.held[slot] = (found.ballot, found.value)
                 self.durable_votes.add((found.ballot, slot))
                 self.open[slot] = None
 
     def wiped(self) -> None:
-        """Its machine is gone, with all it held."""
+        """Forget the node's disk contents after its machine is wiped."""
         self.held.clear()
         self.known.clear()
         self.open.clear()

@@ -1,8 +1,7 @@
-"""Invariants 10, 11 and 12: what clients were told, against the log that was really run.
+"""Invariants 10, 11 and 12: client responses agree with the replicated log.
 
-The log is the witness: an operation takes effect at its slot. So a history is linearizable if every
-answer is the log's at its slot, and no operation's slot lies below that of one that had ended
-before it began.
+An operation takes effect at its slot. A history is therefore linearizable if every response matches
+the log at its slot, and no operation has a lower slot than one that completed before it started.
 """
 
 from __future__ import annotations
@@ -18,28 +17,28 @@ from statemachines.edge_config.client import WatchBatch
 
 
 class Histories:
-    """What clients asked and were told.
+    """Checks client responses against the applied commands.
 
     Args:
-        machines: The log of commands as it was run.
-        marks: Takes note of rare states.
+        machines: The log of applied commands.
+        marks: The coverage counters.
     """
 
     def __init__(self, machines: StateMachines, marks: Marks) -> None:
         self.ended_through: Slot = 0
         self._machines = machines
         self._marks = marks
-        self._seen: dict[int, Slot] = {}  # by client: the highest slot it was told of
+        self._seen: dict[int, Slot] = {}  # highest slot that each client has observed
         self._refused: list[bytes] = []
         self._edge = EdgeEvents()
-        self._looked = 0  # at so many of the commands that ran
+        self._looked = 0  # number of applied commands passed to the model
 
     def begins(self) -> Slot:
-        """An operation begins. Returns the slot it must not reflect less than."""
+        """Return the minimum slot that an operation starting now must reflect."""
         return self.ended_through
 
     def seen(self, client: int) -> Slot:
-        """Return the slot that a session read of a client must not reflect less than."""
+        """Return the minimum slot that a client's session read must reflect."""
         return self._seen.get(client, 0)
 
     def _saw(self, client: int, slot: Slot) -> None:
@@ -49,7 +48,7 @@ class Histories:
     def done(
         self, unique: bytes, floor: Slot, slot: Slot, data: bytes, failed: bool, client: int = 0
     ) -> None:
-        """A client is told that its command ran."""
+        """Check the result of a command."""
         index = self._machines.where.get(unique)
         require(
             index is not None, 10, "{!r} is said to be done in slot {}, and is not", unique, slot
@@ -64,11 +63,11 @@ class Histories:
         self._saw(client, slot)
 
     def refused(self, command: bytes) -> None:
-        """A client is told that its command did not and will not run."""
+        """Record that a command was refused, so it must never be applied."""
         self._refused.append(command)
 
     def unknown(self) -> None:
-        """A client is told that nobody can say whether its command ran."""
+        """Count a command with an unknown outcome."""
         self._marks.hit("outcome was unknown")
 
     def read(
@@ -80,7 +79,7 @@ class Histories:
         linearizable: bool,
         client: int = 0,
     ) -> None:
-        """A read is answered with the state at ``slot``; ``floor`` is its level's bound."""
+        """Check a read result. ``floor`` is the minimum slot for its consistency level."""
         text = "a read of {!r} reflects slot {}, but {} was its bound when it began"
         require(slot >= floor, 11, text, query, slot, floor)
         text = "a read of {!r} at slot {} says {!r}, the log says {!r}"
@@ -91,21 +90,21 @@ class Histories:
         self._saw(client, slot)
 
     def resumed(self) -> None:
-        """A watch is answered on another connection than it was asked on."""
+        """Count a watch that completed after a reconnect."""
         self._marks.hit("watch resumed over a reconnect")
 
     def told(self, key: bytes, start: int, elements: Sequence[bytes]) -> None:
-        """A watch that asked for a list's elements from ``start`` on is answered."""
+        """Check the result of a watch for a list's elements from index ``start``."""
         expected = self._machines.lists.get(key, [])[start : start + len(elements)]
         text = "a watch of {!r} from {} tells {!r}, the log says {!r}"
         require(elements and expected == list(elements), 12, text, key, start, elements, expected)
 
     def means(self, command: bytes, meaning: Meaning) -> None:
-        """A client is about to send a command to the edge configuration."""
+        """Register a configuration store command's effect before the client sends it."""
         self._edge.means(command, meaning)
 
     def told_changes(self, pattern: str, after: int, batch: WatchBatch) -> None:
-        """A watch of the edge configuration from a revision on is answered."""
+        """Check the result of a configuration store watch for revisions above ``after``."""
         revision = self.revision()
         text = "a watch of {!r} after revision {} tells what happened through {}; there are {}"
         require(
@@ -124,18 +123,18 @@ class Histories:
             self._marks.hit("watch was told in parts")
 
     def revision(self) -> int:
-        """Return the edge configuration's revision by now."""
+        """Return the configuration store's current revision."""
         for ran in self._machines.ran[self._looked :]:
             self._edge.ran(ran)
         self._looked = len(self._machines.ran)
         return self._edge.revision
 
     def length(self, key: bytes) -> int:
-        """Return how many elements a list has by now."""
+        """Return the current length of a list."""
         return len(self._machines.lists.get(key, ()))
 
     def finished(self) -> None:
-        """No client waits any more."""
+        """Check at the end of a run that no refused command was applied."""
         for command in self._refused:
             text = "{!r} was refused for good, and ran"
             require(command not in self._machines.where, 11, text, command)

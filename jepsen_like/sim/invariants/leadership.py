@@ -1,7 +1,7 @@
-"""Invariant 13, in part: once everything is healed, leaders last.
+"""Invariant 13, in part: leadership is stable once the cluster is healed.
 
-A node that comes back, with however high a round, must not depose a leader that works. How soon
-there must be one, and that it gets things done, is the simulation's to judge.
+A returning node must not depose a working leader, however high its ballot. The time limits for
+elections and progress are checked in ``simulation``.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from jepsen_like.sim.invariants.violation import require
 from paxos.core.ballot import Ballot
 
 HEALED_LEADERS_MAX = 6
-"""A healed cluster needs one leader. Some that began under faults may still come and go."""
+"""Maximum number of new leaders after healing, allowing for campaigns already in progress."""
 
 
 class Leadership:
-    """Every ballot that began to propose, in that order.
+    """Tracks the ballots that have proposed a value, in order.
 
     Args:
-        ledger: What is chosen.
-        phase_one: Which ballots were issued.
-        marks: Takes note of rare states.
+        ledger: The chosen values.
+        phase_one: The issued ballots.
+        marks: The coverage counters.
     """
 
     def __init__(self, ledger: Ledger, phase_one: PhaseOne, marks: Marks) -> None:
@@ -31,14 +31,14 @@ class Leadership:
         self._phase_one = phase_one
         self._marks = marks
         self._last: Ballot | None = None
-        self._before: int | None = None  # how many had led when everything was healed
+        self._before: int | None = None  # number of leaders before healing
 
     def healed(self) -> None:
-        """Nothing goes wrong from now on."""
+        """Start counting leaders, because all faults have ended."""
         self._before = len(self.ballots)
 
     def leads(self, ballot: Ballot) -> None:
-        """An Accept leaves at a ballot that had none."""
+        """Record the first Accept of a ballot."""
         self.ballots[ballot] = None
         last, self._last = self._last, ballot
         if last is not None:

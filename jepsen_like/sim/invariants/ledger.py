@@ -1,6 +1,6 @@
-"""Invariants 1, 3 and 4: what was proposed and what was chosen, over all nodes and all time.
+"""Invariants 1, 3 and 4: the global record of proposed and chosen values.
 
-It counts the durable votes itself and never asks a learner.
+The ledger counts durable votes itself instead of relying on a learner.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from paxos.core.value import Value
 
 
 class Ledger:
-    """Every proposal, every durable vote, and every choice.
+    """All proposals, durable votes and chosen values.
 
     Args:
-        timeline: Who votes; it is told of each choice, in slot order.
-        marks: Takes note of rare states.
+        timeline: The membership configurations. It receives each chosen value in slot order.
+        marks: The coverage counters.
     """
 
     def __init__(self, timeline: Timeline, marks: Marks) -> None:
@@ -31,17 +31,17 @@ class Ledger:
         self.clocks = Clocks()
         self._timeline = timeline
         self._marks = marks
-        self._chosen_at: dict[Slot, Ballot] = {}  # the lowest ballot it was chosen at
-        self._known: set[Slot] = set()  # chosen, and some node knows
+        self._chosen_at: dict[Slot, Ballot] = {}  # the ballot at which it was first chosen
+        self._known: set[Slot] = set()  # chosen slots that some node has learned
         self._proposals: dict[Slot, dict[Ballot, Value]] = {}
         self._votes: dict[tuple[Ballot, Slot], set[Voter]] = {}
-        self._filled: Ballot | None = None  # the last ballot that put a no-op into a hole
-        self._stamp = 0  # the highest of the chosen values through ``chosen_through``
+        self._filled: Ballot | None = None  # the last ballot that filled a hole with a no-op
+        self._stamp = 0  # the highest timestamp chosen through ``chosen_through``
 
     # --- proposals ---
 
     def proposed(self, node: NodeId, accept: Accept) -> None:
-        """A proposer lets an Accept leave."""
+        """Record and check a sent Accept."""
         ballot, slot, value = accept.ballot, accept.slot, accept.value
         proposals = self._proposals.setdefault(slot, {})
         known = proposals.get(ballot)
@@ -73,11 +73,11 @@ class Ledger:
             self._marks.hit("change was proposed again by another leader")
 
     def was_proposed(self, slot: Slot, value: Value) -> bool:
-        """Whether somebody has proposed a value in a slot."""
+        """Return whether ``value`` was ever proposed in ``slot``."""
         return value in self._proposals.get(slot, {}).values()
 
     def in_flight(self, ballot: Ballot) -> bool:
-        """Whether something was proposed at ``ballot`` and is not chosen."""
+        """Return whether ``ballot`` has a proposal in a slot that is not yet chosen."""
         return any(
             ballot in proposals
             for slot, proposals in self._proposals.items()
@@ -97,7 +97,7 @@ class Ledger:
     # --- votes ---
 
     def accepted(self, voter: Voter, record: AcceptedRecord) -> None:
-        """An acceptance became durable."""
+        """Record a durable acceptance, and detect whether it completes a quorum."""
         ballot, slot, value = record.ballot, record.slot, record.value
         proposals = self._proposals.get(slot)
         proposal = None if proposals is None else proposals.get(ballot)
@@ -157,7 +157,7 @@ class Ledger:
     # --- decisions ---
 
     def marked(self, node: NodeId, slot: Slot, value: Value) -> None:
-        """A node takes ``value`` for decided."""
+        """Check that a value that a node considers decided was chosen."""
         chosen = self.chosen.get(slot)
         if chosen is not value:
             text = "n{} takes slot {} for decided, but no phase-2 quorum has accepted a value there"

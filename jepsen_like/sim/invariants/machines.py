@@ -1,7 +1,8 @@
-"""Invariants 5, 6 and 9: every node runs the same commands in the same places, each once.
+"""Invariants 5, 6 and 9: all nodes apply the same commands in the same order, exactly once.
 
-The first node that runs a command writes the log that the others, and all answers to clients, are
-compared with; a model of each state machine, run beside the cluster's, says what it must give.
+The first node to apply a command appends it to a reference log, against which other nodes and
+client responses are checked. A separate instance of each state machine provides the expected
+results.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, pass_ti
 
 
 class Ran(NamedTuple):
-    """One command as a node ran it. A failed one's result holds the reason."""
+    """An applied command. If it failed, ``result`` holds the reason."""
 
     machine: str
     at: Stamp
@@ -35,27 +36,27 @@ class Ran(NamedTuple):
 
 
 def describe(error: Exception) -> bytes:
-    """Return what every replica must make of a state machine's exception."""
+    """Return the result that every replica must derive from a state machine's exception."""
     if isinstance(error, CommandFailed):
         return str(error).encode()
     return type(error).__qualname__.encode()
 
 
 class StateMachines:
-    """The log of commands as it was really run.
+    """The reference log of applied commands.
 
     Args:
-        ledger: What is chosen.
-        models: By name, a state machine of each kind, to be run beside the cluster's.
+        ledger: The chosen values.
+        models: Reference state machines, by name, to compare with the cluster's.
     """
 
     def __init__(self, ledger: Ledger, models: Mapping[str, StateMachine]) -> None:
         self.ran: list[Ran] = []
-        self.where: dict[bytes, int] = {}  # by command: each is unique
-        self.lists: dict[bytes, list[bytes]] = {}  # by key: what was appended
+        self.where: dict[bytes, int] = {}  # index in ``ran``; commands are unique
+        self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
         self._ledger = ledger
-        self._slots: list[Slot] = []  # of each command that ran
+        self._slots: list[Slot] = []  # of each applied command
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query
 
     def runs(
@@ -67,7 +68,7 @@ class StateMachines:
         result: bytes,
         failed: bool,
     ) -> None:
-        """A node's state machine ran a command."""
+        """Check a command that a node applied."""
         index = facts.applied
         facts.applied += 1
         if index == len(self.ran):
@@ -78,7 +79,7 @@ class StateMachines:
             require(False, 6, text, index + 1, facts.voter, ran, self.ran[index])
 
     def restored(self, facts: NodeFacts) -> None:
-        """A node's state machine was made from a snapshot: it need not run what that reflects."""
+        """Skip the commands covered by the snapshot that a node restored."""
         facts.applied = bisect_right(self._slots, facts.restoring)
 
     def _first(self, facts: NodeFacts, ran: Ran) -> None:
@@ -117,7 +118,7 @@ class StateMachines:
         require((result, failed) == (ran.result, ran.failed), 6, text, ran, result)
 
     def _remember(self, slot: Slot, command: bytes) -> None:
-        """Note the version of a register, list or counter that a command made."""
+        """Record the new version of the register, list or counter that a command changed."""
         name, key, *arguments = command.split(SEPARATOR)
         if name == b"a":
             self.lists.setdefault(key, []).append(arguments[-1])
@@ -131,7 +132,7 @@ class StateMachines:
         return b"0" if query[:1] == b"i" else b""
 
     def value_at(self, query: bytes, slot: Slot) -> bytes:
-        """Return what ``query`` says of the state at ``slot``."""
+        """Return the expected result of ``query`` at ``slot``."""
         known = self._versions.get(query)
         if known is None:
             return self._empty(query)
@@ -139,7 +140,7 @@ class StateMachines:
         return values[bisect_right(slots, slot) - 1]
 
     def applied(self, facts: NodeFacts, applied_through: Slot) -> None:
-        """A node says that it has applied everything through a slot."""
+        """Check that a node applied every command up to its applied watermark."""
         expected = bisect_right(self._slots, applied_through)
         text = "{} applied through {} but ran {} commands instead of {}"
         same = facts.applied == expected

@@ -1,9 +1,8 @@
-"""Invariant 10 over changes: "done" means that whoever was removed may be wiped this moment.
+"""Invariant 10 for membership changes: a removed node can be wiped as soon as the change is done.
 
-When an administrator is told that a change is done, every slot that the old configuration governs
-is durable, as decided, on a phase-2 quorum of full voters of the new one, or of a later one. It
-counts disks itself. A disk that was lost since its voter answered for it counts: that is a fault,
-like any other.
+When a change is acknowledged, every slot of the old configuration must be durably decided on a
+phase 2 quorum of full voters of the new configuration or a later one. A voter counts even if its
+disk was lost after it confirmed durability, since that loss is a separate fault.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ from paxos.core.replica import Replica
 
 
 class Memberships:
-    """Follows what administrators ask and are told.
+    """Tracks membership change requests and checks their acknowledgments.
 
     Args:
-        timeline: Which configuration governs which slot.
-        ledger: What is chosen.
-        facts: What is known of each node.
-        marks: Takes note of rare states.
+        timeline: The membership configurations.
+        ledger: The chosen values.
+        facts: The observed state of each node.
+        marks: The coverage counters.
     """
 
     def __init__(
@@ -41,17 +40,17 @@ class Memberships:
         self._facts = facts
         self._marks = marks
         self._asked: dict[tuple[Voter, int, ClientId, int], Configuration] = {}
-        self._settled: dict[Voter, Slot] = {}  # through where each has answered for its disk
+        self._settled: dict[Voter, Slot] = {}  # highest slot each voter confirmed as durable
 
     def asked(self, facts: NodeFacts, event: AdminRequested, _: Replica) -> None:
-        """An administrator's request comes to a node."""
+        """Record an administrative request that a node received."""
         request = event.request
         if isinstance(request, Reconfigure):
             key = (facts.voter, facts.life, event.client, request.number)
             self._asked[key] = request.configuration
 
     def settled_leaves(self, facts: NodeFacts, message: Settled, _: Replica) -> None:
-        """A voter says that every slot through one is durable there as decided."""
+        """Check a voter's claim that all slots up to ``message.through`` are durably decided."""
         text = "{} leaves n{}, which does not hold all of that durably"
         sound = facts.decided_durably(message.through)
         require(sound, 7, text, message, facts.voter.node)
@@ -59,7 +58,7 @@ class Memberships:
         self._settled[facts.voter] = max(before, message.through)
 
     def answered(self, facts: NodeFacts, client: ClientId, answer: AdminAnswer) -> None:
-        """It is answered."""
+        """Check the response to an administrative request."""
         key = (facts.voter, facts.life, client, answer.number)
         configuration = self._asked.pop(key, None)
         if configuration is None:
@@ -79,7 +78,7 @@ class Memberships:
         text = "{} says that the change to version {} is done; slots are chosen only through {}"
         through = self._ledger.chosen_through
         require(through >= before, 10, text, facts.voter, configuration.version, through)
-        # Those of a later one will do: once that is settled, so is all before it.
+        # A later configuration also suffices: settling it settles all earlier ones.
         since = self._timeline.since(first or 1)
         settled = [
             sorted(voter for voter in each.full_voters if self._has_held(voter, before))
@@ -97,7 +96,7 @@ class Memberships:
         require(enough, 10, text, facts.voter, configuration.version, before, names)
 
     def _has_held(self, voter: Voter, through: Slot) -> bool:
-        """Whether a voter's disk says, or said, that every slot through one is decided."""
+        """Return whether a voter has, or had, all slots up to ``through`` durably decided."""
         if self._settled.get(voter, 0) >= through:
             return True
         known = self._facts.get(voter.node)
@@ -108,7 +107,7 @@ class Memberships:
     def takes_over(
         self, facts: NodeFacts, sender: Voter, message: TakeOver, replica: Replica
     ) -> None:
-        """A node is told to lead in its sender's place."""
+        """Count a leadership transfer."""
         configuration = self._timeline.at(replica.learner.decided_through + 1)
         latest = self._timeline.latest
         if sender not in latest.full_voters or sender not in configuration.full_voters:
@@ -117,6 +116,6 @@ class Memberships:
             self._marks.hit("leader handed over")
 
     def leads(self, ballot: Ballot, founders: frozenset[NodeId]) -> None:
-        """A ballot begins to lead."""
+        """Count a new leader that was not a bootstrap member."""
         if ballot.node not in founders:
             self._marks.hit("joined node became the leader")

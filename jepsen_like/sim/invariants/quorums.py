@@ -1,6 +1,6 @@
-"""Invariants 3, 5 and 8: who issues a ballot, who had promised, and no slot is left out.
+"""Invariants 3, 5 and 8: unique ballots, phase 1 quorums, and proposals without gaps.
 
-It counts promises itself, as sets of voters, from what arrives at a proposer.
+The checker counts promises itself, as sets of voters, from the messages that reach a proposer.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class _Answer:
-    """What one voter said of one ballot: the parts that came, and what they leave out."""
+    """One voter's promise for one ballot: the parts received and the slots they omit."""
 
     parts: dict[Slot, Slot | None] = field(default_factory=dict)  # above -> through
     compacted_through: Slot = 0
     unknown: tuple[tuple[Slot, Slot], ...] = ()
 
     def covered(self, above: Slot, through: Slot | None) -> None:
-        """A part came. What was said before stays said, if an answer to a retry says less."""
+        """Record a part. A shorter response to a retry does not reduce the covered range."""
         before = self.parts.get(above, above)
         if before is not None:
             self.parts[above] = None if through is None else max(before, through)
 
     def covers(self, decided_through: Slot) -> bool:
-        """Whether nothing above ``decided_through`` is left out."""
+        """Return whether the promise covers every slot above ``decided_through``."""
         at = max(decided_through, 0)
         if self.compacted_through > at:
             return False
@@ -48,31 +48,31 @@ class _Answer:
             at = max(through for through in reach if through is not None)
 
     def doubts(self, slot: Slot) -> bool:
-        """Whether damage hides what was accepted there."""
+        """Return whether the voter reported ``slot`` as unknown because of corruption."""
         return any(first <= slot <= last for first, last in self.unknown)
 
 
 class PhaseOne:
-    """Every ballot, who issued it, and who has completely promised it.
+    """Tracks each ballot's issuer and the promises that it received.
 
     Args:
-        timeline: Who votes.
-        marks: Takes note of rare states.
+        timeline: The membership configurations.
+        marks: The coverage counters.
     """
 
     def __init__(self, timeline: Timeline, marks: Marks) -> None:
-        self.issuers: dict[Ballot, tuple[NodeId, int]] = {}  # node and life
+        self.issuers: dict[Ballot, tuple[NodeId, int]] = {}  # node and start count
         self._timeline = timeline
         self._marks = marks
         self._answers: dict[Ballot, dict[Voter, _Answer]] = {}
-        self._reports: dict[tuple[Ballot, Slot], Report] = {}  # the first of each slot
-        self._sound: set[tuple[Ballot, int]] = set()  # with the version of the configuration
-        self._doubted: set[Ballot] = set()  # some promise has unknown slots
-        self._behind: set[Ballot] = set()  # some promise had forgotten what the proposer lacked
+        self._reports: dict[tuple[Ballot, Slot], Report] = {}  # first report per slot
+        self._sound: set[tuple[Ballot, int]] = set()  # verified (ballot, configuration version)
+        self._doubted: set[Ballot] = set()  # a promise had unknown slots
+        self._behind: set[Ballot] = set()  # a promiser had compacted slots the proposer lacked
         self._proposed_through: dict[Ballot, Slot] = {}
 
     def prepares(self, node: NodeId, life: int, prepare: Prepare) -> None:
-        """A Prepare leaves."""
+        """Check that a sent Prepare's ballot belongs to this node and this process."""
         ballot = prepare.ballot
         issuer = self.issuers.setdefault(ballot, (node, life))
         text = "ballot {} is issued by n{} in life {}, and by n{} in life {}"
@@ -82,7 +82,7 @@ class PhaseOne:
     def promise_arrives(
         self, sender: Voter, life: int, promise: Promise, decided_through: Slot
     ) -> None:
-        """A Promise arrives at its ballot's proposer, which is in its ``life``."""
+        """Record a Promise that reaches its proposer, whose start count is ``life``."""
         ballot = promise.ballot
         self._mark_promise(sender, life, promise, decided_through)
         answer = self._answers.setdefault(ballot, {}).setdefault(sender, _Answer())
@@ -117,7 +117,7 @@ class PhaseOne:
                     hit("two values for one slot")
 
     def accept_leaves(self, accept: Accept, learner: Learner) -> None:
-        """An Accept leaves a proposer that knows what ``learner`` does."""
+        """Check a sent Accept. ``learner`` is the proposer's learner."""
         ballot, slot, decided_through = accept.ballot, accept.slot, learner.decided_through
         window = decided_through + self._timeline.alpha
         if slot >= window:
@@ -154,9 +154,9 @@ class PhaseOne:
 
 
 def require_meeting(configuration: Configuration) -> None:
-    """Invariant 8: every phase-1 quorum of a configuration meets every phase-2 quorum.
+    """Check invariant 8: every phase 1 quorum intersects every phase 2 quorum.
 
-    Tried with every set of voters, whatever the configuration thinks of itself.
+    All subsets of voters are tested, independently of the configuration's own validation.
     """
     quorums = configuration.quorums
     voters = sorted(quorums.voters)

@@ -1,7 +1,7 @@
-"""Invariant 10 for disks: what was chosen can be had from those that are left, however they meet.
+"""Invariant 10 for disks: every chosen value is recoverable from any remaining quorum.
 
-It asks what would be recovered if everybody lost all but their disks. Slots that an earlier
-configuration governs may be had from a later one's voters, once those know them decided.
+The check assumes that all nodes lose their memory and keep only their disks. Slots of an earlier
+configuration may be recovered from a later one whose voters know them as decided.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from paxos.core.value import Value
 
 
 class Recovery:
-    """What the disks of all nodes would give back.
+    """Checks which values the nodes' disks can recover.
 
     Args:
-        timeline: Who governs which slot.
-        ledger: What is chosen.
-        facts: What is known of each node.
+        timeline: The membership configurations.
+        ledger: The chosen values.
+        facts: The observed state of each node.
     """
 
     def __init__(self, timeline: Timeline, ledger: Ledger, facts: Mapping[int, NodeFacts]) -> None:
@@ -45,12 +45,12 @@ class Recovery:
         return [*needed, governing[-1].configuration, *self._ledger.pending()]
 
     def recoverable(self) -> None:
-        """Invariant 10: every phase-1 quorum of disks would give back every chosen value.
+        """Check invariant 10: every phase 1 quorum of disks can recover every chosen value.
 
-        Of those that can still form one: a condemned node never promises again, and a promise
-        counts for no slot that is in doubt. A slot that an earlier configuration governs may be
-        known to a later one's instead, whose every phase-1 quorum knows it decided: then whoever
-        was removed may be gone.
+        Only quorums that can still form are considered: a condemned node never promises again, and
+        a promise does not count for a corrupt slot. A slot of an earlier configuration also passes
+        if every phase 1 quorum of a later one knows it as decided, because removed nodes are then
+        no longer needed.
         """
         for slot, value in self._ledger.chosen.items():
             since = self._timeline.since(slot)
@@ -65,7 +65,7 @@ class Recovery:
         return not configuration.quorums.is_phase1(self._blind(configuration, slot, value))
 
     def _blind(self, configuration: Configuration, slot: Slot, value: Value) -> set[Voter]:
-        """Return the voters that can still promise, and would not give a value back."""
+        """Return the voters that can still promise but would not report the chosen value."""
         blind = set()
         for voter in configuration.quorums.voters:
             if self._is_gone(voter):
@@ -78,7 +78,7 @@ class Recovery:
         return blind
 
     def _knows(self, configuration: Configuration, slot: Slot) -> bool:
-        """Whether every phase-1 quorum of a configuration knows a slot decided, durably."""
+        """Return whether every phase 1 quorum has a voter with ``slot`` durably decided."""
         ignorant = {
             voter
             for voter in configuration.quorums.voters
@@ -87,7 +87,7 @@ class Recovery:
         return not configuration.quorums.is_phase1(ignorant)
 
     def _still_knows(self, configuration: Configuration, slot: Slot) -> bool:
-        """The same of those quorums that can still be formed."""
+        """Like ``_knows``, but only for quorums that can still form."""
         ignorant = {
             voter
             for voter in configuration.quorums.voters
@@ -96,6 +96,6 @@ class Recovery:
         return not configuration.quorums.is_phase1(ignorant)
 
     def _is_gone(self, voter: Voter) -> bool:
-        """Whether nobody has a voter's disk any more: another may have its node's id."""
+        """Return whether a voter's disk is gone. A new incarnation may be using its node ID."""
         facts = self._facts.get(voter.node)
         return facts is None or facts.voter != voter

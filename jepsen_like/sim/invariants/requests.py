@@ -1,7 +1,6 @@
-"""What clients asked, as the log has it: which request came twice, which session had to go.
+"""Details for violation messages: duplicate requests and evicted sessions.
 
-For the words of a violation alone: it is worked out from the chosen values when one is found, and
-costs nothing before.
+They are computed from the chosen values only after a violation is found.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from paxos.core.value import Value
 
 
 def request_of(command: bytes, slot: Slot, chosen: Mapping[Slot, Value]) -> str:
-    """Return which request a command is in a slot, in words."""
+    """Describe the session and request number of a command in a slot."""
     for submission in unpack_batch(chosen[slot].commands):
         if isinstance(submission, Submit) and command in submission.commands:
             number = submission.first + submission.commands.index(command)
@@ -24,11 +23,11 @@ def request_of(command: bytes, slot: Slot, chosen: Mapping[Slot, Value]) -> str:
 
 
 def session_that_came_back(chosen: Mapping[Slot, Value], most: int) -> str:
-    """Return which session was used last of those that had been evicted, in words; "" for none.
+    """Describe the last use of an evicted session, or return "" if there was none.
 
     Args:
-        chosen: What is decided.
-        most: How many sessions may be open: the next one evicts who was silent for longest.
+        chosen: The chosen values.
+        most: The session limit, above which the least recently used session is evicted.
     """
     known: dict[int, None] = {}  # the least recently used first
     gone: dict[int, str] = {}

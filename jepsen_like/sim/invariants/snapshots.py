@@ -1,8 +1,9 @@
-"""Invariants 5, 6, 8 and 10 for snapshots: what they reflect, and what is let go because of them.
+"""Invariants 5, 6, 8 and 10 for snapshots and log compaction.
 
-A snapshot is of the slots that its node applied; equal slots give equal bytes on every node; it
-names who governs after it; and no node lets go of a slot that no durable snapshot covers. It knows
-what was asked to be saved, and what became durable; it never looks into a snapshot's bytes.
+A snapshot covers only slots that its node applied, and records the configurations active after it.
+Snapshots of the same slot are byte-identical on all nodes. A node compacts only slots that a
+durable snapshot covers. Snapshots are compared by size and digest; their contents are read only to
+describe a mismatch.
 """
 
 from __future__ import annotations
@@ -27,31 +28,31 @@ Recall = Callable[[], Snapshot]
 
 
 class Snapshots:
-    """Follows every snapshot of every node.
+    """Tracks the snapshots of all nodes.
 
     Args:
-        timeline: Who governs which slot.
-        facts: What is known of each node.
-        marks: Takes note of rare states.
+        timeline: The membership configurations.
+        facts: The observed state of each node.
+        marks: The coverage counters.
     """
 
     def __init__(self, timeline: Timeline, facts: Mapping[int, NodeFacts], marks: Marks) -> None:
         self._timeline = timeline
         self._facts = facts
         self._marks = marks
-        self._names: dict[tuple[Slot, bool], SnapshotName] = {}  # the first, with state or without
-        self._kept: dict[SnapshotName, list[Recall]] = {}  # where each may still be read
-        # By witness: through which slot it may forget. What it might once, it may: before a later
-        # configuration replaces those of that moment, its full voters have all of it too (I10).
+        self._names: dict[tuple[Slot, bool], SnapshotName] = {}  # first per (slot, has state)
+        self._kept: dict[SnapshotName, list[Recall]] = {}  # readers for each snapshot
+        # The slot through which each witness may compact. The permission never lapses, because the
+        # full voters of any later configuration must hold those slots too (I10).
         self._forgettable: dict[NodeId, Slot] = {}
-        # By who fetches: from whom it last asked for which snapshot, and whether that link broke.
+        # By fetching node: the last source, the snapshot, and whether the connection broke.
         self._fetching: dict[NodeId, tuple[NodeId, SnapshotName, bool]] = {}
-        self._arrived: dict[NodeId, SnapshotChunk] = {}  # by who fetches: the piece that came last
+        self._arrived: dict[NodeId, SnapshotChunk] = {}  # last chunk that each node received
 
-    # --- what a node saves ---
+    # --- saving ---
 
     def saves(self, facts: NodeFacts, head: SnapshotHead, replica: Replica) -> None:
-        """A node asks for a snapshot to be written."""
+        """Check a snapshot that a node starts to save."""
         applied = replica.executor.applied_through
         if not facts.executes:
             applied = replica.learner.decided_through
@@ -71,7 +72,7 @@ class Snapshots:
     def durable(
         self, facts: NodeFacts, name: SnapshotName, has_state: bool, recall: Recall | None = None
     ) -> None:
-        """A snapshot became durable: one with the state, or what a witness keeps of it."""
+        """Check a durable snapshot against other nodes'. A witness's snapshot has no state."""
         first = self._names.setdefault((name.through, has_state), name)
         if recall is not None:
             self._kept.setdefault(name, []).append(recall)
@@ -82,7 +83,7 @@ class Snapshots:
         facts.snapshot_through = max(facts.snapshot_through, name.through)
 
     def _difference(self, name: SnapshotName, first: SnapshotName) -> str:
-        """Return what differs, as long as somebody has both."""
+        """Describe how two snapshots differ, if both are still readable."""
         found = [self._read(each) for each in (name, first)]
         if found[0] is None or found[1] is None:
             return "one of them is gone by now"
@@ -93,11 +94,11 @@ class Snapshots:
             try:
                 return recall()
             except (LookupError, StorageError):
-                continue  # replaced by a later one, or spoilt
+                continue  # replaced by a later one, or corrupt
         return None
 
     def compacts(self, facts: NodeFacts, through: Slot, replica: Replica) -> None:
-        """A node lets go of what it holds at or below a slot."""
+        """Check that a node may compact the slots at or below ``through``."""
         me, decided = facts.voter, replica.learner.decided_through
         text = "{} lets go of slots through {} and knows slots decided only through {}"
         require(through <= decided, 5, text, me, through, decided)
@@ -110,7 +111,7 @@ class Snapshots:
         require(covered, 5, text, me, through, facts.snapshot_through)
 
     def _witness_compacts(self, facts: NodeFacts, through: Slot, decided: Slot) -> None:
-        """A witness has no state: others must have it."""
+        """Check that full voters have snapshots of the slots that a witness compacts."""
         text = "{} is a witness and lets go of slots through {}, which only {} have in a snapshot"
         if through > self._forgettable.get(facts.voter.node, 0):
             for names in self._lacking(through, decided):
@@ -118,7 +119,7 @@ class Snapshots:
         self._marks.hit("witness compacted")
 
     def _lacking(self, through: Slot, decided: Slot) -> list[list[str]]:
-        """Return the full voters with the state of a slot, where they are too few in a live one."""
+        """List the snapshot holders in each active configuration where they are not a quorum."""
         have = frozenset(
             each.voter
             for each in self._facts.values()
@@ -131,19 +132,19 @@ class Snapshots:
             if not quorums.is_phase2(some)
         ]
 
-    # --- what a node fetches ---
+    # --- fetching ---
 
     def offer_arrives(
         self, facts: NodeFacts, sender: Voter, offer: SnapshotOffer, replica: Replica
     ) -> None:
-        """A node is told that what it lacks is not in the log any more."""
+        """Detect a node that needs a snapshot because a peer compacted its log."""
         if offer.name.through > replica.learner.decided_through:
             self._marks.hit("snapshot outran the log")
 
     def request_arrives(
         self, facts: NodeFacts, sender: Voter, request: SnapshotRequest, replica: Replica
     ) -> None:
-        """A helper is asked for a piece of a snapshot."""
+        """Record a request for a snapshot chunk, and detect resumed transfers."""
         helper, name = facts.voter.node, request.name
         before = self._fetching.get(sender.node)
         self._fetching[sender.node] = (helper, name, False)
@@ -157,14 +158,14 @@ class Snapshots:
     def chunk_arrives(
         self, facts: NodeFacts, sender: Voter, chunk: SnapshotChunk, _: Replica
     ) -> None:
-        """A piece comes to a node, perhaps of what it does not want any more."""
+        """Record a received chunk, which may belong to an abandoned transfer."""
         self._arrived[facts.voter.node] = chunk
         fetching = self._fetching.get(facts.voter.node)
         if fetching is not None and chunk.data and chunk.name != fetching[1]:
             self._marks.hit("piece of another snapshot came")
 
     def stores(self, facts: NodeFacts, piece: StoreChunk) -> None:
-        """A node puts the piece that came into the snapshot that it fetches."""
+        """Check that a chunk is stored in the right snapshot at the right offset."""
         came = self._arrived[facts.voter.node]
         text = "{} puts into the snapshot {}, from byte {} on, what is of {} from byte {} on"
         same = (came.name, came.offset) == (piece.name, piece.offset)
@@ -172,13 +173,13 @@ class Snapshots:
         require(same, 6, text, facts.voter, *told)
 
     def link_broke(self, facts: NodeFacts, event: PeerDisconnected, _: Replica) -> None:
-        """A node notices that a peer is gone."""
+        """Record that the connection used for a transfer broke."""
         fetching = self._fetching.get(facts.voter.node)
         if fetching is not None and fetching[0] == event.peer.node:
             self._fetching[facts.voter.node] = (*fetching[:2], True)
 
     def fetched(self, facts: NodeFacts, event: SnapshotFetched, replica: Replica) -> None:
-        """A node is about to take over a snapshot that it fetched."""
+        """Check a fetched snapshot before the node installs it."""
         self.durable(facts, event.name, True)
         facts.restoring = event.name.through
         if event.name.through <= replica.executor.applied_through:

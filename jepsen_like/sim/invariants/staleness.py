@@ -1,9 +1,9 @@
-"""Invariant 18: an answer reflects all that was done so long before as it says, or less long.
+"""Invariant 18: bounded staleness. A response is no older than its reported age.
 
-It looks at every answer that tells an age: as it leaves its replica, and as it reaches the client,
-who adds the time that it was on its way. What was done is whatever any node had run by then, which
-is more than clients were told, so that a stale answer shows in every run. It compares the clocks of
-nodes with the simulation's own time, which no node sees.
+Each response with an age is checked twice: when the replica sends it, and when the client, which
+adds the transit time, receives it. It must reflect every slot that any node had applied that long
+ago. This is stricter than checking acknowledged writes, so a stale response is detected in every
+run. Ages are measured in simulation time.
 """
 
 from __future__ import annotations
@@ -17,41 +17,41 @@ from paxos.core.ids import ClientId, NodeId, Slot
 from paxos.core.messages import FreshAnswer, FreshRead
 
 ROUNDING_S = 1e-5
-"""What conversions between clocks may lose."""
+"""Tolerance for rounding in clock conversions."""
 
 
 class Ages:
-    """When which slot was run first, and how old answers really are.
+    """Tracks when each slot was first applied, and checks the ages of responses.
 
     Args:
-        clocks: Those of the nodes.
+        clocks: The nodes' clocks.
     """
 
     def __init__(self, clocks: Clocks) -> None:
         self._clocks = clocks
-        self._times = [0.0]  # when a slot was first run, anywhere
+        self._times = [0.0]  # when any node first applied each slot
         self._slots = [0]
         self._came: dict[tuple[NodeId, ClientId, int], float] = {}
 
     def applied(self, facts: NodeFacts, slot: Slot) -> None:
-        """A node has run the log through ``slot``."""
+        """Record that a node has applied the log through ``slot``."""
         if slot > self._slots[-1]:
             self._times.append(self._clocks.of(facts.voter.node).shown_at)
             self._slots.append(slot)
 
     def done_by(self, time: float) -> Slot:
-        """Return the highest slot that any node had run by then."""
+        """Return the highest slot that any node had applied by ``time``."""
         return self._slots[max(0, bisect_right(self._times, time - ROUNDING_S) - 1)]
 
     def read_comes(self, facts: NodeFacts, client: ClientId, read: FreshRead) -> None:
-        """A read that this replica may answer from its own state arrives."""
+        """Record the arrival of a read that the replica may serve locally."""
         node = facts.voter.node
         self._came[node, client, read.number] = self._clocks.of(node).shown_at
 
     def answer_leaves(
         self, facts: NodeFacts, client: ClientId, read: FreshRead, answer: FreshAnswer
     ) -> None:
-        """It is answered: by the state as of that moment, or of ``age`` before it."""
+        """Check that a response is at most ``answer.age`` older than the read's arrival."""
         node = facts.voter.node
         came = self._came.pop((node, client, read.number))
         text = "{} answers {} by a state that is {} us old"
@@ -62,7 +62,7 @@ class Ages:
         require(fresh, 18, text, facts.voter, read, answer.slot, answer.age, least)
 
     def told(self, slot: Slot, age_s: float, now: float, drift: float) -> None:
-        """A client is told an age. A node's clock may be slow by ``drift``, relative to time."""
+        """Check the age reported to a client, allowing for a relative clock ``drift``."""
         least = self.done_by(now - age_s / (1.0 - drift))
         text = "a client is told slot {}, {} s old; slot {} had been run by then"
         require(slot >= least, 18, text, slot, age_s, least)

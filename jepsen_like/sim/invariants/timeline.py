@@ -1,7 +1,7 @@
-"""Invariant 8 over changes: which configuration governs which slot, by what was chosen alone.
+"""Invariant 8 for membership changes: the active configuration of each slot.
 
-The one timeline outside the product. It is written from the ledger, in slot order, and never asks a
-node; what nodes believe is held against it.
+This reference timeline is derived only from the ledger's chosen values, in slot order. Each node's
+view is checked against it.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from paxos.core.value import Value
 
 
 class Timeline:
-    """Every configuration that ever governed or will.
+    """All chosen membership configurations, including those not yet active.
 
     Args:
-        founding: Who votes from slot 1 on.
-        alpha: How many slots after its own a change governs.
-        marks: Takes note of rare states.
+        founding: The bootstrap configuration, active from slot 1.
+        alpha: Number of slots after which a chosen change takes effect.
+        marks: The coverage counters.
 
     Attributes:
-        alpha: As given.
-        latest: The latest one chosen; it may not govern yet.
-        latest_first: Its first slot.
+        alpha: Number of slots after which a chosen change takes effect.
+        latest: The latest chosen configuration, which may not be active yet.
+        latest_first: The first slot of ``latest``.
     """
 
     def __init__(self, founding: Configuration, alpha: int, marks: Marks) -> None:
@@ -41,26 +41,26 @@ class Timeline:
         self._firsts = [1]
 
     def at(self, slot: Slot) -> Configuration:
-        """Return the configuration that governs a slot."""
+        """Return the configuration that is active at ``slot``."""
         if slot >= self.latest_first:
             return self.latest
         return self._all[bisect_right(self._firsts, slot) - 1].configuration
 
     def governing(self, through: Slot) -> tuple[Governing, ...]:
-        """Return what governs the slots in (through, + alpha], with its first slots."""
+        """Return the configurations of the ``alpha`` slots after ``through``, with first slots."""
         if through + 1 >= self.latest_first:
             return (self._all[-1],)
         start = bisect_right(self._firsts, through + 1) - 1
         return tuple(self._all[start : bisect_right(self._firsts, through + self.alpha)])
 
     def live(self, decided_through: Slot) -> tuple[Configuration, ...]:
-        """Return every configuration that governs a slot in (decided_through, + alpha]."""
+        """Return the configurations of the ``alpha`` slots after ``decided_through``."""
         if decided_through + 1 >= self.latest_first:
             return (self.latest,)
         return tuple(each.configuration for each in self.governing(decided_through))
 
     def since(self, slot: Slot) -> list[Configuration]:
-        """Return every configuration that governs ``slot`` or one above it."""
+        """Return the configurations that are active at or after ``slot``."""
         start = bisect_right(self._firsts, slot) - 1
         return [each.configuration for each in self._all[start:]]
 
@@ -70,12 +70,12 @@ class Timeline:
         return self._all
 
     def first_of(self, configuration: Configuration) -> Slot | None:
-        """Return from which slot on a configuration governs, or None if it was never chosen."""
+        """Return a configuration's first slot, or None if it was never chosen."""
         firsts = (each.first for each in self._all if each.configuration == configuration)
         return next(firsts, None)
 
     def chosen(self, slot: Slot, value: Value) -> None:
-        """A value was chosen. Slots come in order."""
+        """Process a chosen value. Must be called in slot order."""
         if value.change is None:
             return
         configuration, before = value.change.configuration, self.latest
@@ -111,7 +111,7 @@ class Timeline:
             hit("witness was a voter")
 
     def agrees(self, voter: Voter, decided_through: Slot, believed: Configurations) -> None:
-        """A node that knows this much decided believes this of who governs."""
+        """Check a node's active configurations against the timeline."""
         mine = self.governing(decided_through)
         theirs = believed.governing(decided_through)
         text = "{} knows slots decided through {} and takes {} to govern after it, which is {}"

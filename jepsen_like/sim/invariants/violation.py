@@ -1,4 +1,4 @@
-"""What it is to break an invariant: its number, its name, and what was seen."""
+"""The ``Violation`` exception and the names of the invariants."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ NAMES = {
 
 
 class Violation(BaseException):
-    """An invariant does not hold.
+    """An invariant is violated.
 
-    Not an Exception: a replica turns every Exception of a state machine into a result, and a
-    checker that looks on from inside a state machine must get through.
+    This is not an ``Exception``, because a replica converts every ``Exception`` from a state
+    machine into a result, and some checkers run inside a state machine wrapper.
 
     Attributes:
-        number: Which, as docs/invariants.md numbers it.
-        text: What was seen.
+        number: The invariant's number in docs/invariants.md.
+        text: A description of the violation.
     """
 
     def __init__(self, number: int, text: str, rule: str = "") -> None:
@@ -47,9 +47,9 @@ class Violation(BaseException):
 
     @property
     def rule(self) -> str:
-        """Which rule of the invariant was broken, and by what kind of thing.
+        """An identifier of the violated rule within the invariant.
 
-        Two violations of one rule are taken for the same bug; of one invariant they may be two.
+        Violations of the same rule are treated as the same bug.
         """
         return self._rule if self.__cause__ is None else raised_by(self.__cause__)
 
@@ -58,10 +58,10 @@ def require(condition: object, number: int, text: str, *facts: object) -> None:
     """Raise a violation of invariant ``number`` unless ``condition`` holds.
 
     Args:
-        condition: What must be true.
-        number: The invariant that asks for it.
-        text: What was seen if it is not, with ``{}`` for each of ``facts``.
-        facts: Turned into text only then.
+        condition: The condition that must be true.
+        number: The invariant's number.
+        text: The violation message, with ``{}`` for each of ``facts``.
+        facts: Values that are formatted only on failure.
     """
     if not condition:
         kinds = ", ".join(type(fact).__name__ for fact in facts)

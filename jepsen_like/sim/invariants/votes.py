@@ -1,8 +1,8 @@
-"""Invariants 2, 7, 10 and 14: what a voter has said stays said, and was durable before it left.
+"""Invariants 2, 7, 10 and 14: votes are durable before they are sent, and never retracted.
 
-Promises and issued rounds never decrease, restarts included; a vote leaves after its bytes are
-durable, and tells all it must; and what a node has written of its peers' logs, it knows for good: a
-peer that was put back from an older copy is found out only by those that remember.
+Promised and issued ballots never decrease, even across restarts. A promise reports every accepted
+value in its range. A node also never forgets the peer log positions that it recorded, because
+rollback detection depends on them.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from paxos.core.messages import Accepted, Prepare, Promise
 from paxos.core.records import AcceptedRecord, IssuedRecord, PeerLogRecord, PromisedRecord, Record
 from paxos.core.replica import Replica
 
-# --- what a node asks to have written, and what it holds ---
+# --- staged records and in-memory state ---
 
 
 def accepts(facts: NodeFacts, record: AcceptedRecord) -> None:
-    """A node asks for an acceptance to be written."""
+    """Check that a staged acceptance is not below the node's promise."""
     ballot = record.ballot
     if ballot is not facts.promised:
         text = "{} accepts at {} below its promise {}"
@@ -27,7 +27,7 @@ def accepts(facts: NodeFacts, record: AcceptedRecord) -> None:
 
 
 def promises(facts: NodeFacts, record: PromisedRecord, _: Replica) -> None:
-    """A node asks for a promise to be written."""
+    """Check that a staged promise is not below the previous one."""
     ballot = record.ballot
     text = "{} promises {} below its promise {}"
     require(ballot >= facts.promised, 2, text, facts.voter, ballot, facts.promised)
@@ -35,14 +35,14 @@ def promises(facts: NodeFacts, record: PromisedRecord, _: Replica) -> None:
 
 
 def issues(facts: NodeFacts, record: IssuedRecord, _: Replica) -> None:
-    """A node asks for a ballot to be written as issued."""
+    """Check that a new ballot is above all that the node has issued or durably promised."""
     floor = max(facts.issued, facts.durable_promised)
     text = "{} issues {} at or below {}, which it issued or promised"
     require(record.ballot > floor, 2, text, facts.voter, record.ballot, floor)
 
 
 def recovered(facts: NodeFacts, replica: Replica) -> None:
-    """A node has recovered from its log."""
+    """Check that a node recovered its highest promised and issued ballots."""
     text = "{} recovered the promise {} but had durably promised {}"
     found, promised = replica.acceptor.promised, facts.durable_promised
     require(found >= promised, 2, text, facts.voter, found, promised)
@@ -53,16 +53,16 @@ def recovered(facts: NodeFacts, replica: Replica) -> None:
 
 
 def holds(facts: NodeFacts, found: Ballot) -> None:
-    """A node's acceptor holds nothing above or below what it asked to have written."""
+    """Check that the acceptor's promise equals the highest staged ballot."""
     text = "{} holds the promise {} but wrote {}"
     require(found == facts.promised, 2, text, facts.voter, found, facts.promised)
 
 
-# --- what its disk holds when a vote leaves ---
+# --- durability of sent votes ---
 
 
 def durable(facts: NodeFacts, record: Record) -> None:
-    """A record became durable: the first of those that were not, or the order is broken."""
+    """Check that records become durable in the order in which they were staged."""
     if not facts.unwritten:
         require(False, 7, "{} has durable, and never asked for: {}", facts.voter, record)
     first = facts.unwritten.popleft()
@@ -72,7 +72,7 @@ def durable(facts: NodeFacts, record: Record) -> None:
 
 
 def accepted_leaves(facts: NodeFacts, message: Accepted, _: Replica) -> None:
-    """A vote for a value leaves."""
+    """Check that a sent Accepted is backed by a durable record."""
     if facts.failed or facts.condemned:
         refuse(facts, message)
     if (message.ballot, message.slot) not in facts.durable_votes:
@@ -80,7 +80,7 @@ def accepted_leaves(facts: NodeFacts, message: Accepted, _: Replica) -> None:
 
 
 def prepare_leaves(facts: NodeFacts, message: Prepare) -> None:
-    """A ballot is used."""
+    """Check that a sent Prepare's ballot is durably recorded as issued."""
     if facts.failed or facts.condemned:
         refuse(facts, message)
     if message.ballot not in facts.durable_issued:
@@ -88,7 +88,7 @@ def prepare_leaves(facts: NodeFacts, message: Prepare) -> None:
 
 
 def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica) -> None:
-    """A vote for a ballot leaves. One without a value may hide its only trace."""
+    """Check that a sent Promise is durable and omits no accepted value."""
     if facts.failed or facts.condemned:
         refuse(facts, promise)
     if promise.ballot > facts.durable_promised:
@@ -106,10 +106,10 @@ def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica) -> None:
     for slot in range(above + 1, through + 1):
         ballot, value = facts.held.get(slot, (promise.ballot, None))
         if ballot >= promise.ballot or value is None:
-            continue  # accepted since, or nothing there
+            continue  # accepted after the promise, or empty
         report = reported.get(slot)
         if report is None and any(a <= slot <= b for a, b in promise.unknown):
-            continue  # it says that it cannot say
+            continue  # reported as unknown
         text = "{} promises {} and says nothing of slot {}, where it accepted {} at {}"
         require(report is not None, 10, text, facts.voter, promise.ballot, slot, value, ballot)
         if report is not None and report.ballot is not None:
@@ -119,26 +119,26 @@ def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica) -> None:
 
 
 def unbacked(facts: NodeFacts, message: object) -> None:
-    """Say that a vote leaves too early."""
+    """Raise a violation for a vote sent before it was durable."""
     require(False, 7, "{} lets {} leave, which nothing durable backs", facts.voter, message)
 
 
 def refuse(facts: NodeFacts, message: object) -> None:
-    """Say that a process goes on which must not."""
+    """Raise a violation for a vote sent after a failed fsync or a possibly lost promise."""
     why = "a failed sync" if facts.failed else "damage that may hide a promise"
     require(False, 14, "{} sends {} after {}", facts.voter, message, why)
 
 
-# --- what it remembers of others ---
+# --- peer log positions ---
 
 
 def peer_log_durable(facts: NodeFacts, record: PeerLogRecord) -> None:
-    """A node has durably noted how far a peer's log reached."""
+    """Record that a node has durably stored a peer's log position."""
     facts.peer_logs[record.peer] = record.end
 
 
 def peer_logs_recovered(facts: NodeFacts, replica: Replica) -> None:
-    """A node has recovered from its log. Who is no member any more may be forgotten."""
+    """Check that a node recovered the log positions of all current members."""
     members = () if facts.believed is None else facts.believed.everyone
     text = "{} had noted that the log of {} reached {}, and has forgotten it"
     for peer, end in facts.peer_logs.items():

@@ -1,8 +1,8 @@
-"""Invariants 1, 5, 8 and 10: decided before applied, no gap below, and decided means chosen.
+"""Invariants 1, 5, 8 and 10: the decided and applied watermarks.
 
-No node says that it knows more than it does, to anybody: who believes it asks it in vain. Over
-restarts too: what a disk held is there again. Whoever knows slots decided knows who governs
-what follows them.
+A slot is decided before it is applied, decided only if chosen, and never skipped. A node never
+advertises a higher watermark than it has, because peers would request slots that it cannot serve.
+Durable votes survive restarts, and a node knows the configurations that follow its watermark.
 """
 
 from __future__ import annotations
@@ -46,17 +46,17 @@ CLAIMS: Mapping[type, Callable[[Any], Slot]] = {
     BarrierAnswer: attrgetter("decided_through"),
     SnapshotOffer: attrgetter("decided_through"),
 }
-"""Through which slot the sender of a message says that it knows the log decided."""
+"""For each message type, a function that returns the sender's advertised decided watermark."""
 
 
 class Watermarks:
-    """Follows each node's two watermarks, and what makes slots decided on its disk.
+    """Tracks each node's decided and applied watermarks, in memory and on disk.
 
     Args:
-        timeline: Who governs which slot.
-        ledger: What is chosen.
-        machines: What was run.
-        marks: Takes note of rare states.
+        timeline: The membership configurations.
+        ledger: The chosen values.
+        machines: The log of applied commands.
+        marks: The coverage counters.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Watermarks:
         self._marks = marks
 
     def started(self, facts: NodeFacts, replica: Replica) -> None:
-        """A node has recovered: every durable vote is still there."""
+        """Check that a node recovered every durable vote."""
         facts.decided_through = facts.applied_through = 0
         decided, applied = replica.learner.decided_through, replica.executor.applied_through
         if decided:
@@ -93,7 +93,7 @@ class Watermarks:
 
     @staticmethod
     def claims(facts: NodeFacts, message: PeerMessage, replica: Replica) -> None:
-        """A message leaves that may say how much its sender knows."""
+        """Check that a sent message does not overstate the sender's decided watermark."""
         claim = CLAIMS.get(type(message))
         if claim is not None and claim(message) > replica.learner.decided_through:
             text = "{} says in {} that it knows slots decided through {}, and knows them through {}"
@@ -101,7 +101,7 @@ class Watermarks:
             require(False, 5, text, facts.voter, message, claim(message), known)
 
     def applied(self, facts: NodeFacts, applied: Slot) -> None:
-        """A node has applied slots since it was last looked at."""
+        """Check a change of the applied watermark."""
         before, decided = facts.applied_through, facts.decided_through
         if not before < applied <= decided:
             text = "{} had applied through {}, now through {}, and knows slots decided through {}"
@@ -110,7 +110,7 @@ class Watermarks:
         facts.applied_through = applied
 
     def decided(self, facts: NodeFacts, replica: Replica, decided: Slot) -> None:
-        """A node knows slots decided since it was last looked at."""
+        """Check a change of the decided watermark."""
         text = "{} knew slots decided through {}, now only through {}"
         before = facts.decided_through
         require(decided > before, 5, text, facts.voter, before, decided)
@@ -126,14 +126,14 @@ class Watermarks:
             self._compare(facts, facts.configurations, decided)
 
     def _compare(self, facts: NodeFacts, believed: Configurations, decided: Slot) -> None:
-        """Look at who governs, by this node: only where something may have changed."""
+        """Check the node's active configurations, if they may have changed."""
         latest = believed.latest
         if latest is not facts.believed or self._timeline.at(decided + believed.alpha) != latest:
             facts.believed = latest
             self._timeline.agrees(facts.voter, decided, believed)
 
     def durable(self, facts: NodeFacts, record: WatermarkRecord) -> None:
-        """Recovery will believe a watermark for every slot accepted at its ballot."""
+        """Check the slots that a durable watermark decides: those accepted at its ballot."""
         for slot in list(facts.open):
             if slot > record.through:
                 continue
