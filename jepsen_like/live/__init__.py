@@ -1,1 +1,1 @@
-"""Real replica processes, real sockets, real disks, real clients, real faults."""
+"""Jepsen-style tests that inject faults into real processes, sockets and disks."""

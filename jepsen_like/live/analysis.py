@@ -1,8 +1,9 @@
-"""The verdict of a live run, from what was recorded: files and figures, never a process.
+"""The verdict of a live run, computed from its saved histories and counters.
 
-"no" if a history has no explanation, or something was seen that a correct cluster never shows;
-"unknown" if the run proved too little, ended early, or the checker ran out of its budget; else
-"yes". The histories are read back from their files: what is judged is what was saved.
+The verdict is "no" if a checker rejects a history or the cluster behaved incorrectly in another
+way. It is "unknown" if the run had insufficient coverage, ended early, or exhausted a checker's
+budget. Otherwise it is "yes". Histories are read back from disk, so the verdict applies to the
+saved files.
 """
 
 from __future__ import annotations
@@ -35,21 +36,21 @@ from jepsen_like.verdict import Verdict, worst
 Judge = Callable[[Sequence[Entry], Budget], Judgement]
 
 CHECK_SECONDS = 120.0
-"""The checker's budget. What a run asks is decided in far less; see ``Plan.key_operations``."""
+"""The checker's time budget. ``Plan.key_operations`` keeps typical checks far below it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """What one checker said of one history.
+    """One checker's result for one history.
 
     Attributes:
-        history: The file's name.
-        model: By what it was judged.
-        verdict: The answer.
-        reason: Why.
-        seconds: How long it took.
-        position: Where in the history the first impossible answer stands, if one does.
-        key: Its key.
+        history: The history's file name.
+        model: The model that was checked.
+        verdict: "yes", "no" or "unknown".
+        reason: The explanation of the verdict.
+        seconds: The duration of the check.
+        position: The index of the first invalid entry, if any.
+        key: The key of that entry.
     """
 
     history: str
@@ -67,17 +68,17 @@ class Check:
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """A live run, judged.
+    """The analysis of a live run.
 
     Attributes:
-        verdict: The answer.
-        reason: In a sentence.
-        warnings: What the run did not prove.
-        checks: Each checker's answer.
+        verdict: "yes", "no" or "unknown".
+        reason: A one-sentence explanation.
+        warnings: The coverage requirements that the run missed.
+        checks: Each checker's result.
         history: The main history.
-        counts: It in numbers.
-        calm: Its calm phases in numbers; None if there were none.
-        keys: How many keys it has, and how many of them were read at the end.
+        counts: Statistics of the main history.
+        calm: Statistics of the fault-free phases, or None if there were none.
+        keys: The number of keys used, and the number read at the end.
     """
 
     verdict: Verdict
@@ -95,11 +96,11 @@ class Judged:
 
 
 def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
-    """Judge a run that has ended, however it did.
+    """Analyze a run that has finished or was aborted.
 
     Args:
         run: The run.
-        check_seconds: What the checker may take for a history.
+        check_seconds: The checker's time budget per history.
     """
     histories = [read_history(load.recorder.path) for load in run.loads]
     checks = [
@@ -124,7 +125,7 @@ def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
     impossible += run.findings
     verdict, reason = _verdict(checks, impossible, missing)
     if verdict == "yes" and run.plan.workload.asks != "leader":
-        reason = checks[0].reason  # such answers may be old: no one order is asked of them
+        reason = checks[0].reason  # these reads may be stale, so linearizability is not claimed
     first = evidences[0]
     return Judged(
         verdict=verdict,
@@ -141,7 +142,7 @@ def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
 def _verdict(
     checks: Sequence[Check], impossible: Sequence[str], missing: Sequence[str]
 ) -> tuple[Verdict, str]:
-    """Return the verdict and the sentence that says why."""
+    """Return the verdict and its explanation."""
     for each in checks:
         if each.verdict == "no":
             return "no", f"{each.history}: {each.reason}"
@@ -156,7 +157,7 @@ def _verdict(
 
 
 def _quick(judged_by: Callable[[Sequence[Entry]], Judgement]) -> Judge:
-    """Return a judge that searches nothing, and so needs no budget."""
+    """Adapt a checker that does no search and therefore needs no budget."""
     return lambda history, _: judged_by(history)
 
 
@@ -169,11 +170,11 @@ WHOLE: Mapping[str, Mapping[str, Judge]] = {
     "edges": {"ages": _quick(check_ages), "outboxes": _quick(check_outboxes)},
     "tasks": {"tasks": _quick(check_queue), "task": check_each_task},
 }
-"""By model: who judges histories without keys, each under a name of its own."""
+"""The checkers for histories without keys, by model and checker name."""
 
 
 def _checks(load: Load, entries: Sequence[Entry], budget: Budget) -> Iterator[Check]:
-    """Judge one history by its model, or by all that there are for it."""
+    """Run every checker that applies to a history's model."""
     workload, name = load.plan.workload, load.recorder.path.name
     if workload.keyed:
         yield _check(name, workload.model, entries, budget)
@@ -199,7 +200,7 @@ def _check(name: str, model: str, entries: Sequence[Entry], budget: Budget) -> C
 
 
 def _evidence(run: Run, load: Load, entries: Sequence[Entry]) -> Evidence:
-    """Count what one load of the run has to show; faults are the main one's."""
+    """Collect one load's coverage data. Faults are attributed to the main load."""
     workload = load.plan.workload
     spans = [(each.start_s, each.stop_s) for each in run.phases if each.name in (CALM, CALM_AGAIN)]
     final = next((each.start_s for each in run.phases if each.name == FINAL), None)
@@ -222,7 +223,7 @@ def _evidence(run: Run, load: Load, entries: Sequence[Entry]) -> Evidence:
 
 
 def result_document(run: Run, judged: Judged) -> dict[str, Any]:
-    """Return what ``result.json`` says of a run."""
+    """Return the contents of ``result.json``."""
     plan, counts, calm = run.plan, judged.counts, judged.calm
     return {
         "verdict": judged.verdict,

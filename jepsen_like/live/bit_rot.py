@@ -1,8 +1,8 @@
-"""Bytes that rot in a data directory: where something stands that can be hit, and the hitting.
+"""Bit rot injection: selecting and overwriting bytes in a data directory.
 
-Owns the choice of the place. It reads a directory beside a running node as ``dd`` would write to
-it, with no lock, and takes what it finds for what it looks like: recovery alone judges. Whether a
-place stands inside a record of a decided slot is known before it is hit, and not afterwards.
+The directory is read and modified without locking, as ``dd`` would, while the node may be running.
+Whether a target lies inside a decided slot's record is determined before the write, since the
+record cannot be parsed afterward.
 """
 
 from __future__ import annotations
@@ -32,15 +32,18 @@ from paxos.storage.segment_format import (
 from paxos.storage.snapshots import SnapshotSpoilt, snapshot_name
 
 Aim = Literal["decided", "snapshot", "anywhere", "end"]
-"""A record of a decided slot that no snapshot holds; a snapshot; any byte that was ever written;
-the last batch, in which a promise may stand."""
+"""The target of corruption.
+
+"decided" is a decided slot's record that no snapshot covers. "snapshot" is a snapshot file.
+"anywhere" is any written byte. "end" is the last batch, which may contain a promise.
+"""
 
 LENGTHS = (4, 64, 512)
-"""Bytes that are overwritten; fewer might be drawn as they were."""
+"""Choices for the number of bytes to overwrite. Fewer random bytes might equal the original."""
 
 
 class Place(NamedTuple):
-    """Bytes of a file. ``decided``: all of them belong to the record of a decided slot."""
+    """A byte range in a file. ``decided`` is whether it lies within a decided slot's record."""
 
     file: Path
     offset: int
@@ -49,7 +52,7 @@ class Place(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """A batch in a segment: where its header stands, and what that says."""
+    """A batch in a log segment, with its offset and header."""
 
     file: Path
     offset: int
@@ -58,13 +61,13 @@ class Batch(NamedTuple):
 
 @dataclass(slots=True)
 class Hit:
-    """A place that was overwritten, and with what."""
+    """An overwritten byte range and the bytes written."""
 
     place: Place
     data: bytes
 
     def stands(self) -> bool:
-        """Whether the file is still there, with what was written in it."""
+        """Return whether the file still exists and contains the corrupt bytes."""
         place = self.place
         try:
             with place.file.open("rb") as file:
@@ -75,10 +78,10 @@ class Hit:
 
 
 def hit(place: Place, rng: random.Random) -> Hit:
-    """Overwrite a place with random bytes, in the middle of whatever uses the file.
+    """Overwrite a byte range with random bytes, even if the file is in use.
 
     Raises:
-        FileNotFoundError: It is not there any more.
+        FileNotFoundError: The file no longer exists.
     """
     descriptor = os.open(place.file, os.O_RDWR)
     try:
@@ -95,13 +98,13 @@ def hit(place: Place, rng: random.Random) -> Hit:
 def find_place(
     directory: Path, aim: Aim, decided_through: Slot, rng: random.Random
 ) -> Place | None:
-    """Return a random place to hit, in something that is sound; None if there is none of that kind.
+    """Return a random range of intact data to corrupt, or None if ``aim`` has no target.
 
     Args:
-        directory: A data directory whose log is kept in segments.
-        aim: What to hit.
-        decided_through: The node knows all slots up to here decided.
-        rng: Chooses.
+        directory: A data directory with a segmented log.
+        aim: The type of target.
+        decided_through: The node's decided watermark.
+        rng: The source of randomness.
     """
     snapshots = sorted(directory.glob("snapshot-*.snap"))
     if aim == "snapshot":
@@ -109,7 +112,7 @@ def find_place(
     batches = list(find_batches(directory))
     if aim == "decided":
         above = latest_snapshot(directory)
-        # The last batch may hide a promise, and is aimed at by itself.
+        # The last batch may contain a promise, so only "end" targets it.
         return _decided_place(batches[:-1], above, decided_through, rng)
     if aim == "end":
         return _aimed(batches[-1:], decided_through, rng)
@@ -122,14 +125,14 @@ def find_place(
 
 
 def latest_snapshot(directory: Path) -> Slot:
-    """Return the slot of the latest snapshot that has a file; 0 if there is none."""
+    """Return the slot of the latest snapshot file, or 0 if there is none."""
     return max(
         (int(path.name.split("-")[1]) for path in directory.glob("snapshot-*.snap")), default=0
     )
 
 
 def find_batches(directory: Path) -> Iterator[Batch]:
-    """Yield the batches of a log whose headers are sound, in order."""
+    """Yield the log's batches that have valid headers, in order."""
     for path in sorted(directory.glob("segment-*.log")):
         try:
             with path.open("rb", buffering=0) as file:
@@ -151,11 +154,11 @@ def _batches_of(path: Path, descriptor: int) -> Iterator[Batch]:
         elif is_zero(sector):
             return
         else:
-            offset += BLOCK  # of a batch that was hit before
+            offset += BLOCK  # skip a block of an already corrupt batch
 
 
 def _aimed(batches: Sequence[Batch], decided_through: Slot, rng: random.Random) -> Place | None:
-    """Return a random place inside the first batch that is sound."""
+    """Return a random range inside the first intact batch."""
     batch = next((each for each in batches if each.header.matches(body_of(each))), None)
     if batch is None:
         return None
@@ -183,14 +186,14 @@ def _decided_place(
 
 
 def body_of(batch: Batch) -> bytes:
-    """Return what stands behind a batch's header."""
+    """Return the bytes that follow a batch's header."""
     with batch.file.open("rb") as file:
         file.seek(batch.offset + SECTOR)
         return file.read(batch.header.length)
 
 
 def records_of(batch: Batch, above: Slot, through: Slot) -> Iterator[Place]:
-    """Yield where the records stand that say what is in slots above one and up to another."""
+    """Yield the ranges of the records that hold values for slots in (above, through]."""
     body = body_of(batch)
     if batch.header.flags & CONTINUES or not batch.header.matches(body):
         return
@@ -204,7 +207,7 @@ def records_of(batch: Batch, above: Slot, through: Slot) -> Iterator[Place]:
 
 
 def _place_in(files: Sequence[Path], rng: random.Random) -> Place | None:
-    """Return a random place inside the first file that is sound."""
+    """Return a random range inside the first intact file."""
     file = next((each for each in files if _is_sound(each)), None)
     if file is None:
         return None
@@ -216,10 +219,10 @@ def _place_in(files: Sequence[Path], rng: random.Random) -> Place | None:
 def _is_sound(file: Path) -> bool:
     name = snapshot_name(file.name)
     if name is None:
-        return True  # an identity: its node runs
+        return True  # the identity file is intact, since the node is running
     try:
         for _ in read_snapshot_file(file.parent, name):
             pass
     except (SnapshotSpoilt, DataDamaged, LookupError):
-        return False  # without the node's identity nobody can tell
+        return False  # corrupt, or unverifiable without the identity file
     return True

@@ -1,8 +1,8 @@
-"""Asks a cluster one operation through the public client, and says what became of it.
+"""Execution of workload operations through the public client.
 
-The law here is strict: "ok" if it was done, "fail" only if it certainly was not and never will be,
-"info" if nobody can say. A read without an answer is a fail, for it changes nothing; a refusal
-always says why, but for the "no" of a compare-and-set, which is an answer.
+An outcome is "ok" if the operation took effect, "fail" only if it certainly did not and never will,
+and "info" if that is unknown. A read without a response is a "fail", because it has no effect.
+Every failure has a reason, except a compare-and-set mismatch, which is a normal result.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from paxos.core.client_events import Done
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
 MACHINE = "tested"
-"""Under which name a tested cluster hosts the workload's state machine."""
+"""The name under which the test cluster hosts the workload's state machine."""
 
 
 def hosted_as(workload: Workload) -> str:
-    """Return that name; edges follow the machine "config", and no other."""
+    """Return the state machine's name. Edges replicate only the machine named "config"."""
     return "config" if workload.asks == "edges" else MACHINE
 
 
 class Ending(NamedTuple):
-    """How an operation ended. ``senseless`` if it was answered what no correct cluster answers."""
+    """An operation's outcome. ``senseless`` marks a response that no correct cluster sends."""
 
     type: EntryType
     value: Any
@@ -36,21 +36,21 @@ class Ending(NamedTuple):
 
 
 class Asker(Protocol):
-    """What carries out operations, one at a time."""
+    """An executor of operations, one at a time."""
 
     async def ask(self, op: Op) -> Ending:
-        """Carry one out."""
+        """Execute an operation."""
 
 
 class ClientAsker:
-    """Asks through a client of the cluster.
+    """Executes operations through a cluster client.
 
     Args:
         client: The client.
-        workload: What operations mean.
-        patience: How long an operation that begins now may take, in seconds; None leaves it to
-            the client.
-        edges: A client of each edge, for a workload that asks them.
+        workload: Encodes requests and decodes responses.
+        patience: Returns the timeout in seconds for an operation starting now, or None for the
+            client's default.
+        edges: One client per edge, for workloads that use edges.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class ClientAsker:
         self._patience = patience
 
     async def ask(self, op: Op) -> Ending:
-        """Carry out one operation, however long the client takes."""
+        """Execute an operation and classify its outcome."""
         request = self._workload.request(op.f, op.key, op.value)
         wishes = op.value if self._workload.asks != "leader" and isinstance(op.value, dict) else {}
         client = self._client if wishes.get("edge") is None else self._edges[wishes["edge"]]
@@ -93,19 +93,19 @@ class ClientAsker:
             return await client.submit(machine, request.data, timeout=timeout)
         if request.kind == "query":
             return await client.read(machine, request.data, max_age=max_age, timeout=timeout)
-        # A watch may have nothing to tell for as long as it likes: then it ends as refused.
+        # A watch may have no events indefinitely. On timeout it ends as refused.
         return await client.watch_once(machine, request.data, timeout=WATCH_TIMEOUT_S)
 
 
 WATCH_TIMEOUT_S = 1.0
-"""How long a watch waits for news before its process goes on to something else."""
+"""Time that a watch waits for an event before its process moves on."""
 
 
 def _ending(op: Op, reply: Callable[[], Reply]) -> Ending:
     try:
         happened, value, error = reply()
     except AnswerSenseless as senseless:
-        # It was answered, so it happened; but as what, nobody can say.
+        # The operation took effect, but its result is unknown.
         return Ending("info", op.value, f"senseless answer: {senseless}", senseless=True)
     if happened:
         return Ending("ok", value)

@@ -1,9 +1,8 @@
-"""A cluster of real replica processes for one run: founded, started, watched, and all gone at last.
+"""A cluster of real node processes for one live run, from bootstrap to teardown.
 
-Owns the run's cluster files, the processes, the network between them and the way clients get into
-it; also who of the nodes is there now, for on a direct network they come and go. Statuses are asked
-around the faults, at the address where a node itself listens: what we see must not depend on what
-the nemesis does. It guards that nothing outlives the run, not even a run that is killed itself.
+``LiveCluster`` manages the cluster files, processes, network and client connections, and tracks
+nodes that join or leave. Status requests go directly to each node's listen address, so that proxy
+faults do not affect them. No process outlives the run, even if the run itself is killed.
 """
 
 from __future__ import annotations
@@ -48,12 +47,12 @@ if TYPE_CHECKING:
     from paxos.net.poller import Poller
 
 Program = Literal["serve", "node"]
-"""Plain ``paxos serve``, or the program with fault points."""
+"""The node program: plain ``paxos serve``, or the variant with fault injection points."""
 
 NetworkKind = Literal["proxy", "namespaces", "direct"]
 
 STATUS_TIMEOUT_S = 0.5
-"""A node that lives answers within milliseconds; one that is paused never does."""
+"""Short, because a running node responds within milliseconds and a paused one never does."""
 
 POLL_S = 0.02
 
@@ -63,26 +62,28 @@ SMALL_LIMITS = Limits(
     batch_bytes_max=64 * 1024,
     pending_bytes_max=8 * 1024 * 1024,
 )
-"""Of a cluster with fault points, whose segments are small: a node calls its disk full while the
-largest write might not fit."""
+"""Limits for nodes with fault points, whose log segments are small.
+
+A node reports a full disk whenever the largest possible write might not fit.
+"""
 
 SMALL_SERVING = NodeOptions(disk_retry_s=0.2)
 
 YOUNG = 1_000
-"""Slots from one snapshot to the next where logs are to live years within a minute."""
+"""Slots between snapshots in runs that exercise log compaction."""
 
 
 def aged(limits: Limits) -> Limits:
-    """Return limits under which a short run takes snapshots and compacts its logs, many times."""
+    """Return limits under which a short run takes many snapshots and compacts its logs."""
     return replace(limits, snapshot_entries=YOUNG, kept_entries=YOUNG // 4)
 
 
 class ClusterFailed(Exception):
-    """The cluster did not come to what was waited for; the text says how it stands."""
+    """The cluster did not reach an expected state. The message describes its actual state."""
 
 
 class LiveCluster:
-    """The processes, links and files of a run. Made by ``open_cluster``."""
+    """The processes, network and files of a run. Created by ``open_cluster``."""
 
     def __init__(
         self,
@@ -94,46 +95,46 @@ class LiveCluster:
         files: dict[NodeId, Path],
     ) -> None:
         self.file = file
-        """As founded; the addresses are where the nodes listened then."""
+        """The cluster file at bootstrap, with the nodes' original listen addresses."""
         self.processes = processes
         self.network = network
         self.network_kind: NetworkKind = network_kind
         self.sites: tuple[Party, ...] = tuple(site_party(site) for site in range(sites))
         self.edges: LiveEdges | None = None
         self._present: dict[NodeId, NodeEntry] = {entry.id: entry for entry in file.nodes}
-        self._files = files  # the cluster file that each node runs on
-        self._homes: dict[NodeId, Path] = {}  # directories that were made for one node alone
+        self._files = files  # each node's cluster file
+        self._homes: dict[NodeId, Path] = {}  # directories created for nodes that joined
         self._lost: dict[NodeId, str] = {}
 
-    # --- who is there -----------------------------------------------------------------------------
+    # --- nodes ------------------------------------------------------------------------------------
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
-        """The nodes that have a machine: members, and some that join or were just removed."""
+        """The existing nodes: members, and nodes that are joining or were just removed."""
         return tuple(sorted(self._present))
 
     @property
     def urls(self) -> dict[NodeId, str]:
-        """Where they listen."""
+        """The listen URL of each node."""
         return {node: self._present[node].url for node in self.nodes}
 
     def file_of(self, node: NodeId) -> Path:
-        """Return the cluster file that a node runs on."""
+        """Return the path of a node's cluster file."""
         return self._files[node]
 
     def data_directory(self, node: NodeId) -> Path:
-        """Return where a node keeps its log."""
+        """Return a node's data directory."""
         return self._files[node].parent / self._present[node].data
 
     def adopt(self, new: NewNode) -> None:
-        """Count a node in, whose directory was just made; its process is yet to be started."""
+        """Register a new node whose directory exists but whose process has not started."""
         node = new.entry.id
         self._present[node] = new.entry
         self._files[node] = new.file.path
         self._homes[node] = new.file.path.parent
 
     async def wipe(self, node: NodeId) -> None:
-        """Take a node's machine away: its process and all that it ever wrote, for good."""
+        """Kill a node and permanently delete its data."""
         if node in self.processes.running:
             await self.processes.kill(node)
         shutil.rmtree(self._homes.get(node) or self.data_directory(node))
@@ -150,13 +151,13 @@ class LiveCluster:
         rng: random.Random | None = None,
         near: NodeId | None = None,
     ) -> AsyncIterator[Client]:
-        """Run a client inside the context, whose connections all go over the links of its site.
+        """Open a client whose connections use the network links of one site.
 
         Args:
-            site: Where it connects from.
-            timeout: How long a request may take, in seconds.
-            rng: For jitter and its session.
-            near: The node that its reads go to, if not to the leader.
+            site: The site to connect from.
+            timeout: The request timeout, in seconds.
+            rng: Randomness for jitter and the session.
+            near: The node to use for follower reads, or None to read from the leader.
         """
         now = replace(self.file, nodes=tuple(self._present[node] for node in self.nodes))
         if self.network_kind == "direct":
@@ -169,13 +170,13 @@ class LiveCluster:
         async with opening as client:
             yield client
 
-    # --- what is to be seen -----------------------------------------------------------------------
+    # --- status -----------------------------------------------------------------------------------
 
     async def statuses(
         self,
-        timeout: float = STATUS_TIMEOUT_S,  # noqa: ASYNC109 - ends in None, not in a cancellation
+        timeout: float = STATUS_TIMEOUT_S,  # noqa: ASYNC109 - returns None instead of canceling
     ) -> dict[NodeId, dict[str, Any] | None]:
-        """Ask every node about itself; None where there is no answer."""
+        """Return each node's status, or None for a node that does not respond."""
         answers: dict[NodeId, dict[str, Any] | None] = dict.fromkeys(self.nodes)
 
         async def ask(node: NodeId) -> None:
@@ -184,7 +185,7 @@ class LiveCluster:
                 told = await service.node_status(url, cluster=self.file.cluster, timeout=timeout)
             except NoReplicaReachable:
                 return
-            if told["node"] == node:  # else its successor listens there already
+            if told["node"] == node:  # a replacement node may have reused the address
                 answers[node] = told
 
         async with trio.open_nursery() as nursery:
@@ -195,30 +196,30 @@ class LiveCluster:
 
     @property
     def ended_alone(self) -> dict[NodeId, str]:
-        """How nodes ended, and their last words, if nothing that was done to them explains it."""
+        """The exit status and log tail of each node that exited unexpectedly."""
         ended = {node: self.processes.ended(node) for node in self.processes.running}
         now = {n: self._last_words(n, status) for n, status in ended.items() if status is not None}
         return self._lost | now
 
     def note_lost(self, node: NodeId, status: int) -> None:
-        """Keep how a node ended by itself; for who has collected its process."""
+        """Record an unexpected exit. Called by the code that reaped the process."""
         self._lost[node] = self._last_words(node, status)
 
     def _last_words(self, node: NodeId, status: int) -> str:
         return f"node {node} ended by itself with status {status}\n{self.processes.log_tail(node)}"
 
     async def leader(self) -> NodeId | None:
-        """Return who leads: of those who say so, the one with the highest ballot."""
+        """Return the self-reported leader with the highest ballot, or None."""
         return leader_of(await self.statuses())
 
     async def wait_leader(
         self,
-        timeout: float,  # noqa: ASYNC109 - ends in an error that says how things stand
+        timeout: float,  # noqa: ASYNC109 - raises an error with the cluster's state
     ) -> NodeId:
-        """Wait until a node leads and has a quorum's ear; return it.
+        """Wait until a majority of nodes follows one leader, and return it.
 
         Raises:
-            ClusterFailed: None did in time.
+            ClusterFailed: The timeout expired.
         """
         statuses: dict[NodeId, dict[str, Any] | None] = {}
         with trio.move_on_after(timeout):
@@ -232,12 +233,12 @@ class LiveCluster:
 
     async def wait_equal(
         self,
-        timeout: float,  # noqa: ASYNC109 - ends in an error that says how things stand
+        timeout: float,  # noqa: ASYNC109 - raises an error with the cluster's state
     ) -> str:
-        """Wait until all nodes have applied the same slots; return the digest of their state.
+        """Wait until all nodes have applied the same slots, and return their state digest.
 
         Raises:
-            ClusterFailed: They had not in time, or have and differ.
+            ClusterFailed: The timeout expired, or the digests differ.
         """
         statuses: dict[NodeId, dict[str, Any] | None] = {}
         with trio.move_on_after(timeout):
@@ -246,7 +247,7 @@ class LiveCluster:
                 rows = [status for status in statuses.values() if status is not None]
                 slots = {row["applied_through"] for row in rows}
                 digests = {row["digest"] for row in rows}
-                # A large state's digest comes only once a node has been at rest for a while.
+                # A node reports the digest of a large state only after it has been idle.
                 if len(rows) == len(self.nodes) and len(slots) == 1 and "" not in digests:
                     if len(digests) > 1:
                         break
@@ -256,7 +257,7 @@ class LiveCluster:
 
 
 def leader_of(statuses: Mapping[NodeId, dict[str, Any] | None]) -> NodeId | None:
-    """Return the node with the highest ballot of those that say they lead; None if none does."""
+    """Return the self-reported leader with the highest ballot, or None."""
     leading = [
         (_ballot(status), node)
         for node, status in statuses.items()
@@ -287,7 +288,7 @@ def _described(statuses: Mapping[NodeId, dict[str, Any] | None]) -> str:
 
 
 class _SiteTransport:
-    """Reaches nodes over the links of one site, whatever address of theirs a client was told."""
+    """A transport that routes every known address of a node through one site's links."""
 
     def __init__(self, cluster: LiveCluster, site: Party) -> None:
         network = cluster.network
@@ -302,11 +303,11 @@ class _SiteTransport:
         self.schemes = self._below.schemes
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        """See the port."""
+        """Connect to the node through the site's link."""
         return await self._below.connect(self.doors[url], doorbell, nursery)
 
     def listen(self, *_: Any) -> Any:
-        """Refuse: a client is never dialled."""
+        """Raise, because clients do not accept connections."""
         raise NotImplementedError("clients do not listen")
 
 
@@ -318,7 +319,7 @@ def _scheme(url: str) -> str:
     return url.partition(":")[0]
 
 
-# --- the making of it -----------------------------------------------------------------------------
+# --- setup ----------------------------------------------------------------------------------------
 
 
 @asynccontextmanager
@@ -335,24 +336,24 @@ async def open_cluster(
     rng: random.Random | None = None,
     with_edges: bool = False,
 ) -> AsyncIterator[LiveCluster]:
-    """Found a cluster, start its nodes, and run it inside the context; nothing is left afterwards.
+    """Bootstrap a cluster and run its nodes for the duration of the context.
 
-    Logs and data stay, in ``directory``.
+    Logs and data remain in ``directory`` afterward.
 
     Args:
-        directory: The run's: gets ``cluster/`` and ``logs/``.
-        machines: ``module:Class`` of each state machine, by name.
-        replicas: How many nodes.
-        program: What the nodes run; storage and clock faults need "node".
-        network: What is between them. Only on a direct one nodes can be added and wiped.
-        sites: How many places clients connect from; but for the proxy they are all one.
+        directory: The run's directory, in which ``cluster/`` and ``logs/`` are created.
+        machines: The ``module:Class`` of each state machine, by name.
+        replicas: Number of nodes.
+        program: The node program. Disk and clock faults require "node".
+        network: The network type. Adding and wiping nodes requires "direct".
+        sites: Number of client sites. Only the proxy network distinguishes them.
         transport: The scheme of the nodes' URLs.
-        timing: The cluster's durations; the product's own if None.
-        rng: For the network's weather.
+        timing: The timing settings, or None for the defaults.
+        rng: Randomness for network delay and loss.
         with_edges: Whether each site has an edge.
 
     Raises:
-        NotHere: This machine cannot run that network.
+        NotHere: This machine does not support the network type.
         ReplicaProcessFailed: A node did not start.
     """
     file = cluster_file.found(
@@ -412,7 +413,7 @@ def _places(file: ClusterFile) -> dict[NodeId, tuple[str, int]]:
 
 
 def _listening(file: ClusterFile, network: Network) -> ClusterFile:
-    """Return the file with the addresses that the network gives to nodes."""
+    """Return the cluster file with the listen addresses that the network assigns."""
     nodes = [
         replace(entry, url=_url(_scheme(entry.url), network.listen_address(entry.id)))
         for entry in file.nodes
@@ -421,7 +422,7 @@ def _listening(file: ClusterFile, network: Network) -> ClusterFile:
 
 
 def _write_node_files(file: ClusterFile, network: Network) -> dict[NodeId, Path]:
-    """Write a cluster file for each node, in which the others are where its links lead to."""
+    """Write one cluster file per node, with peer addresses that route through its links."""
     paths = {}
     for me in file.urls:
         nodes = [

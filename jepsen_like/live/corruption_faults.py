@@ -1,12 +1,12 @@
-"""Disks that rot under load: random bytes over random places of one node's data directory.
+"""Disk corruption under load: random bytes written into one node's data directory.
 
-The node is killed and started again, so that it meets what was done to it. It must run, have all
-that is in doubt mended by the others, and vote again, with nobody's help. It may refuse to run only
-if an identity or a promise may be lost; then the one command that its last words name is run as it
-stands there, and nothing else. Damage counts when a scrub found it before the start: what was
-compacted away meanwhile was never met.
+The node is killed and restarted so that it reads the corrupt data. It must start, repair the
+affected slots from its peers and vote again without operator help. It may refuse to start only if
+its identity or a promise may be lost. The test then runs exactly the replacement command that the
+node's error message gives.
 
-One node at a time: the next one is not touched before this one votes again, or is replaced.
+Corruption counts only if a scrub finds it before the restart, since compaction may have deleted it.
+Only one node is corrupt at a time: the next fault waits until this node is repaired or replaced.
 """
 
 from __future__ import annotations
@@ -39,27 +39,27 @@ from paxos.testing.processes import ReplicaProcessFailed
 POLL_S = 0.05
 AGAIN_S = 0.2
 FINISH_TIMEOUT_S = 60.0
-"""For a node to be mended or replaced, once every other fault has ended."""
+"""Time limit for repairing or replacing a node after all other faults have ended."""
 
 _COMMAND = re.compile(r"(paxos member replace \d+ --url) URL NEW_DIR(?:ECTORY)?\b")
 
 
 def named_command(said: str) -> str | None:
-    """Return the command in a node's last words that replaces it; None if they name none."""
+    """Return the replacement command in a node's error output, or None if there is none."""
     found = _COMMAND.findall(said)
     return f"{found[-1]} URL NEW_DIR" if found else None
 
 
 @dataclass(frozen=True, slots=True)
 class Damage(OfOneNode):
-    """Some places of one node's directory are overwritten, one for each aim."""
+    """Overwrites one byte range in a node's data directory for each of ``aims``."""
 
     aims: tuple[Aim, ...] = ("decided",)
     target: Target = "any"
     kind: ClassVar[str] = "damage"
 
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike."""
+        """Corrupt the data, and return a function that completes the recovery."""
         spell.target += f": {', '.join(dict.fromkeys(self.aims))}"
         spell.needs_health = True
         rotten = _Rotten(stage, spell, node)
@@ -71,7 +71,7 @@ class Damage(OfOneNode):
 
 @dataclass(slots=True)
 class _Rotten:
-    """A node whose disk rots, until it is well or replaced."""
+    """A corrupted node, tracked until it is repaired or replaced."""
 
     stage: Stage
     spell: Spell
@@ -83,15 +83,15 @@ class _Rotten:
     well: bool = field(default=False, init=False)
     trouble: str = field(default="", init=False)
 
-    # --- damage -----------------------------------------------------------------------------------
+    # --- corruption -------------------------------------------------------------------------------
 
     async def rot(self, aims: Sequence[Aim]) -> None:
-        """Overwrite places, end the process, and see what of it there is to be met."""
+        """Corrupt the data, kill the process and scrub the directory."""
         cluster = self.stage.cluster
         status = (await cluster.statuses()).get(self.node)
         through = status["decided_through"] if status else 0
         if "end" in aims:
-            # While the node runs, the last batch is not the last for long.
+            # Kill the node first, or it would append further batches.
             await cluster.processes.kill(self.node)
         await trio.to_thread.run_sync(self._hit, aims, through)
         if "end" not in aims:
@@ -109,7 +109,7 @@ class _Rotten:
                 continue  # the node has just removed it
 
     def _look(self) -> None:
-        """Count what stands of the damage, and say whether the node may refuse to run."""
+        """Count the corruption that a scrub finds, and decide if the node may refuse to start."""
         spell = self.spell
         standing = [each for each in self.hits if each.stands()]
         met = standing
@@ -126,13 +126,13 @@ class _Rotten:
         if len(met) < len(self.hits):
             spell.counts["never met"] = len(self.hits) - len(met)
 
-    # --- mending ----------------------------------------------------------------------------------
+    # --- repair -----------------------------------------------------------------------------------
 
     async def recover(self) -> None:
-        """Have the node come back by itself, or be replaced as it says.
+        """Restart the node and wait for its repair, or replace it as its error message directs.
 
         Raises:
-            ClusterFailed: It stopped without need, or without saying what to do.
+            ClusterFailed: The node refused to start without cause, or gave no replacement command.
         """
         while not self.well:
             if self.command is not None:
@@ -145,10 +145,10 @@ class _Rotten:
                 await self._start()
 
     async def finish(self) -> None:
-        """Do what is left of it.
+        """Complete the recovery within ``FINISH_TIMEOUT_S``.
 
         Raises:
-            ClusterFailed: As ``recover``; or it came to no end.
+            ClusterFailed: ``recover`` failed or timed out.
         """
         with trio.move_on_after(FINISH_TIMEOUT_S):
             await self.recover()
@@ -179,7 +179,7 @@ class _Rotten:
             if status is not None and not self.trouble:
                 break
             await trio.sleep(POLL_S)
-        # What was decided by then is what a node that votes again has soon.
+        # A repaired node must also catch up with the slots decided so far.
         while (status := (await self.stage.cluster.statuses()).get(self.node)) is None or status[
             "applied_through"
         ] < goal:
@@ -191,7 +191,7 @@ class _Rotten:
     # --- replacing --------------------------------------------------------------------------------
 
     async def _replace(self, command: str) -> None:
-        """Run the command that the node named, and start the new node when it says so."""
+        """Run the node's replacement command, and start the new node when prompted."""
         cluster = self.stage.cluster
         if self.successor is None:
             url = new_url(cluster)
@@ -212,7 +212,7 @@ class _Rotten:
             await trio.sleep(AGAIN_S)
 
     async def _run(self, words: list[str], config: Path, directory: Path) -> bool:
-        """Run a command as an operator does who has one member's file; return whether it worked."""
+        """Run a command with one member's cluster file, and return whether it succeeded."""
         env = {**os.environ, "PAXOS_CONFIG": str(config)}
         said = bytearray()
         run = partial(
@@ -237,7 +237,7 @@ class _Rotten:
         return process.returncode == 0
 
     async def _is_gone(self) -> bool:
-        """Whether it was replaced by a command that did not live to say so."""
+        """Return whether the node was removed, even if the command reported a failure."""
         try:
             latest = await operator(self.stage.cluster).survey()
         except NoReplicaReachable:
@@ -246,7 +246,7 @@ class _Rotten:
 
 
 def ailment(status: dict[str, Any] | None) -> str:
-    """Return what keeps a node from voting as before; empty if nothing does."""
+    """Describe why a node is not a healthy voter, or return "" if it is one."""
     if status is None:
         return "it does not answer"
     if status["damage"] or status["unknown"]:

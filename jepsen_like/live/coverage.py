@@ -1,9 +1,9 @@
-"""Whether a run proved that it tested something: else its verdict is "unknown".
+"""Coverage requirements for a live run. A run that misses one gets the verdict "unknown".
 
-A checker that is shown nothing finds nothing. So a run is asked for evidence, all of it counted
-from what was recorded: operations done, reads that saw writes, faults that had an effect while
-operations were under way, calm phases in which nearly everything was done, and a last look at every
-key. Pure; it knows neither processes nor simulators.
+An empty history passes every checker, so a run must show that it tested something. It needs enough
+completed operations, reads that observed writes, and faults that took effect while operations were
+in flight. Nearly all operations in the fault-free ("calm") phases must complete, and every key must
+be read at the end.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.workload.base import ANSWERED, Workload
 
 CALM_SHARE_MIN = 0.9
-"""More than this share of the operations in calm phases must be done."""
+"""More than this fraction of the operations in calm phases must complete."""
 
 
 @dataclass(frozen=True, slots=True)
 class Demands:
-    """How much is enough.
+    """Minimum operation counts.
 
     Attributes:
-        done_min: Fewer operations prove nothing, however short the run.
-        done_per_second_min: Nor does a run that mostly stood still.
-        observed_min: Operations that saw what others wrote.
+        done_min: Minimum number of completed operations, however short the run.
+        done_per_second_min: Minimum average rate of completed operations.
+        observed_min: Minimum number of operations that observed a write.
     """
 
     done_min: int = 100
@@ -34,32 +34,32 @@ class Demands:
 
 
 DAMAGES = 20
-"""Places that are hit in a run of a minute; fewer in a shorter one."""
+"""Corruptions required of a run of a minute or more. Shorter runs need proportionally fewer."""
 
 DAMAGES_PER_SECOND = 1 / 3
 DECIDED_SHARE_MIN = 0.5
-"""At least this share of the damage must have been inside decided records."""
+"""Minimum fraction of corruptions that must lie inside decided records."""
 
 CHURN = ("add", "remove", "replace", "replace-wiped", "of the leader")
 CHURN_ALL_S = 45.0
-"""A run of this length and more shows each of these changes."""
+"""A run of at least this length must perform every change in ``CHURN``."""
 
 USUAL = Demands()
 BESIDE = Demands(done_min=20, done_per_second_min=0.2, observed_min=5)
-"""Of what runs beside the main load, at a fraction of its rate."""
+"""Requirements for the secondary load, which runs at a fraction of the main rate."""
 
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """A history in numbers.
+    """Operation counts of a history.
 
     Attributes:
-        operations: Begun.
-        ok: Done.
-        fail: Certainly not done.
-        info: Nobody knows, those without an answer among them.
-        answered: Those that the state machine answered: the ok ones, and the refused ones.
-        observed: Those that saw what another one wrote.
+        operations: Operations started.
+        ok: Operations that took effect.
+        fail: Operations that certainly did not take effect.
+        info: Operations with an unknown outcome, including those that never ended.
+        answered: Operations that the state machine accepted or rejected.
+        observed: Operations that observed another operation's write.
     """
 
     operations: int = 0
@@ -72,17 +72,17 @@ class Counts:
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What a run has to show.
+    """The coverage data of a run.
 
     Attributes:
-        seconds: How long it asked.
-        whole: All of its history.
-        calm: What began in calm phases; None if there were none.
-        keys: How many keys were used.
-        keys_settled: How many of them were read at the very end.
-        effects: By kind of fault that was asked for: how often it had an effect.
-        in_flight: The same, but only those with operations under way at that moment.
-        details: By kind, what else was counted of its effects, by name.
+        seconds: The duration of the load.
+        whole: Counts for the whole history.
+        calm: Counts for operations started in calm phases, or None if there were no such phases.
+        keys: Number of keys used.
+        keys_settled: Number of keys read at the end.
+        effects: Number of effects per requested fault type.
+        in_flight: Number of those effects that occurred with operations in flight.
+        details: Additional counters, by fault type and name.
     """
 
     seconds: float
@@ -96,7 +96,7 @@ class Evidence:
 
 
 def shortfalls(evidence: Evidence, demands: Demands = USUAL) -> list[str]:
-    """Return, in a sentence each, what is missing; nothing if the run proved that it tested."""
+    """Return one sentence for each coverage requirement that the run missed."""
     missing = []
     wanted = max(demands.done_min, round(evidence.seconds * demands.done_per_second_min))
     if evidence.whole.answered < wanted:
@@ -154,7 +154,7 @@ def count(history: Sequence[Entry], workload: Workload) -> Counts:
 def count_between(
     history: Sequence[Entry], workload: Workload, spans: Iterable[tuple[float, float]]
 ) -> Counts:
-    """Count what began within some spans, in seconds since the run began."""
+    """Count the operations started within ``spans``, given in seconds since the run began."""
     limits = [(int(start * 1e9), int(stop * 1e9)) for start, stop in spans]
     chosen = [
         (invoke, end)
@@ -165,7 +165,7 @@ def count_between(
 
 
 def pairs(history: Sequence[Entry]) -> list[tuple[Entry, Entry | None]]:
-    """Return each operation's begin and end, in order of their begins; None if it has no end."""
+    """Pair each invocation with its completion (or None), in invocation order."""
     begun: dict[int | str, int] = {}
     found: list[tuple[Entry, Entry | None]] = []
     for entry in history:
@@ -181,7 +181,7 @@ def pairs(history: Sequence[Entry]) -> list[tuple[Entry, Entry | None]]:
 
 
 def was_answered(entry: Entry | None) -> bool:
-    """Whether the state machine answered: with yes, or with no."""
+    """Return whether the state machine accepted or rejected the operation."""
     if entry is None:
         return False
     if entry.type == "fail":
@@ -190,7 +190,7 @@ def was_answered(entry: Entry | None) -> bool:
 
 
 def settled_keys(history: Sequence[Entry], workload: Workload, since_s: float) -> set[str | None]:
-    """Return the keys whose final operation, begun after ``since_s``, had all there is to have."""
+    """Return the keys with a conclusive final operation started after ``since_s``."""
     since, (final, _) = int(since_s * 1e9), workload.final
     return {
         invoke.key

@@ -1,8 +1,8 @@
-"""Carries out what a generator says: threads that ask one operation at a time, and a history.
+"""The driver, which executes a generator's operations concurrently and records the history.
 
-A thread stands for one logical process after another. After an operation whose outcome nobody knows
-its process number is not used again, since that operation may still take effect; the thread goes on
-under a number that is higher by the number of threads, with a client of its own.
+As in Jepsen, each worker ("thread", a trio task) acts as a sequence of logical processes. After an
+operation with an unknown outcome, its process number is retired, because the operation may still
+take effect. The worker adds the number of threads to its process number and opens a new client.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.workload.base import Workload
 
 Connect = Callable[[int], AbstractAsyncContextManager[Asker]]
-"""From a thread's number to what carries out its operations, until it must be made anew."""
+"""Opens the operation executor for a thread number. Called again for each new process."""
 
 WAIT_MIN_S = 0.0005
-"""Clocks round: without it a generator would be asked again a moment too early, many times."""
+"""Minimum wait, so that clock rounding does not cause a busy loop."""
 
 
 class Driver:
-    """One load on one cluster, over all its phases.
+    """Runs one load against one cluster, across all phases.
 
     Args:
-        workload: What operations mean.
-        threads: Operations under way at once, at most.
-        connect: Makes what carries them out.
-        recorder: Gets the history.
+        workload: Interprets the results.
+        threads: Maximum number of concurrent operations.
+        connect: Opens an operation executor.
+        recorder: Records the history.
         clock: The run's clock.
-        rng: Every choice of the generators.
+        rng: Randomness for the generators.
     """
 
     def __init__(
@@ -49,9 +49,9 @@ class Driver:
         rng: Random,
     ) -> None:
         self.keys: list[str | None] = []
-        """Every key that an operation was begun on, in the order of the first."""
+        """Every key used so far, in order of first use."""
         self.senseless: list[str] = []
-        """What was answered that no correct cluster answers."""
+        """Descriptions of responses that no correct cluster sends."""
         self._workload = workload
         self._threads = threads
         self._connect = connect
@@ -59,25 +59,25 @@ class Driver:
         self._clock = clock
         self._rng = rng
         self._number = 1
-        self._process = list(range(threads))  # by thread: its present process
-        self._free: dict[int, None] = dict.fromkeys(range(threads))  # threads without an operation
+        self._process = list(range(threads))  # each thread's current process
+        self._free: dict[int, None] = dict.fromkeys(range(threads))  # idle threads
         self._known: dict[str | None, Any] = {}
         self._ended: dict[str | None, dict[int, Ended]] = {}
         self._news = trio.Event()  # an operation ended
         self._channels: list[trio.MemorySendChannel[Op]] = []
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """Start the threads in ``nursery``; they end with it."""
+        """Start the threads in ``nursery``."""
         for thread in range(self._threads):
             send, receive = trio.open_memory_channel[Op](1)
             self._channels.append(send)
             nursery.start_soon(self._work, thread, receive)
 
     async def drive(self, generator: Generator) -> Generator:
-        """Carry out a generator until it is done and all its operations have ended.
+        """Run a generator until it is done and all its operations have ended.
 
         Returns:
-            What is left of it.
+            The generator's final state.
         """
         while True:
             self._news = trio.Event()
@@ -128,7 +128,7 @@ class Driver:
                     return
 
     async def _carry_out(self, thread: int, asker: Asker, op: Op) -> bool:
-        """Carry out one operation. Returns whether its process may go on."""
+        """Execute an operation, and return whether its process number can be reused."""
         began = self._recorder.invoke(op.process, op.f, op.key, op.value)
         ending = await asker.ask(op)
         entry = self._recorder.end(began, ending.type, ending.value, ending.error)

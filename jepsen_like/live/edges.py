@@ -1,7 +1,7 @@
-"""Edge sites of a live run: processes of ``paxos edge``, each behind the links of one site.
+"""The edge sites of a live run: one ``paxos edge`` process per site.
 
-An edge learns from the cluster where its replicas are, and would go around a link that is cut. So
-it dials out through a proxy, which leads over its site's links whatever address it is asked for.
+An edge discovers the nodes' addresses from the cluster, which would let it bypass a cut link. It
+therefore connects through a proxy that routes every address over its site's links.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from transports import address
 
 POLL_S = 0.1
 FRESH_S = 10.0
-"""An edge that has its link is never older."""
+"""Staleness that a connected edge never exceeds."""
 
 
 class LiveEdges:
-    """The edges of a run, numbered like their sites. Made by ``open_edges``."""
+    """The edges of a run, indexed by site. Created by ``open_edges``."""
 
     def __init__(self, file: ClusterFile, processes: ReplicaProcesses, urls: Sequence[str]) -> None:
         self._file = file
@@ -43,7 +43,7 @@ class LiveEdges:
 
     @property
     def ended_alone(self) -> list[str]:
-        """How edges ended that nobody killed, and their last words."""
+        """The exit status and log tail of each edge that exited unexpectedly."""
         return [
             f"edge {edge} ended by itself with status {status}\n{self.processes.log_tail(edge)}"
             for edge in self.processes.running
@@ -51,20 +51,20 @@ class LiveEdges:
         ]
 
     async def wait_level(self) -> None:
-        """Wait until each edge has found the cluster, and no write waits there."""
+        """Wait until every edge is connected to the cluster and has no pending writes."""
         for url in self.urls:
             async with service.open_client([url]) as edge:
                 while True:
                     try:
                         about = await edge.read(MACHINE, about_query(), max_age=FRESH_S)
                     except RequestRefused:
-                        continue  # it has not found the cluster yet
+                        continue  # the edge has not reached the cluster yet
                     if not decode_about(about.data).waiting:
                         break
                     await trio.sleep(POLL_S)
 
     async def arrived(self) -> dict[str, list[int]]:
-        """Return the edges' writes, as often as the cluster has applied each, or kept it aside."""
+        """Return the edge writes that were applied or saved as conflicts, including duplicates."""
         applied: list[int] = []
         kept: list[int] = []
         async with service.open_client(self._file) as client:
@@ -83,16 +83,16 @@ async def open_edges(
     logs: Path,
     started: Callable[[int], None],
 ) -> AsyncIterator[LiveEdges]:
-    """Run an edge for each site inside the context.
+    """Run one edge per site for the duration of the context.
 
     Args:
-        file: Of the cluster; the edges' data comes to lie beside it.
-        doors: For each site: by any URL of a replica, the one that leads there over its links.
-        logs: Gets what they say.
-        started: Called with the id of each new process.
+        file: The cluster file. Edge data is stored next to it.
+        doors: For each site, a map from each node URL to the proxy URL of that site's link.
+        logs: The directory for the edges' logs.
+        started: Called with the PID of each new process.
 
     Raises:
-        ReplicaProcessFailed: One did not start.
+        ReplicaProcessFailed: An edge did not start.
     """
     sites, port = range(len(doors)), free_base_port(len(doors))
     urls = [f"tcp://127.0.0.1:{port + site}" for site in sites]

@@ -1,8 +1,8 @@
-"""What a fault is: something that can begin, tells what it really did, and can be taken back.
+"""The interface of live faults, and the state that they share.
 
-Owns the spell (a fault while it lasts) and the stage (what faults act on, whom they may choose).
-A fault that was asked for and changed nothing must be seen, so that no order is ever counted, but
-only what the kernel, the network or the node itself says has come of it.
+A ``Fault`` starts a ``Spell`` (an active fault) on a ``Stage`` (the cluster and target selection).
+An effect is counted only when the kernel, the network or the node confirms it, so that ineffective
+faults are detected.
 """
 
 from __future__ import annotations
@@ -21,37 +21,38 @@ from jepsen_like.live.network import node_party
 from paxos.core.ids import NodeId
 
 Target = Literal["leader", "any"]
-"""Whom a fault strikes: who leads at that moment (any, if nobody does), or any node."""
+"""A fault's target: the current leader (any node if there is none), or a random node."""
 
 LOAD_TIMEOUT_S = 0.5
-"""For so long a fault waits for an operation to be in flight; at a thousand a second most are not
-at any one moment."""
+"""Maximum time that a fault waits for an operation to be in flight.
+
+Even under load, there are many moments with none.
+"""
 
 LOAD_POLL_S = 0.001
 HELD_TIMEOUT_S = 3.0
-"""Most spells are over by then."""
+"""Maximum wait for other faults to release their nodes. Most faults are shorter."""
 
 HELD_POLL_S = 0.02
 
 
 @dataclass(slots=True)
 class Spell:
-    """A fault while it lasts.
+    """An active fault.
 
     Attributes:
-        kind: The fault's name.
-        target: What it strikes, for people.
-        parties: The nodes it strikes.
-        on_leader: Whether the one that led at that moment was among them.
-        in_flight: Operations in flight when it struck.
-        effects: What it is known to have done; final when it has ended.
-        struck: Whether anything was done at all.
-        held: The nodes that no other spell may choose meanwhile.
-        counts: What else is to be told of what it did, by name.
-        needs_health: Whether it can only come to its end once others have.
-        during: What goes on after it struck, at its own pace. May be cut short: ``end`` does then
-            what is left to do.
-        end: Takes it back, and counts what could not be counted before.
+        kind: The fault type.
+        target: A description of the target, for reports.
+        parties: The target nodes.
+        on_leader: Whether the targets included the leader at the time.
+        in_flight: Number of operations in flight when the fault was injected.
+        effects: Number of confirmed effects. Final once the fault has ended.
+        struck: Whether the fault was injected.
+        held: The nodes reserved by this fault, which other faults must not select.
+        counts: Additional counters, by name.
+        needs_health: Whether it can end only after the other faults have ended.
+        during: Work that continues after injection. If it is canceled, ``end`` completes it.
+        end: Undoes the fault and finalizes its counters.
     """
 
     kind: str
@@ -70,14 +71,14 @@ class Spell:
 
 @dataclass(slots=True)
 class Stage:
-    """What faults act on.
+    """The context in which faults run.
 
     Attributes:
         cluster: The cluster.
-        rng: Chooses targets.
-        in_flight: How many operations have been asked and not answered.
-        told: Called when a spell strikes.
-        held: How many spells under way hold each node; shared by all stages of a nemesis.
+        rng: Selects targets.
+        in_flight: Returns the number of operations in flight.
+        told: Called when a fault is injected.
+        held: Number of active faults that reserve each node, shared by all stages of a nemesis.
     """
 
     cluster: LiveCluster
@@ -87,7 +88,7 @@ class Stage:
     held: Counter[NodeId] = field(default_factory=Counter)
 
     async def choose(self, target: Target) -> tuple[list[NodeId], NodeId | None]:
-        """Return a node to look at, in a list that is empty if none runs, and who leads."""
+        """Return a list with one target (empty if no node is running), and the leader."""
         leader = await self.cluster.leader()
         running = self.running()
         if target == "leader" and leader in running:
@@ -95,10 +96,10 @@ class Stage:
         return ([self.rng.choice(running)] if running else []), leader
 
     async def hold(self, kind: str, target: Target, count: int = 1) -> Spell | None:
-        """Choose nodes that no other spell holds, and hold them until the spell is over.
+        """Select unreserved nodes, and reserve them until the fault ends.
 
         Returns:
-            A spell on them that has not struck, or None if there are none.
+            A ``Spell`` that is not yet injected, or None if no node is available.
         """
         leader = await self.cluster.leader()
         free = [node for node in self.running() if not self.held[node]]
@@ -112,7 +113,7 @@ class Stage:
         return Spell(kind, named(nodes), nodes, leader in nodes, held=nodes)
 
     async def hold_all(self, kind: str) -> Spell | None:
-        """Hold every node that runs, after a while also those that other spells hold."""
+        """Reserve all running nodes, after waiting up to ``HELD_TIMEOUT_S`` for other faults."""
         with trio.move_on_after(HELD_TIMEOUT_S):
             while self.held.total():  # noqa: ASYNC110 - rare, and soon over
                 await trio.sleep(HELD_POLL_S)
@@ -123,46 +124,49 @@ class Stage:
         return Spell(kind, named(nodes), nodes, leader in nodes, held=nodes)
 
     def is_killed(self, node: NodeId) -> bool:
-        """Whether a spell that takes everybody holds a node beside its own: that one starts it."""
+        """Return whether a kill-all fault also reserves this node, and will restart it."""
         return self.held[node] > 1
 
     def running(self) -> list[NodeId]:
-        """Return the nodes whose processes live."""
+        """Return the nodes whose processes are alive."""
         processes = self.cluster.processes
         return [node for node in processes.running if processes.ended(node) is None]
 
     async def end(self, spell: Spell) -> None:
-        """Take a spell back."""
+        """End a fault and release its nodes."""
         await spell.end()
         self.held.subtract(spell.held)
 
     async def strike_under_load(self, spell: Spell) -> None:
-        """Wait a little for an operation to be in flight, and strike; what follows at once does."""
+        """Wait briefly for an operation to be in flight, then record the injection.
+
+        The caller must inject the fault immediately afterward.
+        """
         with trio.move_on_after(LOAD_TIMEOUT_S):
             while not self.in_flight():  # noqa: ASYNC110 - a workload sets no event for it
                 await trio.sleep(LOAD_POLL_S)
         self.strike(spell)
 
     def strike(self, spell: Spell) -> None:
-        """Note that a spell strikes in this very step."""
+        """Record that a fault is being injected now."""
         spell.in_flight = self.in_flight()
         spell.struck = True
         self.told(spell)
 
 
 End = Callable[[], Awaitable[None]]
-"""Takes a spell back, and counts what could not be counted before."""
+"""Undoes a fault and finalizes its counters."""
 
 
 class OfOneNode(ABC):
-    """A fault of one node, which no other spell holds meanwhile."""
+    """Base class for a fault that reserves a single node."""
 
     __slots__ = ()
     kind: ClassVar[str]
     target: Target
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """See the port."""
+        """Reserve a node and inject the fault."""
         spell = await stage.hold(self.kind, self.target)
         if spell is not None:
             spell.end = await self.strike(stage, spell, spell.parties[0])
@@ -170,20 +174,20 @@ class OfOneNode(ABC):
 
     @abstractmethod
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike; return what ends it."""
+        """Inject the fault, and return a function that ends it."""
 
 
 class Fault(Protocol):
-    """Something that can go wrong."""
+    """A fault that can be injected."""
 
     @property
     def kind(self) -> str:
-        """Its name, as a run's options and reports say it."""
+        """The fault type, as named in options and reports."""
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """Let it strike. Returns None if there is nothing that it could strike now."""
+        """Inject the fault. Return None if it has no target at the moment."""
 
 
 def named(nodes: Iterable[NodeId]) -> str:
-    """Return what nodes are called, in one text."""
+    """Return the nodes' names, separated by commas."""
     return ", ".join(node_party(node) for node in nodes)

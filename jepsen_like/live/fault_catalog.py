@@ -1,7 +1,4 @@
-"""The faults that a run can ask for by name: what each may be, and how they take turns.
-
-Owns names, strengths, lengths and pauses. Knows nothing of a running cluster.
-"""
+"""The catalog of live faults: names, parameters, durations and compatibility rules."""
 
 from __future__ import annotations
 
@@ -22,7 +19,7 @@ from jepsen_like.sim.partitions import ONE_WAY
 from jepsen_like.workload.base import Workload
 
 Draw = Callable[[random.Random, int], Fault]
-"""Draws a fault of a kind, for a cluster of so many nodes."""
+"""Generates a fault with random parameters, given the number of nodes."""
 
 
 def _target(rng: random.Random) -> Target:
@@ -65,7 +62,7 @@ def _clock_rate(rng: random.Random, nodes: int) -> Fault:
 
 
 def _damage(*aims: Aim) -> Draw:
-    """Return what draws damage to these, and to some records of decided slots beside them."""
+    """Return a generator of faults that corrupt ``aims`` and several decided records."""
 
     def draw(rng: random.Random, nodes: int) -> Fault:
         beside: list[Aim] = ["decided"]
@@ -107,10 +104,13 @@ DRAWS: Mapping[str, Sequence[Draw]] = {
         _damage("end"),
     ),
 }
-"""What each kind may draw. Each draw comes equally often: every second kill is a leader's."""
+"""The equally likely variants of each fault type.
+
+For example, half of all kills target the leader.
+"""
 
 KINDS: tuple[str, ...] = tuple(DRAWS)
-"""Every fault, as a run's options name it."""
+"""All fault types, as named in a run's options."""
 
 LANES: Mapping[str, Sequence[str]] = {
     "processes": ("kill", "kill-all", "restart-storm", "pause", "failed-sync"),
@@ -118,7 +118,7 @@ LANES: Mapping[str, Sequence[str]] = {
     "inside": ("disk-full", "slow-sync", "clock-jump", "clock-rate"),
     "years": ("churn", "damage"),
 }
-"""Kinds of one lane come one after another; lanes run side by side."""
+"""Faults in the same lane run sequentially, and lanes run concurrently."""
 
 LENGTHS_S: Mapping[str, tuple[float, float]] = {
     "kill": (0.1, 0.6),
@@ -130,7 +130,7 @@ LENGTHS_S: Mapping[str, tuple[float, float]] = {
     "churn": (0.0, 0.2),
     "damage": (0.0, 0.2),
 }
-"""How long spells last, shortest and longest; of others ``LENGTH_S``."""
+"""(minimum, maximum) duration per fault type. Other types use ``LENGTH_S``."""
 
 LENGTH_S = (0.8, 2.5)
 PERIODS_S: Mapping[str, tuple[float, float]] = {
@@ -139,28 +139,31 @@ PERIODS_S: Mapping[str, tuple[float, float]] = {
     "inside": (2.0, 4.0),
     "years": (0.8, 1.6),
 }
-"""From one spell of a lane to the next, shortest and longest: how fast a run goes on. Processes are
-struck most often; a cut that lasts keeps the others from a leader to strike."""
+"""(minimum, maximum) time between fault starts in each lane.
+
+Link faults are the least frequent, because a long partition leaves the other lanes without a leader
+to target.
+"""
 
 CALM_S = 0.1
-"""There is at least this between two spells of a lane, where a busy machine is behind its pace."""
+"""Minimum gap between faults in a lane, even if the run is behind schedule."""
 
 INSIDE_KINDS = frozenset({*LANES["inside"], "failed-sync"})
 PROXY_KINDS = frozenset({"delay", "bandwidth"})
 DIRECT_KINDS = frozenset(LANES["years"])
-"""Nodes come and go under these, and must have one address for all: no link can be cut."""
+"""Faults that add or remove nodes. They need the direct network, where links cannot be cut."""
 
 NODES_MIN = 3
-"""Of a cluster that can bear the loss of a node for good."""
+"""Minimum cluster size that tolerates the permanent loss of a node."""
 
 
 def network_for(kinds: Sequence[str], asked: NetworkKind) -> NetworkKind:
-    """Return which network a run with these faults has, if it is left to us."""
+    """Return the network type to use: "direct" replaces "proxy" if the faults require it."""
     return "direct" if asked == "proxy" and not DIRECT_KINDS.isdisjoint(kinds) else asked
 
 
 def refusal(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) -> str:
-    """Return why a run of so many nodes cannot have these faults there; empty if it can."""
+    """Explain why these faults do not suit the network or cluster size, or return ""."""
     for kind in kinds:
         if kind not in DRAWS:
             return f"no fault is called {kind!r}; there are: {', '.join(KINDS)}"
@@ -178,7 +181,7 @@ def refusal(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) 
 
 
 def misfit(workload: Workload, kinds: Sequence[str], network: NetworkKind) -> str:
-    """Return why a workload cannot have these faults there; empty if it can."""
+    """Explain why the workload does not suit these faults or the network, or return ""."""
     if workload.is_timed and "clock-rate" in kinds:
         return f"{workload.name!r} judges times, which 'clock-rate' makes wrong: leave that out"
     if workload.asks != "edges" and "edge-reboot" in kinds:

@@ -1,8 +1,8 @@
-"""Where a node can be made to fail from inside: its disk and its clocks.
+"""Fault injection points inside a node: its disk and its clocks.
 
-Owns the faults that no signal and no network can bring. They are put below the production parts by
-composition (a ``Disk`` under the log, a clock under trio), change while the node runs, and count
-what they really did. Nothing of this is in ``paxos serve``.
+These faults cannot be produced by signals or by the network. They are injected through a ``Disk``
+wrapper below the log and a custom trio clock, can be changed at run time, and count their effects.
+``paxos serve`` contains none of this code.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from paxos.storage.disk import Disk, File, Lock
 
 
 class DiskFaults:
-    """What is wrong with the disk now, and what came of it.
+    """The active disk faults and their counters.
 
     Attributes:
-        full: Files cannot grow. Space that was reserved can still be written.
-        sync_delay_s: How much longer each sync takes.
-        sync_fails: Syncs fail as a broken disk lets them.
-        counts: By fault: how often it struck.
+        full: Whether files cannot grow. Preallocated space is still writable.
+        sync_delay_s: Extra latency for each fsync.
+        sync_fails: Whether fsyncs fail with ``EIO``.
+        counts: Number of effects per fault.
     """
 
     def __init__(self) -> None:
@@ -37,13 +37,13 @@ class DiskFaults:
         self.counts: Counter[str] = Counter()
 
     def before_growth(self) -> None:
-        """Stand in the way of a file that grows."""
+        """Raise ``ENOSPC`` if the disk is full. Called before a file grows."""
         if self.full:
             self.counts["full"] += 1
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def before_sync(self) -> None:
-        """Stand in the way of a sync."""
+        """Fail or delay an fsync if such a fault is active."""
         if self.sync_fails:
             self.counts["failed"] += 1
             raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -53,7 +53,7 @@ class DiskFaults:
 
 
 class FaultyDisk:
-    """A disk that does what the disk below it does, unless a fault is in the way."""
+    """A ``Disk`` wrapper that injects faults."""
 
     def __init__(self, below: Disk, faults: DiskFaults) -> None:
         self._below = below
@@ -61,69 +61,69 @@ class FaultyDisk:
 
     @property
     def sync_method(self) -> str:
-        """See the port."""
+        """See ``Disk``."""
         return f"{self._below.sync_method}, with fault points"
 
     def random_bytes(self, size: int) -> bytes:
-        """See the port."""
+        """See ``Disk``."""
         return self._below.random_bytes(size)
 
     def make_directory(self, path: Path) -> None:
-        """See the port."""
+        """See ``Disk``."""
         self._below.make_directory(path)
 
     def names(self, directory: Path) -> list[str]:
-        """See the port."""
+        """See ``Disk``."""
         return self._below.names(directory)
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
-        """See the port."""
+        """See ``Disk``."""
         return self._below.read(path, offset, length)
 
     def size(self, path: Path) -> int:
-        """See the port."""
+        """See ``Disk``."""
         return self._below.size(path)
 
     def uncache(self, path: Path) -> None:
-        """See the port."""
+        """See ``Disk``."""
         self._below.uncache(path)
 
     def create(self, path: Path) -> File:
-        """See the port."""
+        """See ``Disk``."""
         return _FaultyFile(self._below.create(path), self._faults)
 
     def rename(self, old: Path, new: Path) -> None:
-        """See the port."""
+        """See ``Disk``."""
         self._below.rename(old, new)
 
     def remove(self, path: Path) -> None:
-        """See the port."""
+        """See ``Disk``."""
         self._below.remove(path)
 
     def truncate(self, path: Path, size: int) -> None:
-        """See the port."""
+        """See ``Disk``."""
         self._below.truncate(path, size)
 
     def sync_directory(self, directory: Path) -> None:
-        """See the port."""
+        """See ``Disk``."""
         self._faults.before_sync()
         self._below.sync_directory(directory)
 
     def free_bytes(self, directory: Path) -> int:
-        """See the port."""
+        """See ``Disk``."""
         return 0 if self._faults.full else self._below.free_bytes(directory)
 
     def lock(self, directory: Path) -> Lock:
-        """See the port."""
+        """See ``Disk``."""
         return self._below.lock(directory)
 
     def holder(self, directory: Path) -> int | None:
-        """See the port."""
+        """See ``Disk``."""
         return self._below.holder(directory)
 
 
 class _FaultyFile:
-    """A file of a ``FaultyDisk``. Every file of a log is written from its beginning."""
+    """A file of a ``FaultyDisk``. Log files always start empty, so the initial size is 0."""
 
     def __init__(self, below: File, faults: DiskFaults) -> None:
         self._below = below
@@ -154,34 +154,34 @@ class _FaultyFile:
 
 
 class FaultyClock(trio.abc.Clock):
-    """This process's clocks, which can run at a wrong rate; the time of day can also jump.
+    """A trio clock with an adjustable rate, and a wall clock that can also jump.
 
-    Trio runs on it, and so does everything that waits. Its monotonic time never goes back.
+    All timers in the process use this clock. Its monotonic time never decreases.
     """
 
     def __init__(self) -> None:
         self.rate = 1.0
-        self._read_at = time.perf_counter()  # when the rate last changed, on the true clock
-        self._monotonic_s = 0.0  # what was shown then
-        self._wall_us = time.time_ns() // 1000  # likewise
+        self._read_at = time.perf_counter()  # real time of the last rate change
+        self._monotonic_s = 0.0  # monotonic reading at that time
+        self._wall_us = time.time_ns() // 1000  # wall clock reading at that time
 
     def start_clock(self) -> None:
-        """Begin: nothing is to be done."""
+        """Do nothing; the clock needs no startup."""
 
     def current_time(self) -> float:
         """Return the monotonic time that this process sees, in seconds."""
         return self._monotonic_s + self._elapsed_s()
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """Return for how long the true clock has to run until ``deadline``, in seconds."""
+        """Return the real time until ``deadline``, in seconds."""
         return (deadline - self.current_time()) / self.rate
 
     def wall_us(self) -> int:
-        """Return the time of day that this process sees, in microseconds since 1970."""
+        """Return the wall clock time that this process sees, in microseconds since 1970."""
         return self._wall_us + int(self._elapsed_s() * 1e6)
 
     def set_rate(self, rate: float) -> None:
-        """Let both clocks run faster (above 1) or slower from now on."""
+        """Set the rate of both clocks. A rate above 1 is faster than real time."""
         now = time.perf_counter()
         elapsed_s = (now - self._read_at) * self.rate
         self._monotonic_s += elapsed_s
@@ -190,7 +190,7 @@ class FaultyClock(trio.abc.Clock):
         self.rate = rate
 
     def jump(self, seconds: float) -> None:
-        """Set the time of day forward, or back."""
+        """Move the wall clock forward, or backward if ``seconds`` is negative."""
         self._wall_us += int(seconds * 1e6)
 
     def _elapsed_s(self) -> float:
@@ -198,12 +198,12 @@ class FaultyClock(trio.abc.Clock):
 
 
 class FaultPoints:
-    """The faults of one process, as they are spoken of from outside.
+    """The control interface for one process's faults.
 
-    A wish names what is to change, and every answer says how things stand:
+    A request (``wish``) may contain these fields:
 
-    - ``disk_full`` (true or false), ``sync_delay_s``, ``sync_fails`` (true or false)
-    - ``clock_rate`` (1 is right), ``wall_jump_s`` (once)
+    - ``disk_full`` (boolean), ``sync_delay_s``, ``sync_fails`` (boolean)
+    - ``clock_rate`` (1 is normal), ``wall_jump_s`` (applied once)
     """
 
     def __init__(self) -> None:
@@ -211,7 +211,7 @@ class FaultPoints:
         self.clock = FaultyClock()
 
     def change(self, wish: Mapping[str, Any]) -> dict[str, Any]:
-        """Do what a wish asks for; return how things stand before and after it."""
+        """Apply a request, and return the fault counters and clock readings."""
         before = self.clock.wall_us()
         if "disk_full" in wish:
             self.disk.full = bool(wish["disk_full"])

@@ -1,9 +1,8 @@
-"""What is asked next: small values that are put together, pure, so that tests need no I/O.
+"""Composable operation generators in the style of Jepsen.
 
-A generator is asked with a random number generator and a ``Context``, and answers with an ``Op``,
-``Pending`` or ``DONE``, and with the generator that is to be asked next: none of them changes. It
-must not know how operations are carried out. The same seed and the same contexts give the same
-operations.
+A generator is immutable and does no I/O. Its ``next`` method takes a random number generator and a
+``Context``, and returns an ``Op``, ``Pending`` or ``DONE`` together with the successor generator.
+The same seed and contexts produce the same operations.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from jepsen_like.history import Entry
 from jepsen_like.workload.base import View, Workload
 
 CATCH_UP_S = 0.1
-"""A busy machine is late by so much now and then, and the rate holds nevertheless."""
+"""Maximum scheduling delay that is made up for, so that a busy machine keeps the rate."""
 
 
 class Op(NamedTuple):
-    """An operation to begin at once. ``number`` is its own: no two operations share one."""
+    """An operation to start immediately. ``number`` is unique."""
 
     number: int
     process: int
@@ -32,35 +31,35 @@ class Op(NamedTuple):
 
 
 class Pending(NamedTuple):
-    """Nothing now: ask again at ``until_s``, or as soon as an operation ends."""
+    """No operation is ready. Poll again at ``until_s``, or as soon as an operation ends."""
 
     until_s: float = math.inf
 
 
 class Done(NamedTuple):
-    """Nothing ever again."""
+    """The generator is exhausted."""
 
 
 DONE = Done()
 
 
 class Ended(NamedTuple):
-    """An operation that ended, and how."""
+    """A completed operation and its history entry."""
 
     number: int
     entry: Entry
 
 
 class Context(NamedTuple):
-    """What a generator may look at.
+    """The state of the run that generators can read.
 
     Attributes:
-        now_s: Since the run began.
-        number: For the next operation.
-        free: Processes without an operation under way, rising.
-        busy: How many have one.
-        known: By key: what was learnt so far; see ``Workload.learn``.
-        ended: By key, then by process: the last operation that ended.
+        now_s: Seconds since the run began.
+        number: The number for the next operation.
+        free: The idle processes, in ascending order.
+        busy: Number of processes with an operation in flight.
+        known: What the workload has learned about each key. See ``Workload.learn``.
+        ended: The last completed operation, by key and process.
     """
 
     now_s: float
@@ -72,10 +71,10 @@ class Context(NamedTuple):
 
 
 class Generator(Protocol):
-    """Whatever says what is asked next."""
+    """A source of operations."""
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Return what to do, and the generator to ask next time."""
+        """Return the next action and the successor generator."""
 
 
 Step = tuple[Op | Pending | Done, Generator]
@@ -86,13 +85,13 @@ Step = tuple[Op | Pending | Done, Generator]
 
 @dataclass(frozen=True, slots=True)
 class Draws:
-    """Operations of a workload on one key, without end."""
+    """An endless stream of workload operations on one key."""
 
     workload: Workload
     key: str | None
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Draw one for a free process."""
+        """Generate an operation for an idle process."""
         if not context.free:
             return Pending(), self
         process, f, value = self.workload.draw(rng, _view(self.key, context))
@@ -107,9 +106,9 @@ def _view(key: str | None, context: Context) -> View:
 
 @dataclass(frozen=True, slots=True)
 class Finally:
-    """A workload's final operation on one key, again and again until it is settled.
+    """A workload's final operation on one key, repeated until it is conclusive.
 
-    One at a time. ``asked`` is the last one: its number and process.
+    Attempts run one at a time. ``asked`` is the number and process of the last attempt.
     """
 
     workload: Workload
@@ -117,7 +116,7 @@ class Finally:
     asked: tuple[int, int] | None = None
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Ask, unless the last one is still under way or has settled it."""
+        """Start an attempt, unless the last one is in flight or was conclusive."""
         if self.asked is not None:
             number, process = self.asked
             ended = context.ended.get(self.key, {}).get(process)
@@ -139,18 +138,18 @@ class Finally:
         return Op(context.number, process, f, self.key, value)
 
 
-# --- less of another -----------------------------------------------------------------------------
+# --- limits --------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """At most ``count`` operations of another."""
+    """At most ``count`` operations from the generator ``of``."""
 
     count: int
     of: Generator
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Pass one on, and count it."""
+        """Delegate, and count each operation."""
         if self.count <= 0:
             return DONE, self
         step, after = self.of.next(rng, context)
@@ -159,14 +158,14 @@ class Limit:
 
 @dataclass(frozen=True, slots=True)
 class TimeLimit:
-    """Another for ``seconds`` from when it is first asked."""
+    """The operations of ``of`` for ``seconds`` after the first call."""
 
     seconds: float
     of: Generator
     until_s: float | None = None
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Pass on what comes in time."""
+        """Delegate until the time limit expires."""
         until = context.now_s + self.seconds if self.until_s is None else self.until_s
         if context.now_s >= until:
             return DONE, replace(self, until_s=until)
@@ -178,10 +177,9 @@ class TimeLimit:
 
 @dataclass(frozen=True, slots=True)
 class Stagger:
-    """Operations of another at random moments, ``interval_s`` apart on average.
+    """A rate limit: the operations of ``of`` at random intervals averaging ``interval_s``.
 
-    What could not begin in time is made up for only as far as ``CATCH_UP_S`` goes: after a time
-    without a free process there is no long burst.
+    At most ``CATCH_UP_S`` of backlog is made up, so a stall is not followed by a long burst.
     """
 
     interval_s: float
@@ -189,7 +187,7 @@ class Stagger:
     at_s: float = 0.0
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Pass one on once its time has come."""
+        """Delegate if the next operation is due."""
         if context.now_s < self.at_s:
             return Pending(self.at_s), self
         step, after = self.of.next(rng, context)
@@ -199,17 +197,17 @@ class Stagger:
         return step, Stagger(self.interval_s, after, at)
 
 
-# --- several -------------------------------------------------------------------------------------
+# --- combinators ---------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Mix:
-    """Several at once, drawn evenly; done when all are."""
+    """A uniform random mix of generators, which is done when all of them are."""
 
     of: Sequence[Generator]
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Ask them in a drawn order until one has an operation."""
+        """Poll the generators in random order until one returns an operation."""
         parts: list[Generator | None] = list(self.of)
         until = math.inf
         for position in rng.sample(range(len(parts)), len(parts)):
@@ -227,12 +225,12 @@ class Mix:
 
 @dataclass(frozen=True, slots=True)
 class Phases:
-    """One after another; each begins when nothing of the one before is under way."""
+    """Generators in sequence. Each starts when the previous one has no operation in flight."""
 
     of: Sequence[Generator]
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Ask the first that is not done."""
+        """Poll the first generator that is not done."""
         left = tuple(self.of)
         while left:
             step, after = left[0].next(rng, context)
@@ -240,22 +238,22 @@ class Phases:
                 return step, Phases((after, *left[1:]))
             left = left[1:]
             if left and context.busy:
-                # The one that is done stays in front as nothing, till the last of it has ended.
+                # Keep an empty generator in front until the last operation has ended.
                 return Pending(), Phases((Mix(()), *left))
         return DONE, self
 
 
 @dataclass(frozen=True, slots=True)
 class Rotation:
-    """Keys without end, ``width`` at once: when one's generator is done a new key takes its place.
+    """An endless sequence of keys, each replaced by a new one when its generator is done.
 
-    So a history never has many operations of one key, whatever its length.
+    This limits the number of operations per key, however long the history is.
 
     Attributes:
-        width: How many keys at once.
-        make: From a key to its generator.
-        begun: How many keys there were so far; they are k0, k1, ...
-        active: Those of the present keys.
+        width: Number of keys in use at a time.
+        make: Creates the generator for a key.
+        begun: Number of keys so far. They are named k0, k1, ...
+        active: The generators of the current keys.
     """
 
     width: int
@@ -264,7 +262,7 @@ class Rotation:
     active: tuple[Generator, ...] = ()
 
     def next(self, rng: Random, context: Context) -> Step:
-        """Ask the present keys' generators in a drawn order."""
+        """Poll the current keys' generators in random order."""
         begun, active = self.begun, list(self.active)
         while len(active) < self.width:
             active.append(self.make(f"k{begun}"))

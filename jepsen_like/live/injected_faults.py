@@ -1,7 +1,7 @@
-"""Faults inside a node that has fault points: of its disk and of its clocks.
+"""Disk and clock faults, injected through a node's fault points.
 
-A full disk counts when the node's status says so, a failed sync when the node ended by it, a slow
-one when a sync was slowed, and a wrong clock when the node's own readings show it.
+An effect counts only when it is confirmed: a full disk by the node's status, a failed fsync by the
+node's exit, a slow fsync by a counter, and a clock fault by the node's clock readings.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from paxos.core.ids import NodeId
 
 ANSWER_TIMEOUT_S = 3.0
 FAILED_SYNC_TIMEOUT_S = 3.0
-"""A node syncs with every write, and an idle one with none."""
+"""Maximum wait for the node to exit. An idle node does not fsync, so it may not."""
 
 DISK_FULL_TIMEOUT_S = 2.0
 POLL_S = 0.02
 CLOCK_TOLERANCE = 0.1
-"""Share by which a rate may be missed, and seconds by which a jump may be."""
+"""Tolerance for confirming a clock fault: relative for a rate, in seconds for a jump."""
 
 
 async def make_wish(stage: Stage, node: NodeId, **wish: Any) -> dict[str, Any] | None:
-    """Change the faults inside a node; None if it did not answer."""
+    """Change a node's injected faults. Return its response, or None if there is none."""
     with trio.move_on_after(ANSWER_TIMEOUT_S):
         return await stage.cluster.processes.ask(node, wish)
     return None
@@ -33,13 +33,13 @@ async def make_wish(stage: Stage, node: NodeId, **wish: Any) -> dict[str, Any] |
 
 @dataclass(frozen=True, slots=True)
 class DiskFull(OfOneNode):
-    """The log of one node cannot grow."""
+    """Prevents one node's log from growing."""
 
     target: Target = "any"
     kind: ClassVar[str] = "disk-full"
 
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike."""
+        """Inject the fault, and return a function that ends it."""
         await stage.strike_under_load(spell)
         await make_wish(stage, node, disk_full=True)
 
@@ -52,7 +52,7 @@ class DiskFull(OfOneNode):
 
 
 async def _reports_disk_full(stage: Stage, node: NodeId, full: bool) -> bool:
-    """Wait a little for a node to say that its disk is full, or is not; return whether it did."""
+    """Wait briefly for a node's disk-full status to equal ``full``; return whether it did."""
     with trio.move_on_after(DISK_FULL_TIMEOUT_S):
         while node in stage.cluster.processes.running:
             status = (await stage.cluster.statuses()).get(node)
@@ -64,14 +64,14 @@ async def _reports_disk_full(stage: Stage, node: NodeId, full: bool) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class SlowSync(OfOneNode):
-    """Every sync of one node takes longer."""
+    """Delays every fsync of one node."""
 
     delay_s: float = 0.1
     target: Target = "any"
     kind: ClassVar[str] = "slow-sync"
 
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike."""
+        """Inject the fault, and return a function that ends it."""
         spell.target += f", {self.delay_s:g} s"
         await stage.strike_under_load(spell)
         before = await make_wish(stage, node, sync_delay_s=self.delay_s)
@@ -87,13 +87,13 @@ class SlowSync(OfOneNode):
 
 @dataclass(frozen=True, slots=True)
 class FailedSync(OfOneNode):
-    """A sync of one node fails. It must end by itself then, and is started when the spell ends."""
+    """Fails an fsync on one node. The node must exit, and is restarted when the fault ends."""
 
     target: Target = "any"
     kind: ClassVar[str] = "failed-sync"
 
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike."""
+        """Inject the fault, and return a function that ends it."""
         processes = stage.cluster.processes
         await stage.strike_under_load(spell)
         await make_wish(stage, node, sync_fails=True)
@@ -111,20 +111,20 @@ class FailedSync(OfOneNode):
 
 
 async def _ended_by_itself(stage: Stage, node: NodeId) -> int:
-    """Wait for the end of a node; return whether its status is one of its own."""
+    """Wait for a node to exit. Return 1 if it exited with an error status, otherwise 0."""
     return int(await stage.cluster.processes.wait_end(node) > 0)
 
 
 @dataclass(frozen=True, slots=True)
 class ClockJump(OfOneNode):
-    """The time of day of one node jumps, and back when the spell ends."""
+    """Makes one node's wall clock jump, and jump back when the fault ends."""
 
     seconds: float = 60.0
     target: Target = "any"
     kind: ClassVar[str] = "clock-jump"
 
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike."""
+        """Inject the fault, and return a function that ends it."""
         spell.target += f", {self.seconds:+g} s"
         pid = stage.cluster.processes.pid(node)
         await stage.strike_under_load(spell)
@@ -135,7 +135,7 @@ class ClockJump(OfOneNode):
 
         async def end() -> None:
             processes = stage.cluster.processes
-            # A process that was started since has the right time.
+            # A restarted process already has the correct time.
             if node in processes.running and processes.pid(node) == pid:
                 await make_wish(stage, node, wall_jump_s=-self.seconds)
 
@@ -144,14 +144,14 @@ class ClockJump(OfOneNode):
 
 @dataclass(frozen=True, slots=True)
 class ClockRate(OfOneNode):
-    """All clocks of one node run too fast or too slow."""
+    """Makes one node's clocks run too fast or too slow."""
 
     rate: float = 1.5
     target: Target = "any"
     kind: ClassVar[str] = "clock-rate"
 
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike."""
+        """Inject the fault, and return a function that ends it."""
         spell.target += f", times {self.rate:g}"
         await stage.strike_under_load(spell)
         first = await make_wish(stage, node, clock_rate=self.rate)
@@ -161,7 +161,7 @@ class ClockRate(OfOneNode):
             if first is not None and last is not None:
                 shown = last["monotonic_s"] - first["monotonic_s"]
                 passed = last["true_s"] - first["true_s"]
-                # A process that was started since shows less than passed, or less than nothing.
+                # If the process restarted, its reading is too low or negative.
                 wanted = self.rate * passed
                 spell.effects = int(abs(shown - wanted) < CLOCK_TOLERANCE * wanted)
 

@@ -1,7 +1,7 @@
-"""Faults of links: cut, slow, lossy, narrow.
+"""Network faults: partitions, delay, packet loss and bandwidth limits.
 
-A cut counts when connections broke, or something that was sent was withheld; bad weather when
-something was late or lost by it. A link on which nobody speaks has no fault.
+A cut counts as an effect if it broke a connection or blocked data. The other faults count if they
+delayed or dropped data. A fault on an idle link has no effect.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from paxos.core.ids import NodeId
 
 @dataclass(frozen=True, slots=True)
 class Partition:
-    """Cuts links between nodes, in one of the shapes; and some clients' links with them."""
+    """Partitions the nodes in a given shape, and optionally cuts some client links too."""
 
     shape: str = "halves"
     how: Cut = "hold"
@@ -28,7 +28,7 @@ class Partition:
     kind: ClassVar[str] = "partition"
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """See the port."""
+        """Inject the fault."""
         cluster = stage.cluster
         nodes = [node_party(node) for node in cluster.nodes]
         leading = await cluster.leader()
@@ -42,7 +42,7 @@ class Partition:
         )
 
     def _of_clients(self, stage: Stage) -> list[Link]:
-        """Return links of clients: each place reaches some of the nodes only."""
+        """Return client links to cut, so that each site reaches only some of the nodes."""
         if not self.clients:
             return []
         nodes = [node_party(node) for node in stage.cluster.nodes]
@@ -52,20 +52,20 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class ClientCut:
-    """Cuts the links between one place that clients connect from and some of the nodes."""
+    """Cuts the links between one client site and some of the nodes."""
 
     how: Cut = "hold"
     kind: ClassVar[str] = "client-cut"
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """See the port."""
+        """Inject the fault."""
         cluster = stage.cluster
         leading = await cluster.leader()
         nodes = [node_party(node) for node in cluster.nodes]
         site = stage.rng.choice(cluster.sites)
         lost = stage.rng.sample(nodes, stage.rng.randint(1, len(nodes)))
         if leading is not None and node_party(leading) not in lost:
-            # Most clients talk to the leader alone: other cuts are seldom felt.
+            # Most clients use only the leader, so other cuts rarely have an effect.
             lost[0] = node_party(leading)
         links = between([site], lost)
         leader = None if leading is None else node_party(leading)
@@ -75,13 +75,13 @@ class ClientCut:
 
 @dataclass(frozen=True, slots=True)
 class EdgeReboot:
-    """A site loses all its links; then its edge is killed, and must start without them."""
+    """Isolates a site, then kills its edge, which must restart while offline."""
 
     how: Cut = "hold"
     kind: ClassVar[str] = "edge-reboot"
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """See the port."""
+        """Inject the fault."""
         cluster = stage.cluster
         edge = stage.rng.randrange(len(cluster.sites))
         if cluster.edges is None or cluster.edges.processes.ended(edge) is not None:
@@ -89,7 +89,7 @@ class EdgeReboot:
         processes, site = cluster.edges.processes, cluster.sites[edge]
         links = between([site], [node_party(node) for node in cluster.nodes])
         spell = await _cut(stage, self.kind, links, self.how, f"{self.how}: {site}", None)
-        await trio.sleep(stage.rng.uniform(0.2, 1.0))  # so that writes wait there
+        await trio.sleep(stage.rng.uniform(0.2, 1.0))  # let pending writes accumulate
         await processes.kill(edge)
         await processes.start(edge)
         return spell
@@ -115,7 +115,7 @@ async def _cut(
 
 
 def _told(links: Sequence[Link]) -> str:
-    """Return a short text for links: those that are cut both ways once, with a bar."""
+    """Format links compactly. A pair that is cut in both directions is shown as ``a|b``."""
     cut = dict.fromkeys(links)
     texts = []
     for link in cut:
@@ -129,14 +129,14 @@ def _told(links: Sequence[Link]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class BadWeather:
-    """Makes links slow, lossy or narrow: those of one node, or all between nodes."""
+    """Adds delay, loss or a bandwidth limit to one node's peer links, or to all of them."""
 
     kind: str
     weather: Weather
     target: Literal["leader", "any", "all"] = "all"
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """See the port."""
+        """Inject the fault."""
         network, cluster = stage.cluster.network, stage.cluster
         nodes = [node_party(node) for node in cluster.nodes]
         chosen: list[NodeId] = list(cluster.nodes)

@@ -1,9 +1,8 @@
-"""Changes of membership under load: nodes are added, removed and replaced, dead ones too.
+"""Membership changes under load: adding, removing and replacing nodes, including dead ones.
 
-Whoever is removed loses its machine, process and directory, in the moment in which the change is
-reported done. A change counts when the cluster has said that it is settled. The cluster is asked
-again until it is, as by an operator who does not give up; one that is not settled although
-everything else is well is told, and ends the run.
+A removed node's process and data are destroyed as soon as the change is acknowledged. Each change
+is retried until the cluster reports it as settled. A change that does not settle after all other
+faults have ended fails the run.
 """
 
 from __future__ import annotations
@@ -32,31 +31,31 @@ from paxos.testing.processes import ReplicaProcessFailed, free_base_port
 Step = Literal["add", "remove", "replace", "replace-wiped"]
 
 SPREAD = 2
-"""A cluster grows by so many nodes at most, and never shrinks below what it was founded with."""
+"""Maximum growth beyond the bootstrap size. The cluster never shrinks below that size."""
 
 REQUEST_TIMEOUT_S = 10.0
-"""Of one change: a leader that dies meanwhile is not waited for much longer than that."""
+"""Timeout of one change request, which limits the wait for a leader that has crashed."""
 
 PATIENCE_S = 20.0
-"""For a new node to appear and to catch up; then the whole is asked for again."""
+"""Time for a new node to start and catch up before the whole change is retried."""
 
 AGAIN_S = 0.1
 FINISH_TIMEOUT_S = 60.0
-"""For a change that was begun, once every other fault has ended."""
+"""Time limit for completing a started change after all other faults have ended."""
 
 NOT_NOW = (AdminRefused, NoReplicaReachable, NotInTime, OutcomeUnknown, PlanRefused)
 
 
 @dataclass(frozen=True, slots=True)
 class Churn:
-    """One change of membership: of any node, or of the one that leads."""
+    """One membership change, targeting a random node or the leader."""
 
     step: Step = "replace"
     target: Target = "any"
     kind: ClassVar[str] = "churn"
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """See the port."""
+        """Start the change."""
         cluster = stage.cluster
         step = fitting(self.step, len(cluster.nodes), len(cluster.file.nodes))
         if step == "add":
@@ -69,7 +68,7 @@ class Churn:
         url = new_url(cluster)
         await stage.strike_under_load(spell)
         if step == "replace-wiped" and old is not None:
-            # A machine that is lost comes back at the same address as often as not.
+            # Half of the replacements reuse the lost machine's address.
             url = stage.rng.choice((url, cluster.urls[old]))
             await cluster.wipe(old)
         change = _Change(stage, spell, step, old, Joining(url, new_directory(cluster, url)))
@@ -80,7 +79,7 @@ class Churn:
 
 
 def fitting(step: Step, nodes: int, founded: int) -> Step:
-    """Return the step that comes nearest to one in a cluster of so many nodes."""
+    """Return ``step``, or its opposite if the cluster size would leave the allowed range."""
     if step == "add" and nodes >= founded + SPREAD:
         return "remove"
     if step == "remove" and nodes <= founded:
@@ -89,7 +88,7 @@ def fitting(step: Step, nodes: int, founded: int) -> Step:
 
 
 def new_url(cluster: LiveCluster) -> str:
-    """Return where a new node can listen: where no other does, not even one that is down now."""
+    """Return a free listen URL that no other node uses, including stopped nodes."""
     scheme = cluster.file.nodes[0].url.partition(":")[0]
     while (url := f"{scheme}://127.0.0.1:{free_base_port(1)}") in cluster.urls.values():
         pass
@@ -97,23 +96,23 @@ def new_url(cluster: LiveCluster) -> str:
 
 
 def new_directory(cluster: LiveCluster, url: str) -> Path:
-    """Return the directory for a node that will listen there."""
+    """Return the directory for a new node that will listen on ``url``."""
     return cluster.file.path.parent / f"joined-{url.rpartition(':')[2]}"
 
 
 def operator(cluster: LiveCluster) -> operated.LiveCluster:
-    """Return the cluster as an operator sees it that knows of all nodes."""
+    """Return an administrative handle for the cluster, with the URLs of all nodes."""
     urls: Sequence[str] = tuple(cluster.urls.values())
     return operated.LiveCluster(urls, cluster.file.cluster, REQUEST_TIMEOUT_S)
 
 
 async def start_new(stage: Stage, new: NewNode) -> None:
-    """Start the process of a node that has just joined, unless that was done."""
+    """Start a newly joined node, unless it was already started."""
     cluster, node = stage.cluster, new.entry.id
     if node in cluster.nodes:
         return
     cluster.adopt(new)
-    stage.held[node] += 1  # to kill it before it is ready would look as if it had failed
+    stage.held[node] += 1  # a kill during startup would look like a startup failure
     try:
         with trio.CancelScope(shield=True):
             await cluster.processes.start(node)
@@ -126,7 +125,7 @@ async def start_new(stage: Stage, new: NewNode) -> None:
 
 @dataclass(slots=True)
 class _Change:
-    """One change, however often it has to be asked for."""
+    """A membership change and its retry state."""
 
     stage: Stage
     spell: Spell
@@ -136,7 +135,7 @@ class _Change:
     trouble: str = field(default="no answer came", init=False)
 
     async def carry_out(self) -> None:
-        """Ask for it until it is done."""
+        """Retry the change until it completes."""
         while not self.spell.effects:
             try:
                 with plain_errors():
@@ -146,10 +145,10 @@ class _Change:
                 await trio.sleep(AGAIN_S)
 
     async def finish(self) -> None:
-        """Do what is left of it.
+        """Complete the change within ``FINISH_TIMEOUT_S``.
 
         Raises:
-            ClusterFailed: It cannot be done.
+            ClusterFailed: The timeout expired.
         """
         with trio.move_on_after(FINISH_TIMEOUT_S):
             await self.carry_out()
@@ -165,7 +164,7 @@ class _Change:
             if self.old is None:
                 await changes.add(cluster.file, [self.joining])
             elif latest.member(self.old) is None:
-                await changes.settle()  # it was decided when it was asked for before
+                await changes.settle()  # an earlier attempt was already decided
             elif self.step == "remove":
                 await changes.remove([self.old])
             else:
@@ -186,7 +185,7 @@ class _Change:
 
 @dataclass(slots=True)
 class _Starter:
-    """Starts the nodes that join, as the operator does who is told to."""
+    """A ``Watcher`` that starts joining nodes, as an operator would when prompted."""
 
     stage: Stage
     nursery: trio.Nursery

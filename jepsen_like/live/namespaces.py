@@ -1,9 +1,8 @@
-"""A network of namespaces: a link for each node, and faults by the kernel's packet filter.
+"""A test network of Linux network namespaces, with faults injected by iptables.
 
-The second way beside the proxy, for Linux and root: packets are really dropped, so that connections
-feel what they feel in a real outage. Owns the namespaces, the bridge that joins them, and the rules
-in them. All their names begin with the id of the run's process: what a run that died has left is
-found by that, and swept away by the next one.
+This alternative to the proxy requires root. It drops real packets, so TCP behaves as in a real
+outage. Each node has a namespace, and a bridge joins them. All names contain the run's PID, so a
+later run can find and remove the leftovers of a crashed one.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from jepsen_like.live.network import (
 from paxos.core.ids import NodeId
 
 PORT = 7001
-"""The same for every node: each has an address of its own."""
+"""The port of every node. Each node has a separate IP address."""
 
 TOOLS = ("ip", "iptables")
 _NOTE = re.compile(r"/\* (\S+->\S+) (cut|loss) \*/")
@@ -39,7 +38,7 @@ _NAMES = re.compile(r"\bjl(\d+)(?:n\d+|b)\b")
 
 
 def missing() -> str:
-    """Return why this machine cannot do it, or an empty text if it can."""
+    """Explain why this machine cannot use network namespaces, or return "" if it can."""
     if not sys.platform.startswith("linux"):
         return "network namespaces are Linux's alone"
     if os.geteuid() != 0:
@@ -51,13 +50,13 @@ def missing() -> str:
 
 
 def sweep() -> list[str]:
-    """Remove what runs have left that live no more; return the names of it."""
+    """Remove the namespaces and links left by dead runs, and return their names."""
     names = _run("ip", "netns", "list") + _run("ip", "-brief", "link", "show")
     left: dict[str, int] = {match[0]: int(match[1]) for match in _NAMES.finditer(names)}
     gone = [name for name, run in left.items() if not Path(f"/proc/{run}").exists()]
     for name in gone:
         for command in _removal(name):
-            # The end of a namespace takes its link along, and may be quicker than we are.
+            # Deleting a namespace also deletes its link, so this command may fail.
             subprocess.run(command, check=False, capture_output=True)
     return gone
 
@@ -74,11 +73,11 @@ def _run(*command: str) -> str:
 
 
 class Namespaces:
-    """A network in which each node has a namespace. Made by ``open_namespaces``.
+    """A network with one namespace per node. Created by ``open_namespaces``.
 
     Args:
-        nodes: Their ids.
-        run: A number that no other living run has.
+        nodes: The node IDs.
+        run: A number that is unique among running tests.
     """
 
     def __init__(self, nodes: Sequence[NodeId], run: int) -> None:
@@ -87,24 +86,24 @@ class Namespaces:
         self._subnet = f"10.{200 + run % 50}.{run // 50 % 256}"
         self._cuts: Counter[tuple[Link, Cut]] = Counter()
         self._weather: dict[Link, Weather] = {}
-        self._packets: Counter[tuple[str, str]] = Counter()  # by link and kind, as collected
+        self._packets: Counter[tuple[str, str]] = Counter()  # by link and fault type
 
-    # --- life -------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     @property
     def names(self) -> list[str]:
-        """Everything that was made, by name."""
+        """The names of all namespaces and of the bridge."""
         return [*(self._name(node) for node in self._nodes.values()), f"jl{self._run}b"]
 
     def removal(self) -> list[list[str]]:
-        """Return the commands that remove it all; harmless if it is gone."""
+        """Return the commands that remove the network. They are safe to repeat."""
         return [command for name in self.names for command in _removal(name)]
 
     def make(self) -> None:
-        """Make it all.
+        """Create the bridge, namespaces and links.
 
         Raises:
-            NotHere: The kernel, or who runs this, cannot.
+            NotHere: The kernel lacks support, or the user lacks permission.
         """
         bridge = f"jl{self._run}b"
         _run("ip", "link", "add", bridge, "type", "bridge")
@@ -120,20 +119,21 @@ class Namespaces:
             _run(*inside, "link", "set", "eth0", "up")
             _run(*inside, "link", "set", "lo", "up")
             for chain in ("INPUT", "OUTPUT"):
-                # Some kernels make a chain with its first rule, and have no counters before.
+                # Some kernels create a chain and its counters only on first use.
                 self._iptables(node, "-P", chain, "ACCEPT")
 
     def remove(self) -> None:
-        """Remove it all."""
+        """Remove the bridge, namespaces and links."""
         for command in self.removal():
             subprocess.run(command, check=False, capture_output=True)
 
     # --- faults -----------------------------------------------------------------------------------
 
     def cut(self, links: Iterable[Link], how: Cut) -> None:
-        """See the port. Each link is cut where it arrives, or leaves where clients are at its end.
+        """See ``Network``.
 
-        Only nodes have a filter.
+        Only nodes have a packet filter, so a link is cut at its receiver, or at its sender if the
+        receiver is a client.
         """
         for link in links:
             self._cuts[link, how] += 1
@@ -141,7 +141,7 @@ class Namespaces:
                 self._filter("-I", link, how)
 
     def mend(self, links: Iterable[Link], how: Cut) -> None:
-        """See the port."""
+        """See ``Network``."""
         for link in links:
             if self._cuts[link, how]:
                 self._cuts[link, how] -= 1
@@ -149,7 +149,7 @@ class Namespaces:
                     self._filter("-D", link, how)
 
     def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
-        """See the port. Packets can be lost here, and nothing else: delay needs a proxy."""
+        """See ``Network``. Only packet loss is supported; other faults require the proxy."""
         if weather.delay_s or weather.jitter_s or weather.bytes_per_s:
             raise NotHere(
                 "delay and narrow links need the proxy network: the packet filter can only lose"
@@ -164,13 +164,13 @@ class Namespaces:
                 self._filter("-I", link, f"loss {weather.loss}")
 
     def heal(self) -> None:
-        """See the port."""
+        """See ``Network``."""
         for (link, how), count in list(self._cuts.items()):
             self.mend([link] * count, how)
         self.set_weather(list(self._weather), FAIR)
 
     def seen(self, links: Iterable[Link]) -> Seen:
-        """See the port. Counts packets; a connection that was reset counts as withheld too."""
+        """See ``Network``. The unit is packets, and rejected packets count as withheld."""
         links = list(links)
         for place in {self._place(link)[:2] for link in links}:
             self._collect(*place)
@@ -180,14 +180,14 @@ class Namespaces:
         )
 
     def _filter(self, action: str, link: Link, how: str) -> None:
-        """Put a rule in, in front of all others, or take it out."""
+        """Insert a rule at the head of its chain, or delete it."""
         node, chain, peer = self._place(link)
         if action == "-D":
             self._collect(node, chain)
         address = ("-s" if chain == "INPUT" else "-d", self._address(peer))
         note = ("-m", "comment", "--comment", f"{link} {'loss' if 'loss' in how else 'cut'}")
         if how == "reset":
-            # But for resets: those must reach whom they are to tell.
+            # Exempt RST packets, which must reach the other end.
             tcp = ("-p", "tcp", "!", "--tcp-flags", "RST", "RST")
             what = [*tcp, "-j", "REJECT", "--reject-with", "tcp-reset"]
         elif how == "hold":
@@ -199,7 +199,7 @@ class Namespaces:
         self._iptables(node, action, chain, *address, *note, *what)
 
     def _place(self, link: Link) -> tuple[NodeId, str, Party]:
-        """Return where a link is filtered: at whose namespace, which chain, and the other side."""
+        """Return the node, chain and remote party for a link's filter rule."""
         if link.to in self._nodes:
             return self._nodes[link.to], "INPUT", link.sender
         return self._nodes[link.sender], "OUTPUT", link.to
@@ -208,7 +208,7 @@ class Namespaces:
         return _run("ip", "netns", "exec", self._name(node), "iptables", "-w", *arguments)
 
     def _collect(self, node: NodeId, chain: str) -> None:
-        """Take over what rules have counted: one that goes would take its counter along."""
+        """Collect and reset the rules' packet counters, which are lost when a rule is deleted."""
         for line in self._iptables(node, "-nvxL", chain, "-Z").splitlines():
             noted = _NOTE.search(line)
             if noted is not None:
@@ -217,15 +217,15 @@ class Namespaces:
     # --- addresses --------------------------------------------------------------------------------
 
     def prefix(self, node: NodeId) -> Sequence[str]:
-        """See the port."""
+        """See ``Network``."""
         return ("ip", "netns", "exec", self._name(node))
 
     def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
-        """See the port."""
+        """See ``Network``."""
         return self.listen_address(node)
 
     def listen_address(self, node: NodeId) -> tuple[str, int]:
-        """See the port."""
+        """See ``Network``."""
         return f"{self._subnet}.{node}", PORT
 
     def _name(self, node: NodeId) -> str:
@@ -238,10 +238,10 @@ class Namespaces:
 
 @contextmanager
 def open_namespaces(nodes: Sequence[NodeId]) -> Iterator[Namespaces]:
-    """Make the network for a run of this process; nothing of it is left afterwards.
+    """Create the network for the duration of the context.
 
     Raises:
-        NotHere: This machine cannot.
+        NotHere: This machine does not support it.
     """
     why = missing()
     if why:

@@ -1,8 +1,8 @@
-"""The nemesis of a live run: which fault comes when, for how long, and what came of it.
+"""The nemesis of a live run, which schedules faults, counts their effects and heals them.
 
-Owns the spells under way, the counts, and the way back to a cluster where all is well. Faults are
-drawn from a seed; what they meet is not, as the cluster is real. Kinds that get into each other's
-way (a process is dead or paused, not both) come one after another; others overlap.
+The seed determines the random choices, but the cluster is real, so runs are not reproducible.
+Conflicting fault types (a process cannot be both dead and paused) run sequentially, and the others
+overlap.
 """
 
 from __future__ import annotations
@@ -33,44 +33,44 @@ from paxos.core.ids import NodeId
 from paxos.exception_groups import plain_errors
 
 LEADER_TIMEOUT_S = 1.0
-"""For so long the next spell waits for a leader: it may not come while another spell lasts."""
+"""Maximum wait for a leader between faults. Another active fault may prevent an election."""
 
 CLEAN_WISH = {"disk_full": False, "sync_delay_s": 0.0, "sync_fails": False, "clock_rate": 1.0}
 
 
 def deal(deck: list[tuple[str, Draw]], effects: Mapping[str, int]) -> tuple[str, Draw]:
-    """Take the next card off a deck, of a kind that had no effect yet if one is left.
+    """Remove and return the next fault, preferring a type that has had no effect yet.
 
-    So that a short run, too, sees each kind that was asked for.
+    This lets even a short run exercise every requested type.
     """
     position = next((i for i, (kind, _) in enumerate(deck) if not effects.get(kind, 0)), 0)
     return deck.pop(position)
 
 
 def _ignore(_: str, __: Any) -> None:
-    """Note nothing."""
+    """Do nothing; the default callback."""
 
 
 class Nemesis:
-    """Brings faults to a cluster, counts what they did, and heals it.
+    """Injects faults into a cluster, counts their effects and heals the cluster.
 
     Args:
-        cluster: Its nodes run.
-        kinds: Which faults may come, of the menu.
-        seed: Which of them come when.
-        in_flight: How many operations have been asked and not answered.
-        note: Called with a name and a JSON value for each beginning and end of a spell.
-        clock: Seconds since the run began.
+        cluster: A running cluster.
+        kinds: The enabled fault types, from the catalog.
+        seed: Determines the order and timing of faults.
+        in_flight: Returns the number of operations in flight.
+        note: Called with a name and a JSON value when a fault starts or ends.
+        clock: Returns the seconds since the run began.
 
     Attributes:
-        bands: Spells that are over.
-        effects: By kind, what is known to have been done; 0 for one that did nothing.
-        in_flight_effects: Those that came while operations were in flight.
-        leader_effects: Those that struck the leader of that moment.
-        details: By kind and name, what else spells told of what they did.
+        bands: The faults that have ended.
+        effects: Number of confirmed effects per fault type, including zeros.
+        in_flight_effects: The effects that occurred with operations in flight.
+        leader_effects: The effects on the leader at the time.
+        details: Additional counters, by fault type and name.
 
     Raises:
-        ValueError: A kind is unknown, or cannot be had on this network.
+        ValueError: A fault type is unknown, or unsupported on this network.
     """
 
     def __init__(
@@ -98,19 +98,19 @@ class Nemesis:
         self._note = note
         self._began = trio.current_time()
         self._clock = clock or (lambda: trio.current_time() - self._began)
-        self._active: dict[int, tuple[Spell, float]] = {}  # spells under way, by identity
-        self._held: Counter[NodeId] = Counter()  # by spells under way
+        self._active: dict[int, tuple[Spell, float]] = {}  # active faults, by id()
+        self._held: Counter[NodeId] = Counter()  # nodes reserved by active faults
         self._stage = self._new_stage(random.Random(f"{seed}/strikes"))
 
-    # --- spells -----------------------------------------------------------------------------------
+    # --- faults -----------------------------------------------------------------------------------
 
     async def torment(self) -> None:
-        """Let faults come and go until cancelled; ``heal_all`` brings everything back.
+        """Inject faults until canceled. Call ``heal_all`` afterward.
 
-        A cancellation waits for what is just being done, such as the start of a node.
+        Cancellation waits for the current step, such as a node start, to complete.
 
         Raises:
-            ReplicaProcessFailed: A node could not be started again.
+            ReplicaProcessFailed: A node could not be restarted.
         """
         with plain_errors():
             await self._torment_all()
@@ -123,7 +123,7 @@ class Nemesis:
                     nursery.start_soon(self._torment, lane, asked)
 
     async def strike(self, fault: Fault, length_s: float) -> Spell | None:
-        """Let one fault come, last, and go; return its spell, or None if it found no target."""
+        """Inject one fault and end it after ``length_s``. Return None if it had no target."""
         spell = await fault.begin(self._stage)
         if spell is not None:
             await spell.during()
@@ -131,15 +131,15 @@ class Nemesis:
             await self._end(spell)
         return spell
 
-    async def heal_all(self, timeout: float = 30.0) -> int:  # noqa: ASYNC109 - ends in words
-        """End every spell, bring every node and link back, and wait until a node leads.
+    async def heal_all(self, timeout: float = 30.0) -> int:  # noqa: ASYNC109 - raises an error
+        """End all faults, restore all nodes and links, and wait for a leader.
 
         Returns:
             The leader.
 
         Raises:
-            ReplicaProcessFailed: A node could not be started again.
-            ClusterFailed: Nobody leads in time, although all is well.
+            ReplicaProcessFailed: A node could not be restarted.
+            ClusterFailed: The healed cluster did not elect a leader in time.
         """
         spells = [spell for spell, _ in self._active.values()]
         for spell in spells:
@@ -182,7 +182,7 @@ class Nemesis:
             try:
                 await self._cluster.wait_leader(LEADER_TIMEOUT_S)
             except ClusterFailed:
-                pass  # another lane's spell keeps it from leading; that one ends too
+                pass  # a fault in another lane prevents an election for now
             await trio.sleep(max(CALM_S, next_at - trio.current_time()))
 
     def _new_stage(self, rng: random.Random) -> Stage:
@@ -195,7 +195,7 @@ class Nemesis:
     async def _end(self, spell: Spell) -> None:
         entry = self._active.pop(id(spell), None)
         if entry is None:
-            return  # it was ended already, by ``heal_all``
+            return  # ``heal_all`` already ended it
         await self._stage.end(spell)
         kind = spell.kind
         self.bands.append(Band(kind, spell.target, entry[1], self._clock(), spell.effects))
@@ -209,7 +209,7 @@ class Nemesis:
             self.leader_effects[kind] += min(1, spell.effects)
 
     async def _note_losses(self) -> None:
-        """Take note of nodes that ended by themselves; what a spell holds is that spell's."""
+        """Record unexpected node exits. Reserved nodes are left to their faults."""
         processes = self._cluster.processes
         for node in processes.running:
             status = processes.ended(node)

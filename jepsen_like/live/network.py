@@ -1,8 +1,7 @@
-"""The network between the parties of a live run: who they are, and what can be done to a link.
+"""The network interface of a live run: parties, directed links and link faults.
 
-Owns the words that faults speak: parties, directed links, cuts, weather, and what was seen on a
-link. Two networks speak them: a proxy that every link goes through, and network namespaces. A third
-leaves links alone: there nodes come and go, and all know each other by one address.
+``proxy`` and ``namespaces`` implement it with fault injection. ``Direct`` has no faults, but gives
+each node a single address, which membership changes require.
 """
 
 from __future__ import annotations
@@ -14,21 +13,21 @@ from typing import Literal, NamedTuple, Protocol
 from paxos.core.ids import NodeId
 
 Party = str
-"""A node ("n1") or a place that clients connect from ("c0")."""
+"""A node ("n1") or a client site ("c0")."""
 
 
 def node_party(node: NodeId) -> Party:
-    """Return what a node is called on the network."""
+    """Return a node's party name."""
     return f"n{node}"
 
 
 def site_party(site: int) -> Party:
-    """Return what a place that clients connect from is called."""
+    """Return a client site's party name."""
     return f"c{site}"
 
 
 class Link(NamedTuple):
-    """One direction between two parties. A connection is made of two."""
+    """One direction between two parties. A connection uses two links."""
 
     sender: Party
     to: Party
@@ -38,20 +37,22 @@ class Link(NamedTuple):
 
 
 Cut = Literal["hold", "reset"]
-"""``hold``: what is sent does not arrive, and nobody is told, until the link is mended.
-``reset``: connections break at once, and new ones are refused; both directions always."""
+"""The mode of a cut.
+
+``hold`` silently blocks data until the link is restored. ``reset`` breaks connections immediately
+and refuses new ones, always in both directions.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Weather:
-    """How a link treats what it carries.
+    """The conditions of a link: delay, loss and bandwidth.
 
     Attributes:
-        delay_s: Everything arrives this much later.
-        jitter_s: And up to this much more; order is kept, as TCP keeps it.
-        loss: Share of packets that are lost. On a proxied link each one holds up what is behind it
-            for as long as TCP takes to send it again.
-        bytes_per_s: What the link carries; 0 for no limit.
+        delay_s: Fixed extra latency.
+        jitter_s: Maximum random extra latency. Order is preserved, as in TCP.
+        loss: The packet loss rate. The proxy simulates a loss as a TCP retransmission delay.
+        bytes_per_s: The bandwidth limit, or 0 for unlimited.
     """
 
     delay_s: float = 0.0
@@ -64,13 +65,13 @@ FAIR = Weather()
 
 
 class Seen(NamedTuple):
-    """What was counted on links since the run began.
+    """Fault counters of links since the run began.
 
     Attributes:
-        withheld: Bytes (with namespaces: packets) that were sent and did not arrive at once,
-            because of a cut; and connections that could not be made.
-        broken: Connections that were up and were cut.
-        disturbed: Bytes (packets) that weather delayed or lost.
+        withheld: Bytes (packets, with namespaces) blocked by a cut, plus blocked connection
+            attempts.
+        broken: Established connections broken by a cut.
+        disturbed: Bytes or packets delayed or dropped by ``Weather``.
     """
 
     withheld: int = 0
@@ -79,81 +80,81 @@ class Seen(NamedTuple):
 
 
 class NotHere(Exception):
-    """This machine, or this network, cannot do that; the text says what is missing."""
+    """This machine or network does not support an operation. The message states why."""
 
 
 class Network(Protocol):
-    """What a nemesis does to links. Cuts add up: a link works when each of them is mended."""
+    """A network with fault injection. Cuts nest: a link works once all its cuts are undone."""
 
     def cut(self, links: Iterable[Link], how: Cut) -> None:
         """Cut links.
 
         Raises:
-            NotHere: This network cannot.
+            NotHere: This network does not support cuts.
         """
 
     def mend(self, links: Iterable[Link], how: Cut) -> None:
-        """Take one such cut back."""
+        """Undo one cut of this mode on each link."""
 
     def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
-        """Change how links treat what they carry; ``FAIR`` ends it.
+        """Set the conditions of links. ``FAIR`` restores normal conditions.
 
         Raises:
-            NotHere: This network cannot.
+            NotHere: This network does not support the conditions.
         """
 
     def heal(self) -> None:
-        """Mend everything, and clear the weather."""
+        """Undo all cuts and restore normal conditions."""
 
     def seen(self, links: Iterable[Link]) -> Seen:
-        """Return what was counted on these links so far, summed up."""
+        """Return the summed fault counters of ``links``."""
 
     def prefix(self, node: NodeId) -> Sequence[str]:
-        """Return what goes in front of the command that starts a node."""
+        """Return the prefix for the command that starts a node."""
 
     def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
-        """Return where ``dialler`` reaches ``node``."""
+        """Return the address at which ``dialler`` reaches ``node``."""
 
     def listen_address(self, node: NodeId) -> tuple[str, int]:
-        """Return where a node itself listens. Nothing is done to connections made there."""
+        """Return a node's own listen address, which bypasses any proxy."""
 
 
 class Direct:
-    """A network without faults, in which everybody reaches a node where it listens.
+    """A network without faults, in which all parties use the nodes' listen addresses.
 
     Args:
-        places: Where each node listens.
+        places: The listen address of each node.
     """
 
     def __init__(self, places: Mapping[NodeId, tuple[str, int]]) -> None:
         self._places = dict(places)
 
     def cut(self, links: Iterable[Link], how: Cut) -> None:
-        """See the port."""
+        """See ``Network``."""
         raise NotHere("links cannot be cut where nodes talk to each other directly")
 
     def mend(self, links: Iterable[Link], how: Cut) -> None:
-        """See the port."""
+        """See ``Network``."""
 
     def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
-        """See the port."""
+        """See ``Network``."""
         raise NotHere("links have no weather where nodes talk to each other directly")
 
     def heal(self) -> None:
-        """See the port."""
+        """See ``Network``."""
 
     def seen(self, links: Iterable[Link]) -> Seen:
-        """See the port."""
+        """See ``Network``."""
         return Seen()
 
     def prefix(self, node: NodeId) -> Sequence[str]:
-        """See the port."""
+        """See ``Network``."""
         return ()
 
     def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
-        """See the port."""
+        """See ``Network``."""
         return self._places[node]
 
     def listen_address(self, node: NodeId) -> tuple[str, int]:
-        """See the port."""
+        """See ``Network``."""
         return self._places[node]

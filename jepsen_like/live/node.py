@@ -1,8 +1,8 @@
-"""A replica process with fault points: ``python -m jepsen_like.live.node --config F --node N``.
+"""A node process with fault points: ``python -m jepsen_like.live.node --config F --node N``.
 
-Composes the production parts as ``paxos serve`` does, over a disk and clocks that can be made to
-fail. It takes wishes (one JSON object on a line of standard input), answers each with one line on
-standard output, and ends when standard input does: its master is gone then.
+It assembles the production components as ``paxos serve`` does, but with a faulty disk and clock. It
+reads fault requests from standard input and writes responses to standard output, one JSON object
+per line. It exits when standard input closes, which means that the parent is gone.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from paxos.storage.disk import RealDisk
 from paxos.storage.segments import open_segments
 
 SEGMENT_BYTES = 256 * 1024
-"""Small, so that a full disk is felt soon: a segment that is reserved can still be written."""
+"""Small, so that a full disk takes effect quickly: a preallocated segment is still writable."""
 
 READ_BYTES = 4096
 
@@ -38,7 +38,7 @@ READ_BYTES = 4096
 @click.option("--node", type=int, required=True, metavar="N", help="Which node of the file.")
 @click.option("--segment-bytes", type=int, default=SEGMENT_BYTES, show_default=True)
 def main(config_file: Path, node: int, segment_bytes: int) -> None:
-    """Run one replica that can be made to fail, until its standard input ends."""
+    """Run one node with fault injection until standard input closes."""
     log_setup.configure("console", "info")
     points = FaultPoints()
     try:
@@ -84,7 +84,7 @@ async def _stop_when_told(serving: trio.CancelScope) -> None:
 
 
 async def _take_wishes(points: FaultPoints) -> None:
-    """Answer lines until there are no more."""
+    """Handle fault requests until standard input closes."""
     said = b""
     async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as wishes:
         async for more in wishes:

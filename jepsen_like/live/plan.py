@@ -1,4 +1,4 @@
-"""What a live run is to do: values, and the loads and durations that follow from them."""
+"""The parameters of a live run, and the loads and phase durations derived from them."""
 
 from __future__ import annotations
 
@@ -19,45 +19,44 @@ from jepsen_like.live.generator import (
 from jepsen_like.workload.base import Workload
 
 CALM_SHARE = 0.1
-"""Of the run's time, before the faults and once more after them."""
+"""Fraction of the run for each fault-free ("calm") phase, before and after the faults."""
 
 CALM_MIN_S = 1.0
 
 IMPATIENT_EVERY = 3
 IMPATIENCE = 0.15
-"""Every so many threads, one gives up after this share of the time that others have."""
+"""One in ``IMPATIENT_EVERY`` threads uses this fraction of the normal timeout."""
 
 BESIDE_THREADS = 3
 BESIDE_RATE_SHARE = 0.1
-"""Of the load's rate, for what runs beside it."""
+"""The secondary load's rate, as a fraction of the main load's."""
 
 HEAL_TIMEOUT_S = 30.0
-"""How long the cluster may take to have a leader again once every fault has ended."""
+"""Time limit for electing a leader after all faults have ended."""
 
 FINAL_TIMEOUT_S = 60.0
-"""How long the final operations may take, all together."""
+"""Total time limit for the final operations."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One live run.
+    """The parameters of one live run.
 
     Attributes:
-        workload: What is asked.
-        machine: ``module:Class`` of the state machine it is asked of.
-        kinds: The faults.
-        seconds: How long is asked, from the beginning of the first calm phase to the end of the
-            last one.
-        seed: Every choice of ours. The cluster's own timing is nobody's.
-        replicas: Nodes.
-        threads: Operations under way at once, at most.
-        keys: Keys in use at once.
-        key_operations: Operations of a key, if not as many as the workload says; then a new one
-            takes its place.
-        rate: Operations begun per second, if the cluster keeps up.
-        timeout_s: Of each operation; see ``timeout_of``.
-        transport: How nodes and clients talk.
-        network: Where links are cut: in a proxy, or in network namespaces.
+        workload: The workload.
+        machine: The ``module:Class`` of the state machine under test.
+        kinds: The fault types.
+        seconds: The duration of the load, including both calm phases.
+        seed: Determines the harness's random choices, but not the cluster's timing.
+        replicas: Number of nodes.
+        threads: Maximum number of concurrent operations.
+        keys: Number of keys in use at a time.
+        key_operations: Operations per key before it is replaced, or None for the workload's
+            default.
+        rate: Target number of operations started per second.
+        timeout_s: The operation timeout. See ``timeout_of``.
+        transport: The transport for nodes and clients.
+        network: How network faults are injected: by a proxy or in network namespaces.
     """
 
     workload: Workload
@@ -76,39 +75,39 @@ class Plan:
 
     @property
     def calm_s(self) -> float:
-        """How long each of the two calm phases is; without faults the only one is all there is."""
+        """The duration of each calm phase. Without faults, the whole run is one calm phase."""
         if not self.kinds:
             return self.seconds
         return min(self.seconds / 3, max(CALM_MIN_S, CALM_SHARE * self.seconds))
 
     @property
     def faults_s(self) -> float:
-        """How long the phase with faults is."""
+        """The duration of the fault phase."""
         return self.seconds - 2 * self.calm_s
 
     def timeout_of(self, thread: int) -> float:
-        """Return how long an operation of a thread may take while there are faults.
+        """Return a thread's operation timeout during the fault phase.
 
-        Some give up before a new leader can be elected: what became of it, nobody knows then. To
-        outlive every fault would leave no such outcome, and they are what is most often got wrong.
+        Some threads time out before a failover can complete. This produces unknown outcomes, which
+        are a common source of bugs.
         """
         impatient = thread % IMPATIENT_EVERY == 0
         return self.timeout_s * (IMPATIENCE if impatient else 1.0)
 
     @property
     def beside(self) -> Plan | None:
-        """What runs beside it, if anything does."""
+        """The plan of the secondary load, or None."""
         if self.workload.beside is None:
             return None
         rate = self.rate * BESIDE_RATE_SHARE
         return replace(self, workload=self.workload.beside, threads=BESIDE_THREADS, rate=rate)
 
     def rng(self, purpose: str) -> Random:
-        """Return a stream of choices of its own, so that one purpose does not disturb another."""
+        """Return an independent random stream for ``purpose``."""
         return Random(f"{self.seed} {purpose}")
 
     def load(self) -> Generator:
-        """Return the load, which never ends."""
+        """Return the endless generator of the load."""
         if not self.workload.keyed:
             return Stagger(1 / self.rate, Draws(self.workload, None))
         return Stagger(1 / self.rate, Rotation(self.keys, self._key_load))
@@ -117,5 +116,5 @@ class Plan:
         return Limit(self.key_operations or self.workload.key_operations, Draws(self.workload, key))
 
     def finals(self, keys: Sequence[str | None]) -> Generator:
-        """Return the final operations on some keys."""
+        """Return a generator of the final operations on ``keys``."""
         return Mix(tuple(Finally(self.workload, key) for key in keys))

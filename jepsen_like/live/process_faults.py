@@ -1,7 +1,7 @@
-"""Faults of processes: killed, killed while they start, stopped for a while.
+"""Process faults: kills, kills during startup, and pauses.
 
-A kill counts when the kernel said that the process ended by it, a pause when it said that the
-process stopped. A process that turns out to have ended by itself is never counted: it is told.
+A kill or pause counts only when the kernel confirms it. A process that had already exited is
+reported as an unexpected exit instead.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ from paxos.core.ids import NodeId
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """SIGKILL; the nodes start again when the spell ends."""
+    """Sends SIGKILL to nodes, and restarts them when the fault ends."""
 
     target: Target = "any"
     count: int = 1
     kind: ClassVar[str] = "kill"
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """See the port."""
+        """Inject the fault."""
         return await _killed(stage, await stage.hold(self.kind, self.target, self.count))
 
 
 @dataclass(frozen=True, slots=True)
 class KillAll:
-    """SIGKILL for every node at once: what was acknowledged is on the disks, or gone."""
+    """Sends SIGKILL to all nodes at once, so acknowledged writes survive only if on disk."""
 
     kind: ClassVar[str] = "kill-all"
 
     async def begin(self, stage: Stage) -> Spell | None:
-        """See the port."""
+        """Inject the fault."""
         return await _killed(stage, await stage.hold_all(self.kind))
 
 
@@ -49,7 +49,7 @@ async def _killed(stage: Stage, spell: Spell | None) -> Spell | None:
     spell.effects = await _kill(stage, nodes)
 
     async def end() -> None:
-        # A node may have been removed meanwhile, and is gone.
+        # A membership change may have removed a node in the meantime.
         there = [node for node in nodes if node in stage.cluster.nodes]
         await processes.start_all([node for node in there if node not in processes.running])
 
@@ -58,7 +58,7 @@ async def _killed(stage: Stage, spell: Spell | None) -> Spell | None:
 
 
 async def _kill(stage: Stage, nodes: Sequence[NodeId]) -> int:
-    """Kill nodes; return how many the kernel says have ended by it."""
+    """Kill nodes, and return the number whose exit status confirms the SIGKILL."""
     killed, processes = 0, stage.cluster.processes
     nodes = [node for node in nodes if node in processes.running]
     for node, status in zip(nodes, await processes.kill(*nodes), strict=True):
@@ -71,14 +71,14 @@ async def _kill(stage: Stage, nodes: Sequence[NodeId]) -> int:
 
 @dataclass(frozen=True, slots=True)
 class RestartStorm(OfOneNode):
-    """One node is killed again and again while it starts: recovery is interrupted everywhere."""
+    """Repeatedly kills one node during startup, to interrupt recovery at random points."""
 
     target: Target = "any"
     times: int = 4
     kind: ClassVar[str] = "restart-storm"
 
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike."""
+        """Inject the fault, and return a function that ends it."""
         processes = stage.cluster.processes
         await stage.strike_under_load(spell)
         for _ in range(self.times):
@@ -87,7 +87,7 @@ class RestartStorm(OfOneNode):
                 await processes.start(node)
 
         async def end() -> None:
-            # Wherever its last start has come to, one that is waited for comes after it.
+            # The last start may be incomplete, so restart once more and wait for it.
             await _kill(stage, spell.parties)
             await processes.start(node)
 
@@ -96,13 +96,13 @@ class RestartStorm(OfOneNode):
 
 @dataclass(frozen=True, slots=True)
 class Pause(OfOneNode):
-    """SIGSTOP, and SIGCONT when the spell ends: the process then acts on what was true before."""
+    """Sends SIGSTOP, then SIGCONT when the fault ends. The node resumes with stale state."""
 
     target: Target = "any"
     kind: ClassVar[str] = "pause"
 
     async def strike(self, stage: Stage, spell: Spell, node: NodeId) -> End:
-        """Let it strike."""
+        """Inject the fault, and return a function that ends it."""
         processes = stage.cluster.processes
         await stage.strike_under_load(spell)
         spell.effects = int(node in processes.running and await processes.pause(node))

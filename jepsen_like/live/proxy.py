@@ -1,8 +1,8 @@
-"""A network on this machine that needs no rights: every link goes through a proxy that can fail.
+"""A fault-injecting TCP proxy for all links of a live run. It needs no root privileges.
 
-Owns one listening socket for each pair of parties that talk (a door), the connections through it,
-and the two directed links of the pair. It never looks into the bytes, never loses or reorders any
-inside a connection (TCP would not either), and counts what a fault really did to them.
+Each pair of communicating parties has one listening socket (``_Door``) and two directed links. Like
+TCP, the proxy never drops or reorders bytes within a connection. It does not inspect the data, and
+it counts the bytes and connections that each fault affects.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ HOST = "127.0.0.1"
 READ_BYTES = 64 * 1024
 
 HELD_BYTES_MAX = 1024 * 1024
-"""What a link takes from a sender and has not passed on; then the sender feels it, as from TCP."""
+"""Buffer limit per connection and direction, above which the sender gets backpressure."""
 
 RESEND_FIRST_S = 0.2
-"""TCP sends a lost packet again after at least this, and doubles it each time."""
+"""TCP's minimum retransmission timeout, which doubles on each retry."""
 
 RESEND_MAX_S = 1.6
-"""No wait for one packet is longer than this."""
+"""Maximum simulated retransmission timeout."""
 
 PACKET_BYTES = 1400
 
-_RESET = struct.pack("ii", 1, 0)  # SO_LINGER: close at once, and say so to the other side
+_RESET = struct.pack("ii", 1, 0)  # SO_LINGER with timeout 0: close sends a TCP RST
 
 
 class _Way:
-    """One directed link: its cuts, its weather, and what was counted."""
+    """A directed link: its cuts, conditions and counters."""
 
     def __init__(self, rng: random.Random) -> None:
         self.cuts: Counter[Cut] = Counter()
@@ -46,16 +46,16 @@ class _Way:
         self.broken = 0
         self.disturbed = 0
         self._rng = rng
-        self._free_at = 0.0  # when a narrow link has carried what it took
+        self._free_at = 0.0  # when a rate-limited link is next idle
         self._changed = trio.Event()
 
     @property
     def held(self) -> bool:
-        """Whether nothing passes."""
+        """Whether the link is cut."""
         return bool(self.cuts["hold"] or self.cuts["reset"])
 
     def change(self) -> None:
-        """Tell whoever waits that cuts or weather are others now."""
+        """Wake the tasks that wait for the link's state to change."""
         self._changed.set()
         self._changed = trio.Event()
 
@@ -65,7 +65,7 @@ class _Way:
             await self._changed.wait()
 
     def due(self, size: int, now: float) -> float:
-        """Return when ``size`` bytes that were sent now are to arrive."""
+        """Return the delivery time for ``size`` bytes sent at ``now``."""
         weather = self.weather
         if weather is FAIR:
             return now
@@ -79,9 +79,9 @@ class _Way:
         return at
 
     def _resending_s(self, size: int) -> float:
-        """Return for how long losses hold up ``size`` bytes."""
+        """Return the simulated retransmission delay for ``size`` bytes."""
         loss, wait_s, total_s = self.weather.loss, RESEND_FIRST_S, 0.0
-        lost = 1 - (1 - loss) ** (1 + size // PACKET_BYTES)  # any packet of them
+        lost = 1 - (1 - loss) ** (1 + size // PACKET_BYTES)  # at least one packet is lost
         while wait_s <= RESEND_MAX_S and self._rng.random() < lost:
             total_s += wait_s
             wait_s *= 2
@@ -90,7 +90,7 @@ class _Way:
 
 
 class _Flow:
-    """What one connection carries in one direction: taken from the sender, not yet passed on."""
+    """One direction of a connection, with a buffer of undelivered data."""
 
     def __init__(self, way: _Way, source: trio.SocketStream, sink: trio.SocketStream) -> None:
         self._way = way
@@ -102,10 +102,10 @@ class _Flow:
         self._rung = trio.Event()
 
     async def run(self) -> None:
-        """Carry until the sender has ended, and tell the receiver then.
+        """Forward data until the sender closes, then send EOF to the receiver.
 
         Raises:
-            trio.BrokenResourceError: One of the two broke.
+            trio.BrokenResourceError: One side of the connection broke.
         """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._take)
@@ -118,7 +118,7 @@ class _Flow:
             try:
                 data = await self._source.receive_some(READ_BYTES)
             except trio.BrokenResourceError:
-                # The sender died. What it sent before is still on its way.
+                # The sender died, but its buffered data is still delivered.
                 data = b""
             if self._way.held:
                 self._way.withheld += len(data)
@@ -155,7 +155,7 @@ class _Flow:
 
 
 class _Door:
-    """Where one party dials another: its listener, its connections, and both directions."""
+    """The proxy listener for one pair of parties, with its connections and both links."""
 
     def __init__(
         self, there: _Way, back: _Way, listener: trio.SocketListener, target: tuple[str, int]
@@ -164,15 +164,15 @@ class _Door:
         self._back = back
         self._listener = listener
         self._target = target
-        self._open: dict[trio.CancelScope, bool] = {}  # connections; whether both ends are up
+        self._open: dict[trio.CancelScope, bool] = {}  # True once both ends are connected
         self.port: int = listener.socket.getsockname()[1]
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """Take connections until cancelled."""
+        """Accept connections until canceled."""
         await trio.serve_listeners(self._carry, [self._listener], handler_nursery=nursery)
 
     def break_all(self) -> int:
-        """Reset every connection; return how many were up."""
+        """Reset all connections, and return the number that were established."""
         broken = sum(self._open.values())
         for scope in self._open:
             scope.cancel()
@@ -188,7 +188,7 @@ class _Door:
                     self._there.withheld += 1
                     return
                 if self._there.held or self._back.held:
-                    # Its first packet is lost until both directions work.
+                    # The handshake stalls until both directions work.
                     self._there.withheld += 1
                     await self._there.wait_open()
                     await self._back.wait_open()
@@ -197,7 +197,7 @@ class _Door:
                 self._open[scope] = True
                 await _join(_Flow(self._there, near, far), _Flow(self._back, far, near))
             except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-                # One end is gone: the other is told below, by a reset, as its kernel would be.
+                # One end is gone. The other gets a reset below, as it would without a proxy.
                 pass
             finally:
                 del self._open[scope]
@@ -215,7 +215,7 @@ async def _join(*flows: _Flow) -> None:
             for flow in flows:
                 nursery.start_soon(flow.run)
     except* (trio.BrokenResourceError, trio.ClosedResourceError):
-        # Both directions end with the first that breaks.
+        # A failure in either direction ends both.
         pass
 
 
@@ -228,9 +228,9 @@ def _reset(stream: trio.SocketStream) -> None:
 
 
 class FaultProxy:
-    """A network in which the larger node dials the smaller, and clients dial every node.
+    """A ``Network`` that proxies every connection. Created by ``open_proxy``.
 
-    Made by ``open_proxy``.
+    The node with the higher ID connects to the lower one, and clients connect to every node.
     """
 
     def __init__(self, nodes: Mapping[NodeId, tuple[str, int]], rng: random.Random) -> None:
@@ -251,7 +251,7 @@ class FaultProxy:
     # --- faults -----------------------------------------------------------------------------------
 
     def cut(self, links: Iterable[Link], how: Cut) -> None:
-        """See the port."""
+        """See ``Network``."""
         for link in links:
             way = self._ways[link]
             way.cuts[how] += 1
@@ -260,26 +260,26 @@ class FaultProxy:
                 way.broken += self._door(link).break_all()
 
     def mend(self, links: Iterable[Link], how: Cut) -> None:
-        """See the port."""
+        """See ``Network``."""
         for link in links:
             way = self._ways[link]
             way.cuts[how] = max(0, way.cuts[how] - 1)
             way.change()
 
     def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
-        """See the port."""
+        """See ``Network``."""
         for link in links:
             self._ways[link].weather = weather
 
     def heal(self) -> None:
-        """See the port."""
+        """See ``Network``."""
         for way in self._ways.values():
             way.cuts.clear()
             way.weather = FAIR
             way.change()
 
     def seen(self, links: Iterable[Link]) -> Seen:
-        """See the port."""
+        """See ``Network``."""
         ways = [self._ways[link] for link in links]
         return Seen(
             sum(way.withheld for way in ways),
@@ -290,16 +290,16 @@ class FaultProxy:
     # --- addresses --------------------------------------------------------------------------------
 
     def prefix(self, node: NodeId) -> Sequence[str]:
-        """See the port."""
+        """See ``Network``."""
         return ()
 
     def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
-        """See the port."""
+        """See ``Network``."""
         door = self._doors.get((dialler, node))
         return (HOST, door.port) if door is not None else self._nodes[node]
 
     def listen_address(self, node: NodeId) -> tuple[str, int]:
-        """See the port."""
+        """See ``Network``."""
         return self._nodes[node]
 
     def _door(self, link: Link) -> _Door:
@@ -313,19 +313,19 @@ class FaultProxy:
 async def open_proxy(
     nodes: Mapping[NodeId, tuple[str, int]], sites: Sequence[Party], rng: random.Random
 ) -> AsyncIterator[FaultProxy]:
-    """Run a proxy for every link inside the context.
+    """Run a proxy for every link for the duration of the context.
 
     Args:
-        nodes: Where each node listens.
-        sites: The places that clients connect from.
-        rng: For weather.
+        nodes: The listen address of each node.
+        sites: The client sites.
+        rng: Randomness for jitter and loss.
     """
     proxy = FaultProxy(nodes, rng)
     async with trio.open_nursery() as nursery:
         for node in nodes:
             diallers = [node_party(other) for other in nodes if other > node]
             for dialler in (*diallers, *sites):
-                door = await proxy._open(dialler, node)  # its own maker
+                door = await proxy._open(dialler, node)  # this is the proxy's factory
                 nursery.start_soon(door.run, nursery)
         try:
             yield proxy

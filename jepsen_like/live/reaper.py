@@ -1,9 +1,8 @@
-"""Who cleans up after a run that was killed: a process that outlives it for a moment.
+"""A helper process that cleans up after a run that was killed.
 
-A run that ends in any way that Python sees takes its children along. One that is ended by SIGKILL
-cannot, so it has a warden: a child that reads lines from a pipe, and when the pipe ends without a
-good-bye kills the processes it was told of and runs the commands it was given. Run as a program, it
-knows nothing but that; the standard library is all it loads.
+A run normally stops its child processes itself, but it cannot after SIGKILL. The reaper reads PIDs
+and cleanup commands from a pipe. If the pipe closes without a "bye" message, it kills those
+processes and runs the commands. This file runs as a script and imports only the standard library.
 """
 
 from __future__ import annotations
@@ -20,27 +19,27 @@ from typing import Any
 
 
 class Reaper:
-    """The run's end of the pipe. A context manager; leaving it in order says good-bye."""
+    """Starts and controls a reaper process. Exiting the context stops it without cleanup."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
             [sys.executable, str(Path(__file__).resolve())],
             stdin=subprocess.PIPE,
-            # Ctrl-C is for the run; the warden ends when the run has.
+            # A separate process group keeps Ctrl-C from reaching the reaper.
             process_group=0,
         )
 
     @property
     def pid(self) -> int:
-        """The warden's own process."""
+        """The PID of the reaper process."""
         return self._process.pid
 
     def guard(self, pid: int) -> None:
-        """Have a process killed if this one dies. One that has ended meanwhile does no harm."""
+        """Register a process to kill if this one dies. It is ignored if it has already exited."""
         self._say({"guard": pid})
 
     def at_end(self, commands: Iterable[Sequence[str]]) -> None:
-        """Have commands run if this process dies; each must be harmless when it is not needed."""
+        """Register commands to run if this process dies. They must be idempotent."""
         self._say({"commands": [list(command) for command in commands]})
 
     def __enter__(self) -> Reaper:
@@ -64,7 +63,7 @@ class Reaper:
 
 
 def watch(lines: Iterable[bytes]) -> None:
-    """Read what the run says until it ends, and clean up if it did not say good-bye."""
+    """Read messages until EOF, and clean up unless "bye" was received."""
     guarded: dict[int, str] = {}
     commands: list[list[str]] = []
     for line in lines:
@@ -75,7 +74,7 @@ def watch(lines: Iterable[bytes]) -> None:
         if said.get("bye"):
             return
     for pid, born in guarded.items():
-        # A number that was given to another process since is none of ours.
+        # Skip a PID that another process has reused.
         if birth(pid) == born:
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -86,7 +85,7 @@ def watch(lines: Iterable[bytes]) -> None:
 
 
 def birth(pid: int) -> str:
-    """Return what tells a process from an earlier one of its number; empty where unknown."""
+    """Return a process's start time, used to detect PID reuse, or "" if it is unknown."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")
     except OSError:

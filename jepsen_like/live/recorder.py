@@ -1,8 +1,7 @@
-"""Writes a history down while it happens.
+"""Incremental recording of an operation history.
 
-Every entry is in the file before anything else happens, in the order of real time on one monotonic
-clock, so that the history outlives whatever comes after: the checker, and this process. It judges
-nothing.
+Entries are timestamped on one monotonic clock and flushed to the file immediately, so the history
+survives a crash of the checker or of this process.
 """
 
 from __future__ import annotations
@@ -17,10 +16,10 @@ from jepsen_like.history import NEMESIS, Entry, EntryType, entry_line
 
 
 class Clock:
-    """Time since the run began, on the monotonic clock of this process.
+    """Time since the run began, on this process's monotonic clock.
 
     Args:
-        now_ns: The clock.
+        now_ns: The time source.
     """
 
     def __init__(self, now_ns: Callable[[], int] = time.monotonic_ns) -> None:
@@ -28,7 +27,7 @@ class Clock:
         self._began_ns = now_ns()
 
     def restart(self) -> None:
-        """Let the run begin now. Before anything is recorded."""
+        """Reset the time to zero. Must be called before anything is recorded."""
         self._began_ns = self._now_ns()
 
     def ns(self) -> int:
@@ -44,35 +43,35 @@ class Recorder:
     """The history of one run, in memory and in a file.
 
     Args:
-        path: The file; it must not be there yet.
-        clock: The run's clock; several recorders may share it.
+        path: The history file, which must not exist yet.
+        clock: The run's clock. Several recorders may share it.
     """
 
     def __init__(self, path: Path, clock: Clock) -> None:
         self.path = path
         self.entries: list[Entry] = []
-        self.under_way = 0  # operations that began and have not ended
+        self.under_way = 0  # number of operations in flight
         self._clock = clock
         self._file: IO[str] = path.open("x", encoding="utf-8", newline="\n")
 
     def invoke(self, process: int, f: str, key: str | None, value: Any) -> Entry:
-        """Write down that an operation begins. Call it before the request leaves."""
+        """Record an invocation. Must be called before the request is sent."""
         self.under_way += 1
         return self._add(Entry(process, "invoke", f, key, value, self._clock.ns()))
 
     def end(self, began: Entry, kind: EntryType, value: Any, error: str | None = None) -> Entry:
-        """Write down how an operation ended. Call it after the answer came."""
+        """Record an outcome. Must be called after the response is received."""
         self.under_way -= 1
         return self._add(
             Entry(began.process, kind, began.f, began.key, value, self._clock.ns(), error)
         )
 
     def note(self, f: str, value: Any) -> None:
-        """Write down what the nemesis, or the run itself, did."""
+        """Record an event of the nemesis or of the run itself."""
         self._add(Entry(NEMESIS, "info", f, None, value, self._clock.ns()))
 
     def close(self) -> None:
-        """Bring everything to the disk, and close the file. Twice is once."""
+        """Fsync and close the file. Calling it again has no effect."""
         if not self._file.closed:
             self._file.flush()
             os.fsync(self._file.fileno())

@@ -1,4 +1,4 @@
-"""A judged live run as the facts of a report. Chooses words; judges nothing."""
+"""Conversion of an analyzed live run to report data."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from jepsen_like.report.facts import Facts
 
 
 def facts_of(run: Run, judged: Judged, replay: str) -> Facts:
-    """Return what a report tells of a run.
+    """Return the report data for a run.
 
     Args:
         run: The run.
-        judged: Its verdict.
-        replay: The command line that asks the same again.
+        judged: Its analysis.
+        replay: The command line that repeats the run.
     """
     plan = run.plan
     faults = ", ".join(plan.kinds) or "no faults"

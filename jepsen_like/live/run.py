@@ -1,8 +1,8 @@
-"""One live run: a cluster of real processes, a load, faults, and what was recorded.
+"""One live run: a cluster of real processes under load and faults.
 
-Phases: calm, faults with load, heal, calm again, a final look at every key. It asks and records;
-what that means is judged afterwards, from the files, by ``judging``. However it ends, no process is
-left and every history is closed.
+The phases are calm (no faults), faults, heal, calm again, and a final read of every key. The run
+only records histories; ``analysis`` checks them afterward. However the run ends, all processes are
+stopped and all history files are closed.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ CALM_AGAIN = "calm again"
 FINAL = "final reads"
 
 SITES = 2
-"""Places that clients connect from, each with links of its own."""
+"""Number of client sites, each with separate network links."""
 
 PROGRESS_INTERVAL_S = 0.1
 
 Progress = Callable[[str, float], None]
-"""Told the phase, and how many of the plan's seconds are over."""
+"""A callback that receives the current phase and the elapsed seconds of the plan."""
 
 
 class Load:
@@ -82,25 +82,25 @@ class Load:
         await self._driver.run(nursery)
 
     async def go_on(self, seconds: float) -> None:
-        """Ask for some time, and wait for the last answers."""
+        """Run the load for ``seconds``, then wait for the operations in flight."""
         assert self._driver is not None
         left = await self._driver.drive(TimeLimit(seconds, self._left))
         assert isinstance(left, TimeLimit)
         self._left = left.of
 
     async def finish(self) -> None:
-        """Have a last look at every key."""
+        """Run the final operation on every key."""
         assert self._driver is not None
         await self._driver.drive(self.plan.finals(tuple(self._driver.keys)))
 
 
 class Run:
-    """A live run, and what is known of it so far, however it ends.
+    """A live run and its results so far, which remain available if it ends early.
 
     Args:
-        plan: What to do.
-        directory: Gets histories, logs and the cluster's data.
-        progress: Told now and then how far it has come.
+        plan: The run's parameters.
+        directory: The directory for histories, logs and cluster data.
+        progress: Called periodically with the run's progress.
     """
 
     def __init__(self, plan: Plan, directory: Path, progress: Progress) -> None:
@@ -112,13 +112,13 @@ class Run:
         self.leader_effects: Counter[str] = Counter()
         self.details: dict[str, Counter[str]] = {}
         self.trouble = ""
-        """Why it ended before it was through."""
+        """The reason why the run ended early, or ""."""
         self.findings: list[str] = []
-        """What a correct cluster never shows, beside its answers."""
+        """Incorrect cluster behavior outside the history, such as an unexpected exit."""
         self._directory = directory
         self._progress = progress
         self._present_phase = "start"
-        self._began_s: float | None = None  # of the present phase
+        self._began_s: float | None = None  # start of the current phase
         clock = self._clock = Clock()
         self.loads = [Load(plan, directory / "history.jsonl", clock)]
         if plan.beside is not None:
@@ -127,14 +127,14 @@ class Run:
 
     @property
     def seconds(self) -> float:
-        """How long was asked, by what happened instead of by the plan."""
+        """The actual duration of the phases so far, excluding the final reads."""
         return sum(each.stop_s - each.start_s for each in self.phases if each.name != FINAL)
 
     async def execute(self) -> None:
-        """Do everything. Ends early, and says so in ``trouble``, at a signal.
+        """Run all phases. SIGINT or SIGTERM ends the run early and sets ``trouble``.
 
         Raises:
-            ClusterFailed, ReplicaProcessFailed: The cluster did not even start.
+            ClusterFailed, ReplicaProcessFailed: The cluster failed to start.
         """
         with ExitStack() as stack:
             for load in self.loads:
@@ -208,7 +208,7 @@ class Run:
             note=recorder.note,
             clock=self._clock.seconds,
         )
-        # The very objects: what a run that ends early has seen, it has seen.
+        # Share the nemesis's objects, so that an aborted run keeps its counts.
         self.bands, self.effects = nemesis.bands, nemesis.effects
         self.in_flight, self.leader_effects = nemesis.in_flight_effects, nemesis.leader_effects
         self.details = nemesis.details
@@ -222,7 +222,7 @@ class Run:
         with self._phase(HEAL):
             await nemesis.heal_all(HEAL_TIMEOUT_S)
             if cluster.edges:
-                with trio.move_on_after(HEAL_TIMEOUT_S):  # if not, the calm phase shows it
+                with trio.move_on_after(HEAL_TIMEOUT_S):  # a timeout surfaces in the calm phase
                     await cluster.edges.wait_level()
 
     def _tell_of_faults(self, there_are: bool) -> None:
@@ -230,7 +230,7 @@ class Run:
             load.among_faults = there_are
 
     async def _look_at_the_end(self, cluster: LiveCluster) -> None:
-        """Every node must be there, with the same state; only a killed one may have ended."""
+        """Check that no node exited unexpectedly and that all agree on state and membership."""
         self.findings += cluster.ended_alone.values()
         if cluster.edges:
             self.findings += cluster.edges.ended_alone
@@ -252,7 +252,7 @@ class Run:
 
     @contextmanager
     def _phase(self, name: str) -> Iterator[None]:
-        """Note when a phase begins and ends, even if it is cut short."""
+        """Record a phase's start and end, even if it is interrupted."""
         start = self._clock.seconds()
         self._present_phase = name
         self._began_s = start
