@@ -159,7 +159,9 @@ def _url_of(near: str | NodeId | None, target: Target) -> str | None:
     if near is None or isinstance(near, str):
         return near
     if not isinstance(target, ClusterFile):
-        raise ConfigurationInvalid(f"near={near} is a node's id, and no cluster file says where")
+        raise ConfigurationInvalid(
+            f"near={near} is a node ID, which needs a cluster file: pass a URL"
+        )
     return target.node(near).url
 
 
@@ -194,7 +196,7 @@ def for_threads(target: Target) -> Target:
     for url in _resolve(target)[0]:
         if url.startswith("memory://"):
             raise TransportError(
-                f"{url} is in the memory of one trio run, and this client would run in another:"
+                f"{url} works within one trio run only, but this client runs in another:"
                 " use open_local, or give the cluster tcp:// URLs"
             )
     return target

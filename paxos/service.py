@@ -294,8 +294,8 @@ def _make_machines(machines: Mapping[str, Any]) -> dict[str, StateMachine]:
         if not callable(make):
             kind = type(make).__name__
             raise MachineInvalid(
-                f"state machine {name!r} is an instance of {kind}, and a factory is wanted here,"
-                f" for every replica makes its own: {kind}, or lambda: {kind}(...)"
+                f"state machine {name!r} is an instance of {kind}, but a factory is required,"
+                f" because each replica needs its own: pass {kind} or lambda: {kind}(...)"
             )
     fresh = {name: make() for name, make in machines.items()}
     for name, machine in fresh.items():

@@ -96,7 +96,7 @@ def check_one(machine: object, item: object, what: str) -> None:
     if type(machine) is str and type(item) is bytes:
         return
     if not isinstance(machine, str):
-        raise TypeError(f"a state machine's name is a str, not {_kind(machine)}")
+        raise TypeError(f"a state machine's name must be a str, not {_kind(machine)}")
     if not isinstance(item, bytes | bytearray | memoryview):
         raise TypeError(_not_bytes(item, what))
 
@@ -105,11 +105,11 @@ def check_many(machine: object, items: Sequence[Any], what: str) -> None:
     """Like ``check_one``, for a sequence of commands or queries."""
     if isinstance(items, str | bytes | bytearray | memoryview):
         raise TypeError(
-            f"this takes a list of {_plural(what)}, each as bytes, not one {_kind(items)}:"
+            f"expected a list of {_plural(what)} as bytes, not a single {_kind(items)}:"
             " put it in a list"
         )
     if not isinstance(machine, str):
-        raise TypeError(f"a state machine's name is a str, not {_kind(machine)}")
+        raise TypeError(f"a state machine's name must be a str, not {_kind(machine)}")
     if not _BYTES.issuperset(map(type, items)):
         for item in items:
             check_one(machine, item, what)
@@ -122,11 +122,11 @@ def check_choice(value: str, choices: Collection[str], what: str) -> None:
         ValueError: It is not. The message lists the choices.
     """
     if value not in choices:
-        raise ValueError(f"{what} is one of {', '.join(map(repr, choices))}, not {value!r}")
+        raise ValueError(f"{what} must be one of {', '.join(map(repr, choices))}, not {value!r}")
 
 
 def _not_bytes(item: object, what: str) -> str:
-    text = f"a {what} is bytes, not {_kind(item)}"
+    text = f"a {what} must be bytes, not {_kind(item)}"
     return f"{text}: encode it, as in text.encode()" if isinstance(item, str) else text
 
 

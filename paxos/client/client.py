@@ -519,7 +519,7 @@ class Client(OffersRecipes, Administers):
     def rest(self) -> None:
         """Close the connection if no request is pending. The next request reconnects."""
         if self._connection is not None and not (self._waiting or self._calls):
-            self._lose(self._connection, "there was nothing to ask")
+            self._lose(self._connection, "the idle connection was closed")
 
     # --- leases, for recipes -------------------------------------------------
 
@@ -810,14 +810,14 @@ class Client(OffersRecipes, Administers):
         self._begin_calls()
         waiting, self._waiting = self._waiting, {}
         for each in waiting.values():
-            tell(each, Unknown("the client was closed before the answer came"))
+            tell(each, Unknown("the client was closed before the response arrived"))
 
     # --- the connection ------------------------------------------------------
 
     def _connect(self, endpoint: str) -> None:
         before = self._connection
         if before is not None and not before.greeted:
-            self._troubles[before.endpoint] = "did not answer in time"
+            self._troubles[before.endpoint] = "connection timed out"
         self._leave()
         assert self._nursery is not None
         self._connection = connection = _Connection(endpoint)

@@ -37,7 +37,7 @@ def freshness(level: LevelName, max_age: float | None) -> Freshness:
         raise ValueError(f"give level={level!r} or max_age, not both")
     check_seconds(max_age, "max_age")
     if not 0 <= max_age <= MAX_AGE_S:
-        raise ValueError(f"max_age is a number of seconds from 0 on, not {max_age!r}")
+        raise ValueError(f"max_age must be from 0 to {MAX_AGE_S:g} seconds, not {max_age!r}")
     return float(max_age)
 
 

@@ -92,9 +92,7 @@ class Rules:
             if isinstance(rule, str):
                 if rule not in RULES:
                     known = ", ".join(RULES)
-                    raise ConfigurationInvalid(
-                        f"the conflict rule {rule!r} is not one: use {known}"
-                    )
+                    raise ConfigurationInvalid(f"unknown conflict rule {rule!r}: use {known}")
                 rule = RULES[rule]
             self._rules[prefix] = rule
 

@@ -52,15 +52,15 @@ async def fault_of(
     had = await _revision(machine, local)
     at, parts = await _digests(machine, scope, cluster)
     if at < had:
-        return "it has changes that the cluster never made"
+        return "the copy has changes that the cluster never made"
     arrived = False
     with trio.move_on_after(REACH_S):
         while not await _is_same(machine, local, at, parts):
             if arrived:
-                return "it is not what the cluster has"
+                return "the copy's digest differs from the cluster's"
             arrived = await moved(at)
         return ""
-    return "it stays behind the cluster"
+    return "the copy does not catch up with the cluster"
 
 
 async def _revision(machine: str, local: Client) -> int:

@@ -179,7 +179,9 @@ class Follower:
                 if self._reached:
                     why = str(_first(errors))  # concurrent errors have the same cause
                     if errors.subgroup(RequestForbidden) and not self._has_whole_segments:
-                        why += "; or end the scope with a slash: without, it takes in neighbours"
+                        why += (
+                            "; or end the scope with a slash, or else it also matches sibling keys"
+                        )
                     self._log.warning("cluster not reached: this edge goes on by itself", why=why)
                 self._reached = False
             await trio.sleep(self._pause_s * (0.5 + self._rng.random()))
@@ -196,7 +198,9 @@ class Follower:
             # Use a second connection, because writes go to the leader and reads to any replica.
             writer = await clients.enter_async_context(self._cluster())
             if await life_at(cluster) is not None:
-                raise RequestRefused("this is an edge and no replica: reach the cluster via it")
+                raise RequestRefused(
+                    "the upstream is an edge, not a replica: use via (--via) to follow it"
+                )
             self.replicas = cluster.urls
             source = cluster
             is_relayed = self._relay is not None and trio.current_time() >= self._relay_after

@@ -66,7 +66,7 @@ SESSIONS_MAX = 1000
 REQUESTS_MAX = 10_000
 """The limit on unacknowledged requests per session, which matches that of a replica."""
 
-NO_ANSWER = "this edge gets no answer from the cluster"
+NO_ANSWER = "this edge cannot reach the cluster"
 STARTING = "this edge is starting"
 
 Talk = Callable[[], AbstractAsyncContextManager[NodeConnection]]
@@ -180,7 +180,7 @@ class UpstreamForwarder:
         session = self._session(submit.session)
         if session is None:
             numbers = range(submit.first, submit.first + len(submit.commands))
-            why = b"this edge was started anew, or has forgotten the session"
+            why = b"this edge has restarted, or has evicted the session"
             expired = tuple(Result(each, Status.EXPIRED, 0, why) for each in numbers)
             self._node.answer(client, Results(submit.session, expired))
             return
@@ -189,7 +189,7 @@ class UpstreamForwarder:
         for number in [number for number in results if number <= submit.acked_through]:
             del results[number]
         if len(results) + len(submit.commands) > REQUESTS_MAX:
-            self._put_off(client, submit, "too many requests of this session are under way")
+            self._put_off(client, submit, "too many requests of this session are in flight")
             return
         numbered = dict(enumerate(submit.commands, submit.first))
         there = tuple(each for number in numbered if (each := results.get(number)) is not None)

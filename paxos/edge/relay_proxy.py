@@ -97,7 +97,7 @@ class RelayProxy:
         try:
             far = await self._beyond(target)
         except TransportError:
-            far = "Not reached"
+            far = "Target unreachable"
         if isinstance(far, str):
             refusal = h11.Response(status_code=502, headers=[("Content-Length", "0")], reason=far)
             await near.send_all(http.send(refusal) or b"")
@@ -126,7 +126,7 @@ class RelayProxy:
                 continue  # a Unix socket, for example: CONNECT can name only a host and a port
             if target == str(where):
                 return await self._dial_for(scheme)(url, where, TIMEOUT_S)
-        return "No replica that this edge knows"
+        return "Not a known replica"
 
 
 async def _target(stream: trio.SocketStream, http: h11.Connection) -> str | None:

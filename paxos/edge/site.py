@@ -158,19 +158,19 @@ def _check_prefixes(scope: tuple[str, ...], ruled: Iterable[str]) -> None:
     try:
         check(check_prefixes, scope)
     except RequestInvalid as error:
-        raise ConfigurationInvalid(f"the scope cannot be used: {error}") from None
+        raise ConfigurationInvalid(f"invalid scope: {error}") from None
     for prefix in scope:
         if fault := prefix_fault(prefix, DEFAULT_LIMITS):
-            raise ConfigurationInvalid(f"the scope cannot be used: {fault}")
+            raise ConfigurationInvalid(f"invalid scope: {fault}")
     if len(scope[0].encode()) > (longest := DEFAULT_LIMITS.key_bytes_max - _OWN_KEY_BYTES):
         raise ConfigurationInvalid(
-            f"the scope cannot be used: its first prefix may have {longest} bytes, as the edge"
-            " keeps keys of its own below it"
+            f"invalid scope: the first prefix is limited to {longest} bytes, because the edge"
+            " stores internal keys below it"
         )
     for prefix in ruled:
         if not any(prefix.startswith(each) or each.startswith(prefix) for each in scope):
             raise ConfigurationInvalid(
-                f"the rule for {prefix!r} would never count: write a prefix within the scope"
+                f"the rule for {prefix!r} can never match: use a prefix within the scope"
                 f" ({', '.join(scope)})"
             )
 

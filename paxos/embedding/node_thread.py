@@ -62,7 +62,7 @@ class _Opening:
                     threading.current_thread().name = f"paxos node {self.node.id}"
                     yield self.node.client
                     return
-        raise RequestRefused("nobody waits for this node any more")
+        raise RequestRefused("opening the node was cancelled")
 
     def abandon(self) -> None:
         """Stop the node, even during startup, because its opener has left. This is thread-safe."""
@@ -131,8 +131,8 @@ class _NodeElsewhere:
 
     def _too_late(self) -> TimeoutError:
         return TimeoutError(
-            f"node {self.id} has not ended within {STOP_TIMEOUT_S:g} s. Its data directory stays in"
-            " use until it has, or until this process ends"
+            f"node {self.id} did not stop within {STOP_TIMEOUT_S:g} s. Its data directory stays in"
+            " use until the node stops or this process exits"
         )
 
     def _log_failure(self, ended: Future[None]) -> None:

@@ -327,7 +327,7 @@ def plain(data: bytes, content_type: str) -> Any:
 
 def _number(leased: Leased | float | None) -> int:
     if isinstance(leased, int | float):
-        raise TypeError(f"lease is what `client.lease(SECONDS)` or a lock gives, not {leased!r}")
+        raise TypeError(f"lease must be `client.lease(SECONDS)` or a lock, not {leased!r}")
     return 0 if leased is None else leased.lease
 
 

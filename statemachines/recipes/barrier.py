@@ -54,10 +54,10 @@ class Barrier(Held):
     ) -> None:
         if not 1 <= size <= DEFAULT_LIMITS.operations_max:
             raise RequestInvalid(
-                f"a meeting is of 1 to {DEFAULT_LIMITS.operations_max}, not of {size}"
+                f"a barrier's count must be from 1 to {DEFAULT_LIMITS.operations_max}, not {size}"
             )
         super().__init__(
-            client, f"the meeting {name!r}", seconds=seconds, wait=wait, machine=machine
+            client, f"the barrier {name!r}", seconds=seconds, wait=wait, machine=machine
         )
         self._prefix = place("meeting", name)
         self._size = size
@@ -68,7 +68,7 @@ class Barrier(Held):
         while True:
             present, _ = await keys_below(store, self._prefix)
             if all(item.key != mine.key for item in present):
-                raise LeaseLost("the lease ended before all had come")
+                raise LeaseLost("the lease ended while waiting at the barrier")
             waiting = [item for item in present if item.version == 1]
             if len(waiting) < self._size:
                 break
@@ -97,7 +97,7 @@ async def _met(store: EdgeConfigClient, key: str, after: int) -> None:
     while True:
         found = await store.get(key, level="session")
         if found.item is None:
-            raise LeaseLost("the lease ended before all had come")
+            raise LeaseLost("the lease ended while waiting at the barrier")
         if found.item.value == _MET:
             return
         await changed(store, key, found.revision)
@@ -107,6 +107,6 @@ async def meet(
     client: RecipeClient, name: str, size: int, *, seconds: float, wait: float | None
 ) -> None:
     """Wait until ``size`` callers have arrived; see ``Barrier``."""
-    meeting = Barrier(client, name, size, seconds=seconds, wait=wait)
-    await meeting.acquire()
-    await meeting.release()
+    barrier = Barrier(client, name, size, seconds=seconds, wait=wait)
+    await barrier.acquire()
+    await barrier.release()

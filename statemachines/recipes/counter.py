@@ -39,13 +39,13 @@ class Counter:
     async def add(self, number: int = 1) -> int:
         """Atomically add ``number``, which may be negative, and return the new value."""
         if type(number) is not int:
-            raise TypeError(f"a counter counts in int, not {type(number).__name__}")
+            raise TypeError(f"the number to add must be an int, not {type(number).__name__}")
         try:
             _, answer = await self._client.execute(self._machine, add_command(self._key, number))
         except CommandFailed as failure:
             if str(failure) == form.UNKNOWN_COMMAND:
                 raise CommandFailed(
-                    "this cluster knows no counters yet: upgrade all its nodes, then run"
+                    "this cluster does not support counters yet: upgrade all its nodes, then run"
                     " `paxos upgrade`"
                 ) from None
             if str(failure).endswith(form.NO_NUMBER):

@@ -33,5 +33,5 @@ class Fenced(Held):
 
     def _taken(self) -> Place:
         if self._place is None:
-            raise RuntimeError(f"{self._what} was not held so far")
+            raise RuntimeError(f"{self._what} has not been acquired yet")
         return self._place

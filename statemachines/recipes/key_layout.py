@@ -32,5 +32,5 @@ def single_key(recipe: str, name: str) -> str:
     if fault is not None:
         raise RequestInvalid(f"the name of a {recipe}: {fault}")
     if MARK in name.split("/"):
-        raise RequestInvalid(f"the name of a {recipe} has no segment {MARK!r}: {name!r}")
+        raise RequestInvalid(f"the name of a {recipe} must not have the segment {MARK!r}: {name!r}")
     return f"{recipe}/{name}"

@@ -82,7 +82,9 @@ class Held(ABC):
             LeaseLost: The lease is shorter than the cluster's response time.
         """
         if self._busy:
-            raise RuntimeError(f"this object holds {self._what} or waits for it: make another one")
+            raise RuntimeError(
+                f"this object already holds or awaits {self._what}: create a new one"
+            )
         self._busy = True
         until = math.inf if self._wait is None else self._client.leases.now() + self._wait
         waiting = EdgeConfigClient(_Patience(self._client, until, self._what), self._machine)
@@ -101,11 +103,11 @@ class Held(ABC):
             hasty, began = (hasty + 1 if now() < began + 1 else 0), now()
             if hasty == HASTY_MAX:
                 raise LeaseLost(
-                    f"a lease of {self._seconds:g} seconds is over before {self._what} can be"
-                    " taken: give it more `seconds`"
+                    f"a lease of {self._seconds:g} seconds expires before {self._what} can be"
+                    " acquired: increase `seconds`"
                 )
             if began >= until:
-                raise TimeoutError(f"{self._what} could not be taken in time")
+                raise TimeoutError(f"timed out acquiring {self._what}")
 
     async def _attempt(self, store: EdgeConfigClient) -> bool:
         leases = self._client.leases
@@ -175,7 +177,7 @@ class Held(ABC):
             LeaseLost: The resource is not held, or its lease may have expired.
         """
         if not self.held:
-            raise LeaseLost(f"{self._what} is not held, or no more: its lease was not renewed")
+            raise LeaseLost(f"{self._what} is not held, or its lease has expired")
 
     @property
     def lease(self) -> int:
@@ -259,4 +261,4 @@ class _Patience:
             except PaxosError:
                 if self._client.leases.now() < self._until:
                     raise
-        raise TimeoutError(f"{self._what} was not free in time") from None
+        raise TimeoutError(f"timed out waiting for {self._what}") from None

@@ -59,7 +59,7 @@ class Taken(Fenced):
     def value(self) -> Any:
         """The item's value."""
         if self._item is None:
-            raise RuntimeError(f"{self._what} was not taken so far")
+            raise RuntimeError(f"{self._what} has not been taken yet")
         return plain(self._item.value, self._item.content_type)
 
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
@@ -114,7 +114,7 @@ class Taken(Fenced):
             [Delete(self._item.key), Delete(self._place.key)],
         )
         if not done.succeeded:
-            raise LeaseLost(f"{self._what} was lost before it was done: another one gets it")
+            raise LeaseLost(f"{self._what} was lost before it was done: it is delivered again")
 
     async def _pop(self) -> Any:
         """Take the next item, delete it and return its value. If this raises, the item stays."""

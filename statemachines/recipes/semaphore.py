@@ -37,7 +37,7 @@ class Semaphore(Fenced):
         machine: str = "config",
     ) -> None:
         if places < 1:
-            raise ValueError(f"a semaphore has at least one place, not {places}")
+            raise ValueError(f"a semaphore needs at least one place, not {places}")
         what = f"a place of the semaphore {name!r}"
         super().__init__(client, what, seconds=seconds, wait=wait, machine=machine)
         self._waiting = place("semaphore", name) + "waiting/"
@@ -58,5 +58,5 @@ class Semaphore(Fenced):
             [Delete(turn.key), Put(key, b"", BYTES, lease=lease)],
         )
         if not done.succeeded:
-            raise LeaseLost("the lease ended while others had what it waits for")
+            raise LeaseLost("the lease ended while waiting for the semaphore")
         self._place = Place(key, done.revision)

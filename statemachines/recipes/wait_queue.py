@@ -40,7 +40,7 @@ async def wait_for_turn(store: EdgeConfigClient, prefix: str, mine: Place) -> No
     while True:
         present, revision = await keys_below(store, prefix)
         if all(item.key != mine.key for item in present):
-            raise LeaseLost("the lease ended while others had what it waits for")
+            raise LeaseLost("the lease ended while waiting in the queue")
         before = [
             item
             for item in present

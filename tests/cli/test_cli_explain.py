@@ -29,10 +29,10 @@ def explained(
 def test_write_that_waits_for_votes_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     told = explained(monkeypatch, [answer(1, 7, 7, "leader")], waiting=WAITING)
     assert told.stdout.splitlines() == [
-        "slot 812, for 4.2 s",
-        "it needs 2 votes, and has those of: 1",
-        "node 2 has not voted, and not answered for 4.1 s",
-        "node 3 has not voted, and never answered",
+        "slot 812, pending for 4.2 s",
+        "needs 2 votes; nodes that voted: 1",
+        "node 2 has not voted, and has not responded for 4.1 s",
+        "node 3 has not voted, and has never responded",
     ]
     told = explained(monkeypatch, [answer(1, 7, 7, "leader")], "--json", waiting=WAITING)
     assert objects(told) == [{"leader": 1, "waiting": WAITING}]
@@ -53,11 +53,11 @@ def test_one_request_is_explained_and_unknown_has_its_exit_status(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def told(state: Any, *options: str) -> Any:
-        made = Explanation("17.42", state, 812, WAITING, ("slot 812, for 4.2 s", "more"))
+        made = Explanation("17.42", state, 812, WAITING, ("slot 812, pending for 4.2 s", "more"))
         monkeypatch.setattr(explain, "run", lambda *_: made)
         return paxos("explain", "17.42", "--endpoints", "tcp://127.0.0.1:7001", *options)
 
-    assert told("waiting").stdout == "slot 812, for 4.2 s\nmore\n"
+    assert told("waiting").stdout == "slot 812, pending for 4.2 s\nmore\n"
     found = told("waiting", "--json")
     expected = {"request": "17.42", "state": "waiting", "slot": 812, "waiting": WAITING}
     assert (objects(found), found.exit_code) == ([expected], 0)

@@ -149,7 +149,7 @@ def test_durations_and_leases_of_a_wrong_type_are_refused_by_name(run: Any) -> N
             client.lock("a", wait=timedelta(seconds=5))
         with pytest.raises(TypeError, match="the length of a lease is a number of seconds"):
             client.lease("30s")
-        with pytest.raises(TypeError, match=r"lease is what `client.lease\(SECONDS\)`"):
+        with pytest.raises(TypeError, match=r"lease must be `client.lease\(SECONDS\)`"):
             await client.config.put("a", 1, lease=30)
 
     run(scenario)

@@ -231,12 +231,12 @@ async def test_directory_of_a_replica_is_not_taken_for_an_edge(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("scope", "rules", "why"),
     [
-        (["a\n"], {}, "the scope cannot be used: bad prefix"),
-        (["/site-7/"], {}, "the scope cannot be used: no key begins with .*write 'site-7/'"),
-        (["site-7/", "global//"], {}, "the scope cannot be used: .*write 'global/'"),
-        (["a" * 1000], {}, "its first prefix may have 924 bytes"),
-        (SCOPE, {"/site-7/": "site-wins"}, r"would never count: .*\(site-7/\)"),
-        (SCOPE, {"": "refuse", "cams/": "site-wins"}, "the rule for 'cams/' would never count"),
+        (["a\n"], {}, "invalid scope: bad prefix"),
+        (["/site-7/"], {}, "invalid scope: no key begins with .*write 'site-7/'"),
+        (["site-7/", "global//"], {}, "invalid scope: .*write 'global/'"),
+        (["a" * 1000], {}, "the first prefix is limited to 924 bytes"),
+        (SCOPE, {"/site-7/": "site-wins"}, r"can never match: .*\(site-7/\)"),
+        (SCOPE, {"": "refuse", "cams/": "site-wins"}, "the rule for 'cams/' can never match"),
     ],
     ids=["line end", "slash", "two slashes", "long", "slash in a rule", "rule elsewhere"],
 )

@@ -106,9 +106,9 @@ async def test_command_waits_for_the_link_within_the_time_that_it_has(site: WHER
     async with site[0].up(), edge(site):
         pass
     async with edge(site) as url, service.open_client([url]) as client:
-        with pytest.raises(paxos.RequestRefused, match="gets no answer from the cluster"):
+        with pytest.raises(paxos.RequestRefused, match="cannot reach the cluster"):
             await client.submit("counter", b"", timeout=2.5)
-        with pytest.raises(paxos.RequestRefused, match="gets no answer from the cluster"):
+        with pytest.raises(paxos.RequestRefused, match="cannot reach the cluster"):
             await client.read("counter", b"", level="session")
         is_done = trio.Event()
 

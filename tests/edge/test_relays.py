@@ -134,7 +134,7 @@ async def test_edge_behind_a_relay_proves_itself_to_an_encrypted_cluster(
             b"CONNECT nowhere.invalid:1 HTTP/1.1\r\nHost: a\r\n\r\n",
             b"502 No replica that this edge",
         ),
-        (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", b"502 No replica that this edge knows"),
+        (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", b"502 Not a known replica"),
         (b"\x00\x00\x00\x05hello\r\n\r\n", b""),
     ],
 )

@@ -120,7 +120,9 @@ class Day:
             assert state_of(edge.machine) == self.cluster.states[-1], "not what the cluster has"
         if self.is_honest:
             said = {why for edge in self.edges for why in edge.errors}
-            assert said <= {"it stays behind the cluster"}, f"a sound relay is said to lie: {said}"
+            assert said <= {"the copy does not catch up with the cluster"}, (
+                f"a sound relay is said to lie: {said}"
+            )
         written = Counter(self.cluster.written)
         kept = {value for value, _ in self.cluster.states[-1].values()}
         for value, edge in self.made.items():

@@ -281,7 +281,9 @@ def test_write_with_a_condition_is_never_forced() -> None:
 
 
 def test_rule_that_nobody_knows_or_that_changes_another_key_is_refused() -> None:
-    with pytest.raises(ConfigurationInvalid, match="'last' is not one: use refuse, last-writer"):
+    with pytest.raises(
+        ConfigurationInvalid, match="unknown conflict rule 'last': use refuse, last-writer"
+    ):
         Rules({"a/": "last"})
     rules = Rules({"a/": lambda conflict: client.Delete("a/2")})
     with pytest.raises(ValueError, match="the conflict rule for a/1 changes a/2"):

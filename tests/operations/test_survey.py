@@ -67,7 +67,7 @@ async def test_survey_takes_no_other_cluster_for_a_member_that_is_reached_throug
     nodes.documents["tcp://tunnel:1"] = far
     found = await survey(nodes, ["tcp://tunnel:1"])
     assert (found.governing.configuration, found.documents) == (THREE, {"tcp://tunnel:1": far})
-    assert set(found.reasons.values()) == {"a node of another cluster answers there (near)"}
+    assert set(found.reasons.values()) == {"the node at this URL is in another cluster (near)"}
     assert [found.url_of(member(node)) for node in (1, 2)] == ["tcp://tunnel:1", member(2).url]
 
 

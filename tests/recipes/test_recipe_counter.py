@@ -30,7 +30,7 @@ def test_counter_adds_and_tells_the_sum(run: Any) -> None:
 @pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
 def test_counter_refuses_what_it_cannot_count(run: Any) -> None:
     async def scenario(client: Any) -> None:
-        with pytest.raises(TypeError, match="counts in int"):
+        with pytest.raises(TypeError, match="must be an int"):
             await client.counter("visitors").add(0.5)
         await client.config.put("counter/visitors", "many")
         with pytest.raises(RequestInvalid, match="no whole number"):

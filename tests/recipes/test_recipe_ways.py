@@ -20,7 +20,7 @@ def test_lock_is_held_for_a_block_and_free_afterwards(run: Any) -> None:
         async with lock:
             assert lock.held
             lock.check()
-            with pytest.raises(RuntimeError, match="make another one"):
+            with pytest.raises(RuntimeError, match="create a new one"):
                 await lock.acquire()
             with pytest.raises(TimeoutError, match="calibration"):
                 await client.lock("calibration", wait=0.05).acquire()

@@ -119,13 +119,13 @@ def test_client_used_after_a_fork_says_that_the_child_needs_its_own() -> None:
     [
         (lambda client: client.submit("counter", "text"), r"bytes, not str.*encode"),
         (lambda client: client.submit("counter", 5), "bytes, not int"),
-        (lambda client: client.submit(b"counter", b"x"), "name is a str, not bytes"),
+        (lambda client: client.submit(b"counter", b"x"), "name must be a str, not bytes"),
         (lambda client: client.submit_many("counter", [b"x", "text"]), "bytes, not str"),
         (lambda client: client.submit_many("counter", b"text"), "a list of commands"),
         (lambda client: client.submit_many("counter", "text"), "a list of commands"),
-        (lambda client: client.read("counter", "text"), "a query is bytes, not str"),
+        (lambda client: client.read("counter", "text"), "a query must be bytes, not str"),
         (lambda client: client.read_many("counter", b"text"), "a list of queries"),
-        (lambda client: client.watch_once("counter", "text"), "a query is bytes, not str"),
+        (lambda client: client.watch_once("counter", "text"), "a query must be bytes, not str"),
     ],
 )
 async def test_call_with_wrong_types_names_the_right_ones_and_ends_no_client(
@@ -144,7 +144,7 @@ async def test_read_at_a_level_that_does_not_exist_names_those_that_do() -> None
 
 
 async def test_local_cluster_given_an_instance_asks_for_a_factory() -> None:
-    with pytest.raises(paxos.MachineInvalid, match=r"factory is wanted.*Counter"):
+    with pytest.raises(paxos.MachineInvalid, match=r"factory is required.*Counter"):
         async with paxos.open_local({"counter": Counter()}):  # type: ignore[dict-item]
             pass
 

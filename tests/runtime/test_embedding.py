@@ -335,7 +335,7 @@ def test_node_that_does_not_end_in_time_is_told_and_not_waited_for(
             else:
                 await asyncio.to_thread(Fragile.hanging.wait)
 
-    with pytest.raises(TimeoutError, match=r"node 1 has not ended within 0\.1 s"):
+    with pytest.raises(TimeoutError, match=r"node 1 did not stop within 0\.1 s"):
         WAYS[way](main)
     Fragile.go_on.set()
     ended[0].result(timeout=30)

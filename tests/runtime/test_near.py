@@ -94,12 +94,12 @@ async def test_nonsense_about_ages_and_near_replicas_raises_at_the_call(
     with pytest.raises(ConfigurationInvalid, match="there is no node 9"):
         async with paxos.open_client(cluster, near=9):
             pass
-    with pytest.raises(ConfigurationInvalid, match="no cluster file says where"):
+    with pytest.raises(ConfigurationInvalid, match="needs a cluster file"):
         async with paxos.open_client(list(cluster.urls.values()), near=1):
             pass
     async with paxos.open_client(cluster) as client:
         for max_age in (-1, math.nan, math.inf):
-            with pytest.raises(ValueError, match="from 0 on"):
+            with pytest.raises(ValueError, match="must be from 0 to"):
                 await client.read(ledger_name, b"", max_age=max_age)
         with pytest.raises(ValueError, match="not both"):
             await client.config.get("fps", level="local", max_age=1)

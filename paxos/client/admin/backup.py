@@ -63,7 +63,7 @@ async def snapshot_reflecting(
             reached, deadline = name.through, now + patience_s
         elif now >= deadline:
             raise NoReplicaReachable(
-                f"{node} is at slot {reached}, behind slot {slot}, and does not catch up"
+                f"{node} is at slot {reached}, behind slot {slot}, and is not catching up"
             )
         await trio.sleep(POLL_S)
     return name

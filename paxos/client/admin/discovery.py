@@ -134,7 +134,7 @@ async def _ask(
     conversation.say(question)
     answer = await conversation.hear()
     if not isinstance(answer, StatusAnswer):
-        raise NodeConnectionFailed(f"asked for a status, got {answer}")
+        raise NodeConnectionFailed(f"expected a status response, got {answer}")
     document: dict[str, Any] = json.loads(answer.document)
     return document
 
@@ -170,7 +170,7 @@ async def ask_members(ask: Ask, endpoints: Iterable[str]) -> dict[str, Told]:
     async def ask_member(url: str) -> Mapping[str, Any]:
         document = await ask(url)
         if (cluster := document.get("cluster_id")) not in clusters:
-            raise NoReplicaReachable(f"a node of another cluster answers there ({cluster})")
+            raise NoReplicaReachable(f"the node at this URL is in another cluster ({cluster})")
         return document
 
     while True:
@@ -198,13 +198,13 @@ async def survey(ask: Ask, endpoints: Iterable[str]) -> Survey:
     documents = {url: each for url, each in told.items() if not isinstance(each, str)}
     reasons = {url: each for url, each in told.items() if isinstance(each, str)}
     if not documents:
-        raise NoReplicaReachable(troubles_text(reasons) or "there are no URLs to ask")
+        raise NoReplicaReachable(troubles_text(reasons) or "no URLs were given")
     latest = latest_configuration(told.values())
     if latest is None:
         releases = sorted({str(document.get("version")) for document in documents.values()})
         raise ConfigurationUnknown(
             f"this release cannot read the configuration of the cluster, whose nodes run"
-            f" {', '.join(releases)}: ask with that release"
+            f" {', '.join(releases)}: use that release"
         )
     return Survey(latest, documents, reasons)
 

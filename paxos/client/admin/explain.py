@@ -66,18 +66,18 @@ def explanation_of(request: str, told: Mapping[str, Told]) -> Explanation:
             return replace(explained, lines=tuple(waiting_lines(waiting, needed)))
         if answer["stage"] == "queued":
             first = (
-                f"it has no slot yet: node {leader['node']} leads, and has as many under way as may"
-                " be; the first of them:"
+                f"no slot yet: the leader, node {leader['node']}, is at its limit of slots in"
+                " flight; the oldest is:"
             )
             return replace(explained, lines=(first, *waiting_lines(waiting, needed)))
     explained = replace(explained, lines=tuple(_why_unknown(of_stage, told)))
     if proposed := of_stage.get("proposed"):
         slot = max(answer["slot"] for answer in proposed.values())
-        first = f"slot {slot} on {_nodes(proposed)}, and nobody knows yet whether that is decided"
+        first = f"proposed in slot {slot} on {_nodes(proposed)}, but not known to be decided"
         lines = (first, *_who_is_missing(documents, told))
         return replace(explained, state="waiting", slot=slot, lines=lines)
     if queued := of_stage.get("queued"):
-        first = f"it has no slot yet: {_nodes(queued)} will give it the next one"
+        first = f"no slot yet: queued on {_nodes(queued)} for the next slot"
         return replace(explained, state="waiting", lines=(first,))
     return explained
 
@@ -85,11 +85,11 @@ def explanation_of(request: str, told: Mapping[str, Told]) -> Explanation:
 def _applied(explained: Explanation, answer: Mapping[str, Any]) -> Explanation:
     slot = answer["slot"]
     if answer["failed"]:
-        lines = (f"done in slot {slot}: the state machine refused it, on every replica",)
+        lines = (f"done in slot {slot}: rejected by the state machine on every replica",)
         return replace(explained, state="failed", slot=slot, lines=lines)
     lines = (f"done in slot {slot}",)
     if answer["failed"] is None:
-        lines = (f"{lines[0]}; what the state machine answered is kept no longer",)
+        lines = (f"{lines[0]}; its result is no longer stored",)
     return replace(explained, state="done", slot=slot, lines=lines)
 
 
@@ -100,12 +100,12 @@ def waiting_lines(waiting: Mapping[str, Any], needed: int) -> Iterator[str]:
         waiting: The slot's voting state, from the leader's status.
         needed: The quorum size.
     """
-    voted = ", ".join(map(str, waiting["voted"])) or "nobody"
-    yield f"slot {waiting['slot']}, for {waiting['for_s']:.1f} s"
-    yield f"it needs {needed} votes, and has those of: {voted}"
+    voted = ", ".join(map(str, waiting["voted"])) or "none"
+    yield f"slot {waiting['slot']}, pending for {waiting['for_s']:.1f} s"
+    yield f"needs {needed} votes; nodes that voted: {voted}"
     for node, silent_s in waiting["silent"].items():
-        silent = "never answered" if silent_s is None else f"not answered for {silent_s:.1f} s"
-        yield f"node {node} has not voted, and {silent}"
+        silent = "never responded" if silent_s is None else f"not responded for {silent_s:.1f} s"
+        yield f"node {node} has not voted, and has {silent}"
 
 
 def _why_unknown(
@@ -113,24 +113,28 @@ def _why_unknown(
 ) -> Iterator[str]:
     documents = [each for each in told.values() if not isinstance(each, str)]
     if "ended" in of_stage:
-        yield "its client has ended it, after the answer or without, and nobody remembers more"
+        yield "the client completed or cancelled the request, and its outcome is no longer stored"
     elif "expired" in of_stage:
-        yield "its session has expired: it will not be done any more, and may have been before"
+        yield "the session has expired: the request may have been applied, but will not be now"
     elif of_stage:
         mute = any(isinstance(each, str) for each in told.values())
-        yield "no replica has it" + (" of those that answer" if mute else ": it has not arrived")
+        yield (
+            "no reachable replica has the request"
+            if mute
+            else "no replica has received the request"
+        )
     yield from _who_is_missing(documents, told)
 
 
 def _who_is_missing(documents: list[Mapping[str, Any]], told: Mapping[str, Told]) -> Iterator[str]:
     if documents and not any(each["role"] == "leader" for each in documents):
-        yield "no replica leads, so writes wait: `paxos status` says why"
+        yield "there is no leader, so writes are blocked: run `paxos status` for the reason"
     mute = {each["node"]: each for each in documents if not each.get("request")}
     if mute:
-        yield f"{_nodes(mute)} cannot say: an earlier release runs there"
+        yield f"{_nodes(mute)} cannot look up requests: the release there is too old"
     for url, why in told.items():
         if isinstance(why, str):
-            yield f"{url} does not answer: {why.removeprefix(f'{url}: ')}"
+            yield f"{url} is unreachable: {why.removeprefix(f'{url}: ')}"
 
 
 def _nodes(nodes: Mapping[int, object]) -> str:

@@ -98,7 +98,9 @@ class Administers(ABC):
         if request is not None:
             name = RequestName.read(request)
         elif name is None:
-            return Explanation(None, "waiting", None, None, (f"nothing has left: {obstacle}",))
+            return Explanation(
+                None, "waiting", None, None, (f"no request has been sent: {obstacle}",)
+            )
         told = await ask_members(self._asking(timeout, name), self.urls)
         return explanation_of(str(name), told)
 
@@ -130,9 +132,12 @@ class Administers(ABC):
         latest = latest_configuration(told.values())
         if latest is None:
             reasons = troubles_text(
-                {url: each if isinstance(each, str) else "told none" for url, each in told.items()}
+                {
+                    url: each if isinstance(each, str) else "none reported"
+                    for url, each in told.items()
+                }
             )
-            raise NoReplicaReachable(f"no node told its configuration ({reasons})")
+            raise NoReplicaReachable(f"no node reported its membership configuration ({reasons})")
         return latest
 
     async def reconfigure(

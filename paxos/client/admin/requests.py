@@ -154,7 +154,7 @@ class _Search:
         self._urls = distinct((*self._urls, *filter(None, urls)))
 
     def redirected(self, url: str, leader_url: str | None) -> None:
-        self._troubles[url] = "does not lead"
+        self._troubles[url] = "not the leader"
         if leader_url and leader_url not in {url, *self._followed}:
             self.hint = leader_url
 
@@ -219,7 +219,7 @@ async def fetch_snapshot(
         NoReplicaReachable: No chunk arrived for ``timeout`` seconds.
     """
     download = _Download(name, write)
-    why = f"no further piece within {timeout:g} s"
+    why = f"no snapshot chunk within {timeout:g} s"
     with trio.move_on_after(timeout) as silence:
         while not download.whole:
             try:
@@ -254,7 +254,7 @@ class _Download:
         if not isinstance(answer, SnapshotChunk) or answer.offset != self.size:
             return  # a response to a request on an earlier connection
         if not answer.data:
-            raise LookupError(f"the node does not have snapshot {self.name} (any more)")
+            raise LookupError(f"snapshot {self.name} does not exist on the node")
         await trio.to_thread.run_sync(self._keep, answer.data)
 
     def _keep(self, data: bytes) -> None:
@@ -264,4 +264,4 @@ class _Download:
 
     def check(self) -> None:
         if self.size != self.name.size or self._digest.digest() != self.name.digest:
-            raise LookupError(f"what came is not snapshot {self.name}: it is damaged there")
+            raise LookupError(f"snapshot {self.name} is damaged on the node: checksum mismatch")

@@ -161,7 +161,7 @@ class Call:
                 answer = await self._ask(client)
             except trio.Cancelled:
                 # A caller that cancelled ignores this. Any other caller would otherwise hang.
-                self.tell(None, OutcomeUnknown("the client was closed before the answer came"))
+                self.tell(None, OutcomeUnknown("the client was closed before the response arrived"))
                 raise
             except Exception as error:  # noqa: BLE001 - re-raised in the caller
                 self.tell(None, error)

@@ -169,7 +169,9 @@ class ClientThread:
             RuntimeError: The caller is a callback in the client thread.
         """
         if threading.get_ident() == self._ident:
-            raise RuntimeError("a callback cannot wait for the client: it runs in its thread")
+            raise RuntimeError(
+                "a callback cannot wait for the client, because it runs in the client thread"
+            )
 
     def give_up(self, request: Request) -> None:
         """Cancel ``request``, whose caller has stopped waiting."""

@@ -129,7 +129,7 @@ def finished(coroutine: Coroutine[Any, Any, R]) -> R:
     except StopIteration as end:
         return cast(R, end.value)
     coroutine.close()
-    raise RuntimeError("this coroutine waits for an event loop, and there is none here")
+    raise RuntimeError("this coroutine needs an event loop, but the blocking client has none")
 
 
 class Each(Generic[T_co]):
