@@ -31,7 +31,7 @@ from paxos.client.freshness import LEVELS as LEVELS
 from paxos.client.freshness import Answer as Answer
 from paxos.client.freshness import Freshness, freshness
 from paxos.client.freshness import LevelName as LevelName
-from paxos.client.pending_call import AwaitedCall, Threads, Waiting, tell
+from paxos.client.pending_call import AwaitedCall, Threads, Waiting, collector
 from paxos.client.pending_call import Callback as Callback
 from paxos.client.recipes import OffersRecipes
 from paxos.client.undoable import execute_or_undo
@@ -602,24 +602,21 @@ class Client(OffersRecipes, Administers):
         """Start requests and wait for all outcomes. Cancellation cancels the requests."""
         if not count:
             return []
-        ended: list[Outcome | None] = [None] * count
-        missing = count
+        ended: list[Outcome] = []
         all_ended = trio.Event()
 
-        def note(position: int, outcome: Outcome) -> None:
-            nonlocal missing
-            ended[position] = outcome
-            missing -= 1
-            if not missing:
-                all_ended.set()
+        def finish(outcomes: list[Outcome]) -> None:
+            nonlocal ended
+            ended = outcomes
+            all_ended.set()
 
-        tokens = start(note)
+        tokens = start(collector(count, finish))
         try:
             await all_ended.wait()
         finally:
-            if missing:
+            if not ended:
                 self.give_up(tokens)
-        return [outcome for outcome in ended if outcome is not None]
+        return ended
 
     def _want_flush(self) -> None:
         # Wake at most once per iteration, so that requests are batched until the task runs.
@@ -788,11 +785,12 @@ class Client(OffersRecipes, Administers):
         for effect in effects:
             if isinstance(effect, Ended):
                 waiting = self._waiting.pop(effect.token, None)
-                if type(waiting) is AwaitedCall:  # ``tell``, inlined to save a call
+                if type(waiting) is AwaitedCall:
                     waiting.outcome = effect.outcome
                     reschedule(waiting.task)
                 elif waiting is not None:
-                    tell(waiting, effect.outcome)
+                    callback, position = waiting
+                    callback(position, effect.outcome)
             elif isinstance(effect, Transmit):
                 if self._connection is not None:
                     self._connection.outgoing.append(codec.encode(effect.message))
@@ -808,9 +806,8 @@ class Client(OffersRecipes, Administers):
             self._reader.close()
         self._leave()
         self._begin_calls()
-        waiting, self._waiting = self._waiting, {}
-        for each in waiting.values():
-            tell(each, Unknown("the client was closed before the response arrived"))
+        unknown = Unknown("the client was closed before the response arrived")
+        self._carry_out([Ended(token, unknown) for token in self._waiting])
 
     # --- the connection ------------------------------------------------------
 

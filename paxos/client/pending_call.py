@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import Any, Protocol, final
 
-from trio.lowlevel import Abort, current_task, reschedule
+from trio.lowlevel import Abort, current_task
 
 from paxos.core.client_events import Outcome
 
@@ -30,6 +30,7 @@ class Threads(Protocol):
         """Called before the client sleeps. Return the latest time at which it must wake up."""
 
 
+@final
 class AwaitedCall:
     """A task that waits for one request.
 
@@ -62,11 +63,16 @@ class AwaitedCall:
 Waiting = tuple[Callback, int] | AwaitedCall
 
 
-def tell(waiting: Waiting, outcome: Outcome) -> None:
-    """Deliver ``outcome`` to a waiting task or to a callback."""
-    if isinstance(waiting, AwaitedCall):
-        waiting.outcome = outcome
-        reschedule(waiting.task)
-    else:
-        callback, position = waiting
-        callback(position, outcome)
+def collector(count: int, finish: Callable[[list[Outcome]], object]) -> Callback:
+    """Return a callback that collects ``count`` outcomes, and passes them to ``finish`` in order."""
+    outcomes: list[Any] = [None] * count
+    missing = count
+
+    def collect(position: int, outcome: Outcome) -> None:
+        nonlocal missing
+        outcomes[position] = outcome
+        missing -= 1
+        if not missing:
+            finish(outcomes)
+
+    return collect

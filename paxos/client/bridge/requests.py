@@ -14,6 +14,7 @@ import trio
 
 from paxos.client.client import Answer, Callback, Client
 from paxos.client.freshness import Freshness
+from paxos.client.pending_call import collector
 from paxos.core.client_events import Done, Outcome, Refused, Unknown
 from paxos.errors import OutcomeUnknown
 
@@ -125,15 +126,9 @@ class Many:
 
     def begin(self, client: Client) -> None:
         """Submit the commands."""
-        ended: dict[int, Outcome] = {}
-
-        def note(position: int, outcome: Outcome) -> None:
-            ended[position] = outcome
-            if len(ended) == len(self._tokens):
-                self.tell([ended[each] for each in range(len(ended))], None)
-
+        collect = collector(len(self._commands), lambda outcomes: self.tell(outcomes, None))
         try:
-            self._tokens = self._where.begin(client, self._commands, note)
+            self._tokens = self._where.begin(client, self._commands, collect)
         except Exception as error:  # noqa: BLE001 - re-raised in the caller
             self.tell(None, error)
 
