@@ -37,13 +37,6 @@ class Commands(NamedTuple):
         """Submit ``items``."""
         return client.begin_commands(self.machine, items, callback, self.timeout)
 
-    def end(self, client: Client, outcome: Outcome, tell: Tell) -> None:
-        """Report the result or exception that ``Client.submit`` would give for ``outcome``."""
-        if self.plain or isinstance(outcome, Done):
-            tell(outcome, None)
-        else:
-            tell(None, client.error(outcome))
-
 
 class Queries(NamedTuple):
     """The destination of queries; see ``Commands``."""
@@ -56,17 +49,6 @@ class Queries(NamedTuple):
     def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
         """Send ``items`` as queries."""
         return client.begin_queries(self.machine, items, callback, self.wanted, self.timeout)
-
-    def end(self, client: Client, outcome: Outcome, tell: Tell) -> None:
-        """Report the result or exception that ``Client.read`` would give for ``outcome``."""
-        if self.plain:
-            tell(outcome, None)
-        elif isinstance(outcome, Done):
-            tell(Answer.of(outcome), None)
-        elif isinstance(outcome, Unknown):
-            tell(None, client.error(Refused(outcome.reason)))  # a read is safe to retry
-        else:
-            tell(None, client.error(outcome))
 
 
 # Programs reuse a few destinations, and a cache lookup is cheaper than building a tuple.
@@ -176,15 +158,23 @@ Instead = Callable[[Tell], Many | Call]
 
 def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> None:
     """Start a batch of requests that have the same destination."""
-    if isinstance(to, Queries) and isinstance(to.wanted, float) and not to.plain:
-        singles = [each for each in singles if not _answered_here(client, to, to.wanted, each)]
-    as_it_is = Done if isinstance(to, Commands) else None
+    is_read = False
+    if isinstance(to, Queries):
+        is_read = True
+        if isinstance(to.wanted, float) and not to.plain:
+            singles = [each for each in singles if not _answered_here(client, to, to.wanted, each)]
 
     def callback(position: int, outcome: Outcome) -> None:
-        if type(outcome) is as_it_is:
-            singles[position].tell(outcome, None)
+        """Report the result or exception that ``Client.submit`` or ``Client.read`` would give."""
+        single = singles[position]
+        if to.plain:
+            single.tell(outcome, None)
+        elif isinstance(outcome, Done):
+            single.tell(Answer.of(outcome) if is_read else outcome, None)
+        elif is_read and isinstance(outcome, Unknown):
+            single.tell(None, client.error(Refused(outcome.reason)))  # a read is safe to retry
         else:
-            to.end(client, outcome, singles[position].tell)
+            single.tell(None, client.error(outcome))
 
     try:
         tokens = to.begin(client, [single.item for single in singles], callback)
