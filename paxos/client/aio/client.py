@@ -17,7 +17,7 @@ from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 
 from paxos.client.argument_checks import check_one
-from paxos.client.bridge.callbacks import CallsBack, call_back
+from paxos.client.bridge.facade import ClientFacade, call_back
 from paxos.client.bridge.requests import (
     NOWHERE,
     Call,
@@ -64,7 +64,7 @@ def _there(
     return call
 
 
-class AsyncioClient(CallsBack, OffersRecipes):
+class AsyncioClient(ClientFacade, OffersRecipes):
     """The methods of ``paxos.Client``, for tasks of the asyncio loop that opened the client."""
 
     def __init__(self, thread: ClientThread, *, has_node: bool = False) -> None:

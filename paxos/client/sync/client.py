@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
 from paxos.client.argument_checks import check_one
-from paxos.client.bridge.callbacks import CallsBack, call_back
+from paxos.client.bridge.facade import ClientFacade, call_back
 from paxos.client.bridge.requests import (
     NOWHERE,
     Call,
@@ -57,7 +57,7 @@ def _there(
     return call
 
 
-class Client(CallsBack):
+class Client(ClientFacade):
     """A thread-safe client with blocking versions of the methods of ``paxos.Client``.
 
     Use ``open_client`` or ``open_local`` to create one. Interrupting a call with Ctrl-C cancels it:

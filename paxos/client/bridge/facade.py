@@ -13,7 +13,7 @@ from paxos.client.freshness import freshness
 from paxos.core.client_events import Refused
 
 
-class CallsBack(ABC):
+class ClientFacade(ABC):
     """A mixin that provides ``submit_nowait`` and ``read_nowait``.
 
     The asyncio client runs callbacks in the asyncio loop. The blocking client runs them in the
