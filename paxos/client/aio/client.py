@@ -40,7 +40,6 @@ from paxos.core.client_events import Done, Outcome
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
-    from paxos.client.leases import Leases
     from statemachines.common.client import Undo
     from statemachines.recipes.protocols import KeptLease
 
@@ -74,21 +73,6 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         self._wake_planned = False
         self._ended: deque[tuple[_Ended, Any, BaseException | None]] = deque()
         self._telling = False
-
-    @property
-    def endpoints(self) -> tuple[str, ...]:
-        """The URLs that the client was opened with, without duplicates."""
-        return self._thread.client.endpoints
-
-    @property
-    def cluster(self) -> str:
-        """The cluster ID. If none was configured, it is empty until the first handshake."""
-        return self._thread.client.cluster
-
-    @property
-    def seen_through(self) -> Slot:
-        """The highest slot reflected in any response so far."""
-        return self._thread.client.seen_through
 
     # The most frequent calls have a fast path that starts no task in the client thread.
 
@@ -161,11 +145,6 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         """Like ``read``, but typed as ``(slot, result)``. State machine clients call this."""
         return await self.read(machine, query, level=level, max_age=max_age)
 
-    @property
-    def leases(self) -> Leases:
-        """The client's lease keeper, which runs in the client thread."""
-        return self._thread.client.leases
-
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
         """Return a context manager that cancels its body when ``lease`` is lost."""
         from paxos.client.aio.lease_scope import CancelledBody
@@ -173,6 +152,9 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         return CancelledBody(lease)
 
     # --- requests to the client thread ------------------------------------------------------------
+
+    def _here(self) -> ClientThread:
+        return self._thread
 
     async def _outcome(
         self, to: Commands | Queries, item: bytes, instead: Instead | None = None

@@ -1,10 +1,10 @@
-"""The callback-based methods that the asyncio and blocking clients share."""
+"""The base class of the asyncio and blocking clients."""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos.client.argument_checks import check_many
 from paxos.client.bridge.requests import Commands, Queries
@@ -12,15 +12,40 @@ from paxos.client.client import Callback, LevelName
 from paxos.client.freshness import freshness
 from paxos.core.client_events import Refused
 
+if TYPE_CHECKING:
+    from paxos.client.bridge.thread import ClientThread
+    from paxos.client.leases import Leases
+    from paxos.core.ids import Slot
+
 
 class ClientFacade(ABC):
-    """A mixin that provides ``submit_nowait`` and ``read_nowait``.
+    """The properties and methods that do not wait, and so are the same in both facades.
 
     The asyncio client runs callbacks in the asyncio loop. The blocking client runs them in the
     client thread, where they must not make blocking client calls, because that would deadlock.
     """
 
     __slots__ = ()
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """The URLs that the client was opened with, without duplicates."""
+        return self._here().client.endpoints
+
+    @property
+    def cluster(self) -> str:
+        """The cluster ID. If none was configured, it is empty until the first handshake."""
+        return self._here().client.cluster
+
+    @property
+    def seen_through(self) -> Slot:
+        """The highest slot reflected in any response so far."""
+        return self._here().client.seen_through
+
+    @property
+    def leases(self) -> Leases:
+        """The client's lease keeper, which runs in the client thread."""
+        return self._here().client.leases
 
     def submit_nowait(
         self,
@@ -48,6 +73,10 @@ class ClientFacade(ABC):
         check_many(machine, queries, "query")
         wanted = freshness(level, max_age)
         self._begin_many(Queries(machine, timeout, wanted, plain=True), queries, callback)
+
+    @abstractmethod
+    def _here(self) -> ClientThread:
+        """Return the thread that runs the trio client for this process."""
 
     @abstractmethod
     def _begin_many(

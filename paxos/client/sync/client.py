@@ -25,7 +25,6 @@ from paxos.client.bridge.thread import ClientThread, Opening
 from paxos.client.client import Answer, Callback, LevelName
 from paxos.client.client import Client as TrioClient
 from paxos.client.freshness import freshness
-from paxos.client.leases import Leases
 from paxos.client.recipes import OffersRecipes, call_barrier
 from paxos.client.sync import recipes
 from paxos.client.sync.wrappers import Each, Port, SyncWrapper, finished, offered, synchronous
@@ -95,21 +94,6 @@ class Client(ClientFacade):
         traceback: TracebackType | None,
     ) -> None:
         self.close()
-
-    @property
-    def endpoints(self) -> tuple[str, ...]:
-        """The URLs that the client was opened with, without duplicates."""
-        return self._here().client.endpoints
-
-    @property
-    def cluster(self) -> str:
-        """The cluster ID. If none was configured, it is empty until the first handshake."""
-        return self._here().client.cluster
-
-    @property
-    def seen_through(self) -> Slot:
-        """The highest slot reflected in any response so far."""
-        return self._here().client.seen_through
 
     @property
     def config(self) -> Config:
@@ -251,11 +235,6 @@ class Client(ClientFacade):
     ) -> tuple[Slot, bytes]:
         """Like ``read``, but typed as ``(slot, result)``. State machine clients call this."""
         return self.read(machine, query, level=level, max_age=max_age)
-
-    @property
-    def leases(self) -> Leases:
-        """The client's lease keeper, which runs in the client thread."""
-        return self._here().client.leases
 
     # --- the client thread ------------------------------------------------------------------------
 

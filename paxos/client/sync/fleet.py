@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from paxos.client.client import LevelName
-from paxos.client.sync.wrappers import Port, SyncWrapper, synchronous
+from paxos.client.sync.wrappers import Port, SyncWrapper, T_co, synchronous
 from paxos.core.client_events import Outcome
 from paxos.fleet import fleet, rollouts, schemas
 
@@ -24,7 +24,16 @@ class _FleetPort(Port):
         return self._client.read_many(machine, queries, level=level)
 
 
-class Fleet(SyncWrapper[fleet.Fleet]):
+class _FleetWrapper(SyncWrapper[T_co]):
+    """A blocking wrapper that creates its async object from a blocking client."""
+
+    _async_class: Callable[[_FleetPort, str], T_co]
+
+    def __init__(self, client: Client, machine: str = "config") -> None:
+        super().__init__(self._async_class(_FleetPort(client), machine))
+
+
+class Fleet(_FleetWrapper[fleet.Fleet]):
     """The status of a cluster's sites.
 
     Args:
@@ -32,15 +41,14 @@ class Fleet(SyncWrapper[fleet.Fleet]):
         machine: The state machine name of the configuration store.
     """
 
-    def __init__(self, client: Client, machine: str = "config") -> None:
-        super().__init__(fleet.Fleet(_FleetPort(client), machine))
+    _async_class = fleet.Fleet
 
     sites = synchronous(fleet.Fleet.sites)
     report = synchronous(fleet.Fleet.report)
     forget = synchronous(fleet.Fleet.forget)
 
 
-class Rollouts(SyncWrapper[rollouts.Rollouts]):
+class Rollouts(_FleetWrapper[rollouts.Rollouts]):
     """The staged rollouts of a cluster.
 
     Args:
@@ -48,8 +56,7 @@ class Rollouts(SyncWrapper[rollouts.Rollouts]):
         machine: The state machine name of the configuration store.
     """
 
-    def __init__(self, client: Client, machine: str = "config") -> None:
-        super().__init__(rollouts.Rollouts(_FleetPort(client), machine))
+    _async_class = rollouts.Rollouts
 
     start = synchronous(rollouts.Rollouts.start)
     drive = synchronous(rollouts.Rollouts.drive)
@@ -63,7 +70,7 @@ class Rollouts(SyncWrapper[rollouts.Rollouts]):
     forget = synchronous(rollouts.Rollouts.forget)
 
 
-class Schemas(SyncWrapper[schemas.Schemas]):
+class Schemas(_FleetWrapper[schemas.Schemas]):
     """The schemas of a cluster, by key prefix.
 
     Args:
@@ -71,8 +78,7 @@ class Schemas(SyncWrapper[schemas.Schemas]):
         machine: The state machine name of the configuration store.
     """
 
-    def __init__(self, client: Client, machine: str = "config") -> None:
-        super().__init__(schemas.Schemas(Port(client), machine))
+    _async_class = schemas.Schemas
 
     set = synchronous(schemas.Schemas.set)
     try_out = synchronous(schemas.Schemas.try_out)
