@@ -64,7 +64,7 @@ Waiting = tuple[Callback, int] | AwaitedCall
 
 
 def collector(count: int, finish: Callable[[list[Outcome]], object]) -> Callback:
-    """Return a callback that collects ``count`` outcomes, and passes them to ``finish`` in order."""
+    """Return a callback that gathers ``count`` outcomes in order and passes them to ``finish``."""
     outcomes: list[Any] = [None] * count
     missing = count
 

@@ -169,11 +169,12 @@ def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> 
         single = singles[position]
         if to.plain:
             single.tell(outcome, None)
-        elif isinstance(outcome, Done):
+        elif type(outcome) is Done:
             single.tell(Answer.of(outcome) if is_read else outcome, None)
         elif is_read and isinstance(outcome, Unknown):
             single.tell(None, client.error(Refused(outcome.reason)))  # a read is safe to retry
         else:
+            assert not isinstance(outcome, Done)
             single.tell(None, client.error(outcome))
 
     try:
