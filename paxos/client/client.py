@@ -94,7 +94,7 @@ DEFAULT_OPTIONS = ClientOptions()
 
 _making_leases = threading.Lock()
 
-PATIENCE_S = 0.005
+SOCKET_WAIT_S = 0.005
 """How long the client blocks on its socket for a response before it yields to the event loop.
 
 This applies only if the client serves other threads and has the event loop to itself. Most
@@ -729,7 +729,7 @@ class Client(OffersRecipes, Administers):
             if self._flush_wanted:
                 self._poller.ring()  # a callback made a request after the last flush
             due = core.next_deadline()
-            self._poller.patience_s = PATIENCE_S if self._is_alone else 0.0
+            self._poller.patience_s = SOCKET_WAIT_S if self._is_alone else 0.0
             self._waits = True
             rung = await self._poller.wait(min(due, due_for_threads))
             self._waits = False

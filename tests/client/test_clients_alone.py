@@ -45,7 +45,7 @@ def test_threads_with_single_and_other_calls_side_by_side_are_all_answered(serve
 def test_call_that_needs_a_task_is_not_kept_waiting_for_other_answers(
     served: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_module, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(client_module, "SOCKET_WAIT_S", 60.0)
     with paxos.blocking.open_client(served) as client:
         client.config.put("patient", 1)
         start = time.monotonic()
