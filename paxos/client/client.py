@@ -101,7 +101,7 @@ This applies only if the client serves other threads and has the event loop to i
 responses arrive sooner.
 """
 
-PORTION = 256
+FLUSH_COUNT = 256
 """Queued requests are flushed at this count, so that replicas can start on a large burst early."""
 
 _NO_MACHINE = ""  # not a valid state machine name
@@ -632,7 +632,7 @@ class Client(OffersRecipes, Administers):
         # Requests from one loop iteration go to the core as one batch, which is cheaper.
         if self._calls and type(item) is bytes and self._calls_to == (machine, timeout, wanted):
             self._home.check()
-            if len(self._calls) >= PORTION and self._connection is not None:
+            if len(self._calls) >= FLUSH_COUNT and self._connection is not None:
                 self._flush()
         else:
             check_one(machine, item, "command" if wanted is None else "query")

@@ -254,7 +254,7 @@ async def test_first_of_many_commands_leave_while_other_tasks_still_ask(
         async with cluster.client() as client:
             await client.submit(ledger_name, b"x")
             encode = codec.encode
-            monkeypatch.setattr(client_module, "PORTION", 4)
+            monkeypatch.setattr(client_module, "FLUSH_COUNT", 4)
             monkeypatch.setattr(client_module.codec, "encode", note)
             async with trio.open_nursery() as nursery:
                 for _ in range(10):
@@ -268,7 +268,7 @@ async def test_first_of_many_commands_leave_while_other_tasks_still_ask(
 async def test_tasks_beyond_what_a_client_may_have_under_way_are_refused_and_no_others(
     memory_cluster: Any, ledger_name: str, monkeypatch: pytest.MonkeyPatch, portion: int
 ) -> None:
-    monkeypatch.setattr(client_module, "PORTION", portion)
+    monkeypatch.setattr(client_module, "FLUSH_COUNT", portion)
     ended: list[str] = []
     async with memory_cluster() as cluster:
         await cluster.start()
