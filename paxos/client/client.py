@@ -200,7 +200,7 @@ class Client(OffersRecipes, Administers):
         self._learned: tuple[str, ...] = ()  # the most recently reported member URLs
         self._behind: dict[NodeId, str] = {}
         """By node: a configured URL that reaches it but is not its advertised URL (a proxy)."""
-        self._troubles: dict[str, str] = {}  # the last connection error, by endpoint
+        self._errors: dict[str, str] = {}  # the last connection error, by endpoint
         self._nursery: trio.Nursery | None = None
         self._beside: trio.Nursery | None = None  # for background tasks, while ``run`` runs
         self._leases: Leases | None = None
@@ -710,7 +710,7 @@ class Client(OffersRecipes, Administers):
             return RequestRefused(outcome.reason)
         if self._reader is not None:
             return self._reader.error(outcome)
-        troubles = troubles_text(self._troubles)
+        troubles = troubles_text(self._errors)
         return NoReplicaReachable(f"{outcome.reason} ({troubles})" if troubles else outcome.reason)
 
     # --- the client task -----------------------------------------------------
@@ -814,7 +814,7 @@ class Client(OffersRecipes, Administers):
     def _connect(self, endpoint: str) -> None:
         before = self._connection
         if before is not None and not before.greeted:
-            self._troubles[before.endpoint] = "connection timed out"
+            self._errors[before.endpoint] = "connection timed out"
         self._leave()
         assert self._nursery is not None
         self._connection = connection = _Connection(endpoint)
@@ -849,7 +849,7 @@ class Client(OffersRecipes, Administers):
     def _lose(self, connection: _Connection, why: str) -> None:
         if connection is not self._connection:
             return
-        self._troubles[connection.endpoint] = why
+        self._errors[connection.endpoint] = why
         self._leave()
         self._handle(Disconnected(connection.endpoint, why))
         self._poller.ring()
@@ -887,7 +887,7 @@ class Client(OffersRecipes, Administers):
         if connection.endpoint in self.endpoints and plain(own) != plain(connection.endpoint):
             self._behind[welcome.node] = connection.endpoint
         self._learn(connection, welcome.members)
-        self._troubles.pop(connection.endpoint, None)
+        self._errors.pop(connection.endpoint, None)
         self._handle(Connected(connection.endpoint, welcome.feature))
 
     def _learn(self, connection: _Connection, members: Mapping[NodeId, str]) -> None:

@@ -135,7 +135,7 @@ class _Search:
         self._urls = distinct(endpoints)
         self._position = -1
         self._followed: set[str] = set()  # redirects since the last pause, to avoid loops
-        self._troubles: dict[str, str] = {}
+        self._errors: dict[str, str] = {}
         self.hint: str | None = None
         """The leader's URL according to the last redirect."""
         self.asked = False
@@ -154,15 +154,15 @@ class _Search:
         self._urls = distinct((*self._urls, *filter(None, urls)))
 
     def redirected(self, url: str, leader_url: str | None) -> None:
-        self._troubles[url] = "not the leader"
+        self._errors[url] = "not the leader"
         if leader_url and leader_url not in {url, *self._followed}:
             self.hint = leader_url
 
     def failed(self, url: str, why: str) -> None:
-        self._troubles[url] = why
+        self._errors[url] = why
 
     def troubles(self) -> str:
-        return troubles_text(self._troubles) or "none was tried"
+        return troubles_text(self._errors) or "none was tried"
 
 
 async def take_snapshot(
