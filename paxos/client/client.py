@@ -198,7 +198,7 @@ class Client(OffersRecipes, Administers):
         self._closed = False
         self._connection: _Connection | None = None
         self._learned: tuple[str, ...] = ()  # the most recently reported member URLs
-        self._behind: dict[NodeId, str] = {}
+        self._proxied: dict[NodeId, str] = {}
         """By node: a configured URL that reaches it but is not its advertised URL (a proxy)."""
         self._errors: dict[str, str] = {}  # the last connection error, by endpoint
         self._nursery: trio.Nursery | None = None
@@ -880,12 +880,12 @@ class Client(OffersRecipes, Administers):
         # session or requests.
         self._cluster = welcome.cluster
         connection.greeted = True
-        self._behind = {
-            node: url for node, url in self._behind.items() if url != connection.endpoint
+        self._proxied = {
+            node: url for node, url in self._proxied.items() if url != connection.endpoint
         }
         own = welcome.members.get(welcome.node, "")
         if connection.endpoint in self.endpoints and plain(own) != plain(connection.endpoint):
-            self._behind[welcome.node] = connection.endpoint
+            self._proxied[welcome.node] = connection.endpoint
         self._learn(connection, welcome.members)
         self._errors.pop(connection.endpoint, None)
         self._handle(Connected(connection.endpoint, welcome.feature))
@@ -898,11 +898,11 @@ class Client(OffersRecipes, Administers):
         """
         given = {plain(url): url for url in self.endpoints}
         members = {
-            node: self._behind.get(node) or given.get(plain(url), url)
+            node: self._proxied.get(node) or given.get(plain(url), url)
             for node, url in members.items()
         }
         untried: list[str] = []
-        if connection.endpoint in self._behind.values():
+        if connection.endpoint in self._proxied.values():
             untried = [url for url in self.endpoints if url not in members.values()]
         connection.members = members
         if untried:
