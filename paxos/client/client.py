@@ -202,7 +202,7 @@ class Client(OffersRecipes, Administers):
         """By node: a configured URL that reaches it but is not its advertised URL (a proxy)."""
         self._errors: dict[str, str] = {}  # the last connection error, by endpoint
         self._nursery: trio.Nursery | None = None
-        self._beside: trio.Nursery | None = None  # for background tasks, while ``run`` runs
+        self._background: trio.Nursery | None = None  # for background tasks, while ``run`` runs
         self._leases: Leases | None = None
         self._reader: Client | None = None  # a second client for follower reads and watches
         self._own_node: OwnNode | None = None
@@ -553,8 +553,8 @@ class Client(OffersRecipes, Administers):
             await wait_for_cleanup(cleanup)
 
     def _begin_task(self, task: Callable[[], Awaitable[None]]) -> None:
-        if self._beside is not None:
-            self._beside.start_soon(task)
+        if self._background is not None:
+            self._background.start_soon(task)
 
     # --- pending requests ----------------------------------------------------
 
@@ -717,11 +717,11 @@ class Client(OffersRecipes, Administers):
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Serve requests until cancelled."""
-        self._nursery = self._beside = nursery
+        self._nursery = self._background = nursery
         try:
             await self._serve()
         finally:
-            self._beside = None  # the nursery closes once its running tasks have ended
+            self._background = None  # the nursery closes once its running tasks have ended
 
     async def _serve(self) -> None:
         core, due_for_threads = self._core, math.inf
