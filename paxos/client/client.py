@@ -207,7 +207,7 @@ class Client(OffersRecipes, Administers):
         self._reader: Client | None = None  # a second client for follower reads and watches
         self._own_node: OwnNode | None = None
         self._reads_anywhere = False  # any replica may serve linearizable reads
-        self._tells_ages = False  # staleness is in use, so suspend time must be measured
+        self._measures_staleness = False  # staleness is in use, so suspend time must be measured
 
     @property
     def cluster(self) -> str:
@@ -347,7 +347,7 @@ class Client(OffersRecipes, Administers):
             max_age = int(wanted * 1e6)
         elif (level := LEVELS[wanted]) is Level.LINEARIZABLE and self._reads_anywhere:
             max_age = 0
-        self._tells_ages = self._tells_ages or max_age is not None
+        self._measures_staleness = self._measures_staleness or max_age is not None
         return self._core.read_all(level, machine, queries, deadline, max_age=max_age)
 
     async def read_many(
@@ -779,7 +779,7 @@ class Client(OffersRecipes, Administers):
         self._carry_out(self._core.handle(event, trio.current_time(), self._slept_s()))
 
     def _slept_s(self) -> float:
-        return read_slept_us() / 1e6 if self._tells_ages else 0.0
+        return read_slept_us() / 1e6 if self._measures_staleness else 0.0
 
     def _carry_out(self, effects: Sequence[ClientEffect]) -> None:
         for effect in effects:
