@@ -739,7 +739,7 @@ class Client(OffersRecipes, Administers):
             if connection is not None and connection.channel in rung:
                 self._take(connection)
                 if threads is None:
-                    await self._let_them_ask()
+                    await self._yield_to_callers()
             if threads is not None:
                 threads.begin_all()
             now = trio.current_time()
@@ -758,7 +758,7 @@ class Client(OffersRecipes, Administers):
             return False
         return self._connection is not None and self._connection.greeted
 
-    async def _let_them_ask(self) -> None:
+    async def _yield_to_callers(self) -> None:
         """Yield to the tasks that just got a response, since they often send another request.
 
         Their requests then go out in this iteration, which is much cheaper than sleeping and being
