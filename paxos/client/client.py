@@ -338,7 +338,7 @@ class Client(OffersRecipes, Administers):
         await wait_task_rescheduled(call)
         return reader._answer(call)
 
-    def _ask(
+    def _begin_reads(
         self, machine: str, queries: Sequence[bytes], wanted: Freshness, deadline: float
     ) -> range:
         """Start reads in the core client with the given freshness, and return their tokens."""
@@ -590,7 +590,7 @@ class Client(OffersRecipes, Administers):
             self._reader.saw(self._core.seen_through)
             tokens = self._reader.begin_queries(machine, queries, callback, wanted, timeout)
             return [~token for token in tokens]  # negative tokens belong to the reader
-        tokens = self._ask(machine, queries, wanted, self._deadline(timeout))
+        tokens = self._begin_reads(machine, queries, wanted, self._deadline(timeout))
         for position, token in enumerate(tokens):
             self._waiting[token] = (callback, position)
         self._want_flush()
@@ -654,7 +654,7 @@ class Client(OffersRecipes, Administers):
         (machine, _, wanted), by = self._calls_to, self._calls_by
         items = [call.item for call in calls]
         if wanted is not None:
-            tokens: Iterable[int] = self._ask(machine, items, wanted, by)
+            tokens: Iterable[int] = self._begin_reads(machine, items, wanted, by)
         elif len(items) <= self._core.room:
             tokens = self._core.submit(machine, items, by)
         else:  # submit one by one, so that only the commands over the limit are refused
