@@ -19,7 +19,7 @@ from trio.lowlevel import current_trio_token
 _BYTES = frozenset({bytes, bytearray, memoryview})
 
 
-class Home:
+class OwningRun:
     """The trio run that a client belongs to. It must be created inside that run."""
 
     def __init__(self) -> None:
@@ -27,7 +27,7 @@ class Home:
         self._clock = trio.lowlevel.current_clock()
         self._thread = threading.current_thread().name
         self._process = os.getpid()
-        _homes.add(self)
+        _owning_runs.add(self)
 
     def now(self) -> float:
         """Return the run's current time.
@@ -70,11 +70,11 @@ class Home:
         )
 
 
-_homes: weakref.WeakSet[Home] = weakref.WeakSet()
+_owning_runs: weakref.WeakSet[OwningRun] = weakref.WeakSet()
 
 
 def _leave_all() -> None:
-    for home in _homes:
+    for home in _owning_runs:
         home.leave()
 
 

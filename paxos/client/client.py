@@ -24,7 +24,7 @@ from trio.lowlevel import reschedule, wait_task_rescheduled
 
 from paxos import codec
 from paxos.client.admin.methods import Administers
-from paxos.client.argument_checks import Home, check_many, check_one
+from paxos.client.argument_checks import OwningRun, check_many, check_one
 
 # These are also re-exported from this module.
 from paxos.client.freshness import LEVELS as LEVELS
@@ -179,7 +179,7 @@ class Client(OffersRecipes, Administers):
     ) -> None:
         self.endpoints = tuple(endpoints)
         """The URLs that the client was opened with, without duplicates."""
-        self._home = Home()
+        self._owning_run = OwningRun()
         self._core = core
         self._transport_for = transport_for
         self._poller = poller
@@ -530,7 +530,7 @@ class Client(OffersRecipes, Administers):
 
         with _making_leases:  # other threads also use this property
             if self._leases is None:
-                self._leases = Leases(self, self._home.soon, self._begin_task)
+                self._leases = Leases(self, self._owning_run.soon, self._begin_task)
             return self._leases
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
@@ -561,7 +561,7 @@ class Client(OffersRecipes, Administers):
     def _deadline(self, timeout: float | None) -> float:
         if self._closed:
             raise RequestRefused("the client is closed")
-        return self._home.now() + (self._timeout_s if timeout is None else timeout)
+        return self._owning_run.now() + (self._timeout_s if timeout is None else timeout)
 
     def begin_commands(
         self, machine: str, commands: Sequence[bytes], callback: Callback, timeout: float | None
@@ -631,7 +631,7 @@ class Client(OffersRecipes, Administers):
         """Queue a command, or a query if ``wanted`` is set. The task must then wait on it."""
         # Requests from one loop iteration go to the core as one batch, which is cheaper.
         if self._calls and type(item) is bytes and self._calls_to == (machine, timeout, wanted):
-            self._home.check()
+            self._owning_run.check()
             if len(self._calls) >= FLUSH_COUNT and self._connection is not None:
                 self._flush()
         else:
