@@ -159,21 +159,21 @@ class AsyncioNode(_NodeElsewhere):
 
     async def wait_applied(self, slot: Slot) -> None:
         """Wait until this node has applied ``slot``."""
-        await self._there(lambda: self._node.wait_applied(slot))
+        await self._in_thread(lambda: self._node.wait_applied(slot))
 
     async def wait_leader(self) -> NodeId:
         """Wait until this node knows a leader, and return its ID, which may be out of date."""
-        return await self._there(self._node.wait_leader)
+        return await self._in_thread(self._node.wait_leader)
 
     async def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
         """Wait until ``condition``, which runs in the node's thread, is true; see ``Node``."""
-        await self._there(lambda: self._node.wait_status(condition))
+        await self._in_thread(lambda: self._node.wait_status(condition))
 
     async def released(self) -> Removal:
         """Wait until this node has been removed and is safe to stop; see ``Node``."""
-        return await self._there(self._node.released)
+        return await self._in_thread(self._node.released)
 
-    async def _there(self, ask: Callable[[], Awaitable[R]]) -> R:
+    async def _in_thread(self, ask: Callable[[], Awaitable[R]]) -> R:
         call, future = self._begin(ask)
         try:
             return await asyncio.wrap_future(future)
@@ -251,21 +251,21 @@ class BlockingNode(_NodeElsewhere):
 
     def wait_applied(self, slot: Slot) -> None:
         """Block until this node has applied ``slot``."""
-        self._there(lambda: self._node.wait_applied(slot))
+        self._in_thread(lambda: self._node.wait_applied(slot))
 
     def wait_leader(self) -> NodeId:
         """Block until this node knows a leader, and return its ID, which may be out of date."""
-        return self._there(self._node.wait_leader)
+        return self._in_thread(self._node.wait_leader)
 
     def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
         """Block until ``condition``, which runs in the node's thread, is true; see ``Node``."""
-        self._there(lambda: self._node.wait_status(condition))
+        self._in_thread(lambda: self._node.wait_status(condition))
 
     def released(self) -> Removal:
         """Block until this node has been removed and is safe to stop; see ``Node``."""
-        return self._there(self._node.released)
+        return self._in_thread(self._node.released)
 
-    def _there(self, ask: Callable[[], Awaitable[R]]) -> R:
+    def _in_thread(self, ask: Callable[[], Awaitable[R]]) -> R:
         call, future = self._begin(ask)
         try:
             return future.result()
@@ -309,7 +309,7 @@ class _LentClient(BlockingClient):
     @property
     def thread(self) -> ClientThread:
         """The thread that runs the client and the node."""
-        return self._here()
+        return self._client_thread()
 
     def close(self) -> None:
         """Do nothing. Closing the node closes this client."""

@@ -118,7 +118,7 @@ def test_threads_that_are_told_together_wake_one_another_without_the_client(
 
 def told_together(client: paxos.blocking.Client) -> list[waiters.Waiter]:
     """Hand over commands for which threads waited that were interrupted: none wakes the next."""
-    thread, command = client._here(), put_command("line/interrupted", b"")
+    thread, command = client._client_thread(), put_command("line/interrupted", b"")
     made = [waiters.Waiter(commands_to("config", None), command, thread._line) for _ in range(6)]
     thread._asked.extend(made)
     thread.wake()
@@ -146,7 +146,7 @@ def test_closing_wakes_the_threads_that_still_stand_in_line(
 
 def test_new_thread_is_not_taken_for_that_of_a_client_that_is_closed(served: Path) -> None:
     with paxos.blocking.open_client(served) as client:
-        thread = client._here()
+        thread = client._client_thread()
     thread.join(30)
     time.sleep(0.05)  # the system frees its number a little later, and gives it to the next
     with ThreadPoolExecutor(1) as pool:

@@ -50,7 +50,7 @@ _Ended = Callable[[Any, BaseException | None], None]
 """A callback that receives a request's result or error, in the asyncio loop."""
 
 
-def _there(
+def _in_thread(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[AsyncioClient, P], Coroutine[Any, Any, R]]:
     """Wrap a trio client method so that it runs in the client thread and asyncio can await it."""
@@ -110,18 +110,18 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         instead = partial(Many, commands_to(machine, timeout), commands)
         return cast("list[Outcome]", await self._outcome(NOWHERE, b"", instead))
 
-    read_many = _there(Client.read_many)
-    watch_once = _there(Client.watch_once)
-    read_barrier = _there(Client.read_barrier)
-    status = _there(Client.status)
-    members_status = _there(Client.members_status)
-    explain = _there(Client.explain)
-    governing = _there(Client.governing)
-    reconfigure = _there(Client.reconfigure)
-    transfer_leader = _there(Client.transfer_leader)
-    take_snapshot = _there(Client.take_snapshot)
-    backup = _there(Client.backup)
-    wait_for_cleanup = _there(Client.wait_for_cleanup)
+    read_many = _in_thread(Client.read_many)
+    watch_once = _in_thread(Client.watch_once)
+    read_barrier = _in_thread(Client.read_barrier)
+    status = _in_thread(Client.status)
+    members_status = _in_thread(Client.members_status)
+    explain = _in_thread(Client.explain)
+    governing = _in_thread(Client.governing)
+    reconfigure = _in_thread(Client.reconfigure)
+    transfer_leader = _in_thread(Client.transfer_leader)
+    take_snapshot = _in_thread(Client.take_snapshot)
+    backup = _in_thread(Client.backup)
+    wait_for_cleanup = _in_thread(Client.wait_for_cleanup)
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
@@ -153,7 +153,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
 
     # --- requests to the client thread ------------------------------------------------------------
 
-    def _here(self) -> ClientThread:
+    def _client_thread(self) -> ClientThread:
         return self._thread
 
     async def _outcome(

@@ -30,22 +30,22 @@ class ClientFacade(ABC):
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The URLs that the client was opened with, without duplicates."""
-        return self._here().client.endpoints
+        return self._client_thread().client.endpoints
 
     @property
     def cluster(self) -> str:
         """The cluster ID. If none was configured, it is empty until the first handshake."""
-        return self._here().client.cluster
+        return self._client_thread().client.cluster
 
     @property
     def seen_through(self) -> Slot:
         """The highest slot reflected in any response so far."""
-        return self._here().client.seen_through
+        return self._client_thread().client.seen_through
 
     @property
     def leases(self) -> Leases:
         """The client's lease keeper, which runs in the client thread."""
-        return self._here().client.leases
+        return self._client_thread().client.leases
 
     def submit_nowait(
         self,
@@ -75,7 +75,7 @@ class ClientFacade(ABC):
         self._begin_many(Queries(machine, timeout, wanted, plain=True), queries, callback)
 
     @abstractmethod
-    def _here(self) -> ClientThread:
+    def _client_thread(self) -> ClientThread:
         """Return the thread that runs the trio client for this process."""
 
     @abstractmethod

@@ -43,14 +43,14 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def _there(
+def _in_thread(
     method: Callable[Concatenate[TrioClient, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[Client, P], R]:
     """Wrap a trio client method so that it runs in the client thread and blocks the caller."""
 
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
         instead = partial(Call, lambda client: method(client, *args, **kwargs))
-        return cast(R, self._here().outcome(NOWHERE, b"", instead))
+        return cast(R, self._client_thread().outcome(NOWHERE, b"", instead))
 
     update_wrapper(call, method)  # copies the docstring and signature
     return call
@@ -178,7 +178,7 @@ class Client(ClientFacade):
     def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Submit a command and wait for its result; see ``paxos.Client.submit``."""
         check_one(machine, command, "command")
-        done: Done = self._here().outcome(commands_to(machine, timeout), command)
+        done: Done = self._client_thread().outcome(commands_to(machine, timeout), command)
         return done
 
     def read(
@@ -193,7 +193,7 @@ class Client(ClientFacade):
         """Query a state machine; see ``paxos.Client.read``."""
         check_one(machine, query, "query")
         wanted = freshness(level, max_age)
-        thread = self._here()
+        thread = self._client_thread()
         if max_age and (here := thread.read_here(machine, query, max_age)) is not None:
             return here
         answer: Answer = thread.outcome(queries_to(machine, timeout, wanted), query)
@@ -206,20 +206,20 @@ class Client(ClientFacade):
         if not len(commands):
             return []
         instead = partial(Many, commands_to(machine, timeout), commands)
-        return cast("list[Outcome]", self._here().outcome(NOWHERE, b"", instead))
+        return cast("list[Outcome]", self._client_thread().outcome(NOWHERE, b"", instead))
 
-    read_many = _there(TrioClient.read_many)
-    watch_once = _there(TrioClient.watch_once)
-    read_barrier = _there(TrioClient.read_barrier)
-    status = _there(TrioClient.status)
-    members_status = _there(TrioClient.members_status)
-    explain = _there(TrioClient.explain)
-    governing = _there(TrioClient.governing)
-    reconfigure = _there(TrioClient.reconfigure)
-    transfer_leader = _there(TrioClient.transfer_leader)
-    take_snapshot = _there(TrioClient.take_snapshot)
-    backup = _there(TrioClient.backup)
-    wait_for_cleanup = _there(TrioClient.wait_for_cleanup)
+    read_many = _in_thread(TrioClient.read_many)
+    watch_once = _in_thread(TrioClient.watch_once)
+    read_barrier = _in_thread(TrioClient.read_barrier)
+    status = _in_thread(TrioClient.status)
+    members_status = _in_thread(TrioClient.members_status)
+    explain = _in_thread(TrioClient.explain)
+    governing = _in_thread(TrioClient.governing)
+    reconfigure = _in_thread(TrioClient.reconfigure)
+    transfer_leader = _in_thread(TrioClient.transfer_leader)
+    take_snapshot = _in_thread(TrioClient.take_snapshot)
+    backup = _in_thread(TrioClient.backup)
+    wait_for_cleanup = _in_thread(TrioClient.wait_for_cleanup)
 
     def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
@@ -238,7 +238,7 @@ class Client(ClientFacade):
 
     # --- the client thread ------------------------------------------------------------------------
 
-    def _here(self) -> ClientThread:
+    def _client_thread(self) -> ClientThread:
         """Return this process's client thread. After a fork, start a new one."""
         thread = self._threads.get(process := os.getpid())
         if thread is None:
@@ -260,7 +260,7 @@ class Client(ClientFacade):
     def _begin_many(
         self, to: Commands | Queries, items: Sequence[bytes], callback: Callback
     ) -> None:
-        thread = self._here()
+        thread = self._client_thread()
         for position, item in enumerate(items):
             thread.hand_over(Told(to, item, partial(call_back, callback, position)))
         thread.wake()

@@ -44,7 +44,7 @@ class Port:
         """Like ``execute``, but undo the command on an interrupt; see ``UndoingClient``."""
 
         async def in_client(ask: Ask) -> Any:
-            return self._client._here().outcome(NOWHERE, b"", partial(Call, ask))
+            return self._client._client_thread().outcome(NOWHERE, b"", partial(Call, ask))
 
         return await execute_or_undo(in_client, machine, command, undo)
 
