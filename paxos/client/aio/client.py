@@ -21,13 +21,13 @@ from paxos.client.bridge.facade import ClientFacade, call_back
 from paxos.client.bridge.requests import (
     NOWHERE,
     Call,
+    CallbackRequest,
     Commands,
     Instead,
     Many,
     Queries,
     Request,
     Single,
-    Told,
     commands_to,
     queries_to,
 )
@@ -175,7 +175,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
     ) -> None:
         for position, item in enumerate(items):
             ended = partial(call_back, callback, position)
-            self._begin(Told(to, item, partial(self._note, ended)))
+            self._begin(CallbackRequest(to, item, partial(self._note, ended)))
 
     def _begin(self, request: Request) -> None:
         self._thread.check_process()

@@ -75,7 +75,7 @@ class Single:
         client.give_up((self.token,))
 
 
-class Told(Single):
+class CallbackRequest(Single):
     """A request whose result goes to a callback instead of a waiting caller."""
 
     __slots__ = ("_tell",)

@@ -14,10 +14,10 @@ from paxos.client.bridge.facade import ClientFacade, call_back
 from paxos.client.bridge.requests import (
     NOWHERE,
     Call,
+    CallbackRequest,
     Commands,
     Many,
     Queries,
-    Told,
     commands_to,
     queries_to,
 )
@@ -262,7 +262,7 @@ class Client(ClientFacade):
     ) -> None:
         thread = self._client_thread()
         for position, item in enumerate(items):
-            thread.hand_over(Told(to, item, partial(call_back, callback, position)))
+            thread.hand_over(CallbackRequest(to, item, partial(call_back, callback, position)))
         thread.wake()
 
 
