@@ -18,7 +18,7 @@ from paxos.client.pending_call import collector
 from paxos.core.client_events import Done, Outcome, Refused, Unknown
 from paxos.errors import OutcomeUnknown
 
-Tell = Callable[[Any, BaseException | None], None]
+ResultCallback = Callable[[Any, BaseException | None], None]
 """A callback for a request's result or error. It is called once, in the client thread."""
 
 Ask = Callable[[Client], Awaitable[Any]]
@@ -67,7 +67,7 @@ class Single:
     """The client's token, or 0 until the request has been started."""
 
     def tell(self, value: Any, error: BaseException | None) -> None:
-        """Report the result or error; see ``Tell``."""
+        """Report the result or error; see ``ResultCallback``."""
         raise NotImplementedError
 
     def give_up(self, client: Client) -> None:
@@ -80,12 +80,12 @@ class CallbackRequest(Single):
 
     __slots__ = ("_tell",)
 
-    def __init__(self, to: Commands | Queries, item: bytes, tell: Tell) -> None:
+    def __init__(self, to: Commands | Queries, item: bytes, tell: ResultCallback) -> None:
         self.to, self.item, self.token = to, item, 0
         self._tell = tell
 
     def tell(self, value: Any, error: BaseException | None) -> None:
-        """Report the result or error; see ``Tell``."""
+        """Report the result or error; see ``ResultCallback``."""
         self._tell(value, error)
 
 
@@ -100,7 +100,7 @@ class Many:
 
     to = None
 
-    def __init__(self, where: Commands, commands: Sequence[bytes], tell: Tell) -> None:
+    def __init__(self, where: Commands, commands: Sequence[bytes], tell: ResultCallback) -> None:
         self._where = where
         self._commands = commands
         self._tokens: Sequence[int] = ()
@@ -126,7 +126,7 @@ class Call:
 
     to = None
 
-    def __init__(self, ask: Ask, tell: Tell) -> None:
+    def __init__(self, ask: Ask, tell: ResultCallback) -> None:
         self._ask = ask
         self._scope = trio.CancelScope()
         self.tell = tell
@@ -152,7 +152,7 @@ class Call:
 
 Request = Single | Many | Call
 
-Instead = Callable[[Tell], Many | Call]
+Instead = Callable[[ResultCallback], Many | Call]
 """Builds, from the result callback, a request to queue in place of a ``Single``."""
 
 
