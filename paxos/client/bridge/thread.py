@@ -47,7 +47,7 @@ Opening = Callable[[], AbstractAsyncContextManager[Client]]
 EXIT_S = 5.0
 """How long interpreter exit waits for a client that the program did not close."""
 
-GATHERED = 32
+BATCH_SIZE = 32
 """The number of queued requests that triggers a flush while callers are still being woken.
 
 Otherwise the flush waits for the last caller. A lower value uses more slots, and a higher value
@@ -124,7 +124,7 @@ class ClientThread:
         request = waiter if instead is None else instead(waiter.tell)
         asked.append(request)
         try:
-            if not line.coming or len(asked) >= GATHERED:
+            if not line.coming or len(asked) >= BATCH_SIZE:
                 self.wake()
             waiter.lock.acquire()
         except BaseException:
@@ -301,7 +301,7 @@ class ClientThread:
             return
         client, asked, line = self.client, self._asked, self._line
         if line.coming and trio.current_time() < line.late_at:
-            if len(asked) < GATHERED:
+            if len(asked) < BATCH_SIZE:
                 return
         else:
             for _ in range(2):
