@@ -119,7 +119,7 @@ class _NodeElsewhere:
                 future.set_exception(error)
 
         call = Call(lambda _: ask(), tell)
-        self._thread.hand_over(call)
+        self._thread.enqueue(call)
         self._thread.wake()
         return call, future
 

@@ -184,7 +184,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
                 "this client belongs to the asyncio loop in which it was opened:"
                 " call it there, or open a client here"
             )
-        self._thread.hand_over(request)
+        self._thread.enqueue(request)
         if not self._wake_planned:
             # Wake the thread after the ready tasks have run, so that their requests are batched.
             self._wake_planned = True

@@ -107,7 +107,7 @@ class ClientThread:
 
     # --- requests -----------------------------------------------------------------------------
 
-    def hand_over(self, request: Request) -> None:
+    def enqueue(self, request: Request) -> None:
         """Queue ``request``. The client starts it after the next ``wake``."""
         self._asked.append(request)
 

@@ -262,7 +262,7 @@ class Client(ClientFacade):
     ) -> None:
         thread = self._client_thread()
         for position, item in enumerate(items):
-            thread.hand_over(CallbackRequest(to, item, partial(call_back, callback, position)))
+            thread.enqueue(CallbackRequest(to, item, partial(call_back, callback, position)))
         thread.wake()
 
 
