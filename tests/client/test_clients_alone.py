@@ -119,7 +119,9 @@ def test_threads_that_are_told_together_wake_one_another_without_the_client(
 def told_together(client: paxos.blocking.Client) -> list[waiters.Waiter]:
     """Hand over commands for which threads waited that were interrupted: none wakes the next."""
     thread, command = client._client_thread(), put_command("line/interrupted", b"")
-    made = [waiters.Waiter(commands_to("config", None), command, thread._line) for _ in range(6)]
+    made = [
+        waiters.Waiter(commands_to("config", None), command, thread._wait_queue) for _ in range(6)
+    ]
     thread._asked.extend(made)
     thread.wake()
     return made

@@ -84,7 +84,7 @@ class ClientThread:
         # flight.
         self._asked: deque[Request] = deque()
         self._given_up: deque[Request] = deque()
-        self._line = WaitQueue()
+        self._wait_queue = WaitQueue()
         self._idleness = IdleLock()
         self._client: Client | None = None
         self._ident = 0  # reset when the thread ends, because thread IDs are reused
@@ -119,21 +119,21 @@ class ClientThread:
         """
         if threading.get_ident() == self._ident:
             self.check_waiting()
-        line, asked = self._line, self._asked
-        waiter = Waiter(to, item, line)
+        wait_queue, asked = self._wait_queue, self._asked
+        waiter = Waiter(to, item, wait_queue)
         request = waiter if instead is None else instead(waiter.tell)
         asked.append(request)
         try:
-            if not line.coming or len(asked) >= BATCH_SIZE:
+            if not wait_queue.coming or len(asked) >= BATCH_SIZE:
                 self.wake()
             waiter.lock.acquire()
         except BaseException:
             if not waiter.told:
                 self.give_up(request)  # interrupted
             raise
-        line.coming.discard(waiter.lock)
-        line.wake_next()
-        if asked and not line.coming:
+        wait_queue.coming.discard(waiter.lock)
+        wait_queue.wake_next()
+        if asked and not wait_queue.coming:
             self.wake()  # callers woken earlier left the flush to the last one
         if waiter.error is None:
             return waiter.value
@@ -270,8 +270,8 @@ class ClientThread:
                     await client.end_leases()
                 finally:
                     # No iteration follows, so results must be delivered immediately from now on.
-                    self._nursery, self._serves, self._line.is_open = None, False, False
-                    self._line.wake_all()
+                    self._nursery, self._serves, self._wait_queue.is_open = None, False, False
+                    self._wait_queue.wake_all()
                     client.close()  # completes the pending requests
                     self.end_pass()  # the client will not call it again
                     nursery.cancel_scope.cancel()
@@ -283,15 +283,15 @@ class ClientThread:
 
     def begin_pass(self) -> None:
         """Start an iteration. Callers whose requests complete now join the wait queue."""
-        self._line.is_open = self._serves
+        self._wait_queue.is_open = self._serves
 
     def end_pass(self) -> float:
         """End an iteration: run the deferred functions, and return the next wake-up time."""
-        self._line.close(trio.current_time())
+        self._wait_queue.close(trio.current_time())
         later, self._later = self._later, []
         for function in later:
             function()
-        return self._line.late_at
+        return self._wait_queue.late_at
 
     def begin_all(self) -> None:
         """Start all queued requests, and process cancellations."""
@@ -299,17 +299,17 @@ class ClientThread:
         if self._nursery is None:
             self._refuse_all()
             return
-        client, asked, line = self.client, self._asked, self._line
-        if line.coming and trio.current_time() < line.late_at:
+        client, asked, wait_queue = self.client, self._asked, self._wait_queue
+        if wait_queue.coming and trio.current_time() < wait_queue.late_at:
             if len(asked) < BATCH_SIZE:
                 return
         else:
             for _ in range(2):
-                if 0 < len(asked) < line.length:
+                if 0 < len(asked) < wait_queue.length:
                     # The last caller woke this thread before queuing its next request. Yield the
                     # GIL so that it joins this batch instead of needing a separate slot.
                     time.sleep(0)
-            line.wake_all()
+            wait_queue.wake_all()
         # Read cancellations first. A request is queued before it is cancelled, so each of these is
         # started below. A request that is started and cancelled in one iteration is never sent.
         given_up = [self._given_up.popleft() for _ in range(len(self._given_up))]

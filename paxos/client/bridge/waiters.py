@@ -72,11 +72,11 @@ class Waiter(Single):
         told: Whether ``value`` and ``error`` have been set.
     """
 
-    __slots__ = ("_line", "error", "lock", "told", "value")
+    __slots__ = ("_wait_queue", "error", "lock", "told", "value")
 
-    def __init__(self, to: Commands | Queries, item: bytes, line: WaitQueue) -> None:
+    def __init__(self, to: Commands | Queries, item: bytes, wait_queue: WaitQueue) -> None:
         self.to, self.item, self.token = to, item, 0
-        self._line = line
+        self._wait_queue = wait_queue
         self.told = False
         self.lock = threading.Lock()
         self.lock.acquire()
@@ -84,11 +84,11 @@ class Waiter(Single):
     def tell(self, value: Any, error: BaseException | None) -> None:
         """Store the result or error, and wake the thread or add it to the wait queue."""
         self.value, self.error, self.told = value, error, True
-        line = self._line
-        if line.is_open:
-            line.told += 1
-            if line.told > 1:
-                line.coming.add(self.lock)
-                line.asleep.append(self.lock)
+        wait_queue = self._wait_queue
+        if wait_queue.is_open:
+            wait_queue.told += 1
+            if wait_queue.told > 1:
+                wait_queue.coming.add(self.lock)
+                wait_queue.asleep.append(self.lock)
                 return
         self.lock.release()
