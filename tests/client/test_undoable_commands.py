@@ -13,7 +13,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.sync.wrappers import Port
+from paxos.client.sync.wrappers import AsyncAdapter
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.client import TaskLogClient
@@ -54,7 +54,9 @@ def run_cancelled(way: str, scenario: Any) -> None:
                 await call()
 
     async def with_port(client: Any) -> None:
-        await scenario(Port(client._blocking) if isinstance(client, Awaited) else client, cancelled)
+        await scenario(
+            AsyncAdapter(client._blocking) if isinstance(client, Awaited) else client, cancelled
+        )
 
     machines = {"config": hooked(EdgeConfig), "tasks": hooked(TaskLog)}
     before = signal.signal(signal.SIGINT, signal.default_int_handler)

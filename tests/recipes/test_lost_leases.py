@@ -12,7 +12,7 @@ import trio
 
 import paxos
 from paxos import blocking
-from paxos.client.sync.wrappers import Port, finished
+from paxos.client.sync.wrappers import AsyncAdapter, finished
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient
 from tests.client.ways import MACHINES
@@ -61,7 +61,7 @@ def test_thread_is_told_when_it_asks_and_at_the_end_of_its_block() -> None:
     with blocking.open_local(MACHINES, replicas=1) as client:
         lock = client.lock("it", seconds=SECONDS)
         with pytest.raises(LeaseLost, match="'it' was lost"), lock:
-            finished(end_lease(Port(client), lock))
+            finished(end_lease(AsyncAdapter(client), lock))
             while lock.held:
                 client.barrier()
             with pytest.raises(LeaseLost):

@@ -17,7 +17,7 @@ import trio
 import paxos
 from paxos.client.client import running
 from paxos.client.recipes import OffersRecipes
-from paxos.client.sync.wrappers import Port, finished
+from paxos.client.sync.wrappers import AsyncAdapter, finished
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.recipes.queue import Queue
 from tests.client.ways import MACHINES, WAYS, Awaited
@@ -29,7 +29,7 @@ class Faulty(OffersRecipes):
     """A client that injects one fault at its request ``number``, counted from 0."""
 
     def __init__(self, client: Any, number: int, moment: str, fault: Callable[[], Any]) -> None:
-        self._port = Port(client._blocking) if isinstance(client, Awaited) else client
+        self._port = AsyncAdapter(client._blocking) if isinstance(client, Awaited) else client
         self._left, self._moment, self._fault = number, moment, fault
         self.struck = False
         self.delayed: list[bytes] = []

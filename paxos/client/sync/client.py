@@ -27,7 +27,14 @@ from paxos.client.client import Client as TrioClient
 from paxos.client.freshness import freshness
 from paxos.client.recipes import OffersRecipes, call_barrier
 from paxos.client.sync import recipes
-from paxos.client.sync.wrappers import Each, Port, SyncWrapper, finished, offered, synchronous
+from paxos.client.sync.wrappers import (
+    AsyncAdapter,
+    Each,
+    SyncWrapper,
+    finished,
+    offered,
+    synchronous,
+)
 from paxos.core.client_events import Done, Outcome
 from paxos.core.ids import Slot
 from paxos.errors import RequestRefused
@@ -171,7 +178,7 @@ class Client(ClientFacade):
             TimeoutError: The group was still incomplete after ``wait`` seconds.
             LeaseLost: The caller's lease expired before the group was complete.
         """
-        return finished(call_barrier(Port(self), name, count, seconds, wait, timeout))
+        return finished(call_barrier(AsyncAdapter(self), name, count, seconds, wait, timeout))
 
     # The most frequent calls have a fast path that starts no task in the client thread.
 
@@ -286,7 +293,7 @@ class Config(SyncWrapper[ConfigStore]):
     def __init__(
         self, client: Client, machine: str = "config", store: type[ConfigStore] = ConfigStore
     ) -> None:
-        super().__init__(store(Port(client), machine))
+        super().__init__(store(AsyncAdapter(client), machine))
 
     put = synchronous(ConfigStore.put)
     get = synchronous(ConfigStore.get)

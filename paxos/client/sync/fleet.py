@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from paxos.client.client import LevelName
-from paxos.client.sync.wrappers import Port, SyncWrapper, T_co, synchronous
+from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, T_co, synchronous
 from paxos.core.client_events import Outcome
 from paxos.fleet import fleet, rollouts, schemas
 
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from paxos.client.sync.client import Client
 
 
-class _FleetPort(Port):
-    """A ``Port`` that also has ``read_many``, which the fleet APIs need."""
+class _FleetAdapter(AsyncAdapter):
+    """A ``AsyncAdapter`` that also has ``read_many``, which the fleet APIs need."""
 
     async def read_many(
         self, machine: str, queries: Sequence[bytes], *, level: LevelName = "linearizable"
@@ -27,10 +27,10 @@ class _FleetPort(Port):
 class _FleetWrapper(SyncWrapper[T_co]):
     """A blocking wrapper that creates its async object from a blocking client."""
 
-    _async_class: Callable[[_FleetPort, str], T_co]
+    _async_class: Callable[[_FleetAdapter, str], T_co]
 
     def __init__(self, client: Client, machine: str = "config") -> None:
-        super().__init__(self._async_class(_FleetPort(client), machine))
+        super().__init__(self._async_class(_FleetAdapter(client), machine))
 
 
 class Fleet(_FleetWrapper[fleet.Fleet]):

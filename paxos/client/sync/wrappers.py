@@ -1,6 +1,6 @@
 """Adapters that run async state machine clients in blocking code, without an event loop.
 
-A state machine client awaits only the client that it wraps. ``Port`` exposes the blocking client
+A state machine client awaits only the client that it wraps. ``AsyncAdapter`` exposes the blocking client
 through async methods that block and never suspend, so each coroutine completes in a single step.
 """
 
@@ -30,7 +30,7 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-class Port:
+class AsyncAdapter:
     """An adapter that gives the blocking client the async interface of the trio client."""
 
     def __init__(self, client: Client) -> None:
@@ -86,7 +86,7 @@ class SyncWrapper(Generic[T_co]):
     """The base class for blocking wrappers of async objects.
 
     Args:
-        awaited: The async object, which must use a ``Port`` as its client.
+        awaited: The async object, which must use a ``AsyncAdapter`` as its client.
     """
 
     def __init__(self, awaited: T_co) -> None:
@@ -116,14 +116,14 @@ def offered(
     """
 
     def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return here(method(Port(self), *args, **kwargs))
+        return here(method(AsyncAdapter(self), *args, **kwargs))
 
     update_wrapper(call, method)
     return call
 
 
 def finished(coroutine: Coroutine[Any, Any, R]) -> R:
-    """Run a coroutine that uses a ``Port``, and so never suspends. Return its result."""
+    """Run a coroutine that uses a ``AsyncAdapter``, and so never suspends. Return its result."""
     try:
         coroutine.send(None)
     except StopIteration as end:
@@ -136,7 +136,7 @@ class Each(Generic[T_co]):
     """A blocking iterator over an async iterator. It can resume after an interrupted wait.
 
     Args:
-        awaited: The async iterator, which must use a ``Port`` as its client.
+        awaited: The async iterator, which must use a ``AsyncAdapter`` as its client.
     """
 
     def __init__(self, awaited: AsyncIterator[T_co]) -> None:
