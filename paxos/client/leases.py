@@ -31,7 +31,7 @@ Soon = Callable[[Callable[[], object]], None]
 RENEWALS = 3
 """The number of renewals per lease duration."""
 
-BELIEF = 0.9
+TRUSTED_FRACTION = 0.9
 """The fraction of the duration that the holder trusts. It allows for 10% of clock drift."""
 
 AGAIN_S = 0.2
@@ -99,7 +99,7 @@ class KeptLease:
     @property
     def seconds_left(self) -> float:
         """Seconds until the lease is lost unless it is renewed, or 0 if it is lost."""
-        return 0.0 if self.lost else max(self._believed_until() - read_elapsed_s(), 0.0)
+        return 0.0 if self.lost else max(self._trusted_until() - read_elapsed_s(), 0.0)
 
     def when_lost(self, tell: Callable[[], object]) -> None:
         """Call ``tell`` in the client thread when the lease is lost, or now if it already is."""
@@ -124,12 +124,12 @@ class KeptLease:
             self._soon(self._woken.set)
 
     def _is_late(self) -> bool:
-        return self._late or read_elapsed_s() >= self._believed_until()
+        return self._late or read_elapsed_s() >= self._trusted_until()
 
-    def _believed_until(self) -> float:
+    def _trusted_until(self) -> float:
         if self._renewed is not None:
             return math.inf  # after an expiry, its keys are rewritten under a new lease
-        return self._sent + BELIEF * self._seconds
+        return self._sent + TRUSTED_FRACTION * self._seconds
 
     # --- in the client's event loop -----------------------------------------------------------
 
@@ -152,7 +152,7 @@ class KeptLease:
 
     async def _renew(self) -> None:
         sent = read_elapsed_s()
-        with trio.move_on_after(self._believed_until() - sent):
+        with trio.move_on_after(self._trusted_until() - sent):
             try:
                 await self._store.renew(self.lease)
             except LeaseEnded:
