@@ -34,10 +34,10 @@ RENEWALS = 3
 TRUSTED_FRACTION = 0.9
 """The fraction of the duration that the holder trusts. It allows for 10% of clock drift."""
 
-AGAIN_S = 0.2
+RETRY_S = 0.2
 """The delay before a failed request is retried."""
 
-LOOK_S = 1.0
+SLEEP_MAX_S = 1.0
 """The longest sleep. Timers stop during suspend, so this limits the delay in detecting expiry."""
 
 FAREWELL_S = 1.0
@@ -140,7 +140,7 @@ class KeptLease:
                 if self._is_late():
                     self._lose()
                 elif (early := self._sent + self._seconds / RENEWALS - read_elapsed_s()) > 0:
-                    with trio.move_on_after(min(early, LOOK_S)):
+                    with trio.move_on_after(min(early, SLEEP_MAX_S)):
                         await self._woken.wait()
                 else:
                     await self._renew()
@@ -158,7 +158,7 @@ class KeptLease:
             except LeaseEnded:
                 await self._replace()
             except PaxosError:
-                await trio.sleep(AGAIN_S)  # refused or unknown; the next attempt may succeed
+                await trio.sleep(RETRY_S)  # refused or unknown; the next attempt may succeed
             else:
                 with self._lock:
                     if not self._is_late():
@@ -174,7 +174,7 @@ class KeptLease:
             await self._renewed(self._store, granted.lease)
             self.lease, self._sent = granted.lease, sent
         except PaxosError:
-            await trio.sleep(AGAIN_S)  # the next renewal fails again and retries this
+            await trio.sleep(RETRY_S)  # the next renewal fails again and retries this
 
     async def _end(self) -> None:
         lapses = read_elapsed_s() + self._seconds
@@ -182,7 +182,7 @@ class KeptLease:
             try:
                 await self._store.end(self.lease)
             except PaxosError:
-                await trio.sleep(AGAIN_S)
+                await trio.sleep(RETRY_S)
             else:
                 return
 
@@ -254,7 +254,7 @@ class Leases:
         store = EdgeConfigClient(self._client, machine)
 
         async def retry() -> None:
-            pause_s, reason = AGAIN_S, "no answer"
+            pause_s, reason = RETRY_S, "no answer"
             try:
                 while True:
                     try:

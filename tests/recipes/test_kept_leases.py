@@ -119,7 +119,7 @@ def test_renewal_of_unknown_outcome_is_tried_again() -> None:
 
         cluster.answer = unknown
         await trio.sleep(5)
-        assert cluster.renewals[1] - cluster.renewals[0] == pytest.approx(leases.AGAIN_S)
+        assert cluster.renewals[1] - cluster.renewals[0] == pytest.approx(leases.RETRY_S)
         await trio.sleep(100)
         assert not kept.lost
 
@@ -151,7 +151,7 @@ def test_lease_is_lost_while_the_machine_sleeps(elapsed: SimpleNamespace) -> Non
         elapsed.seconds = 9.5
         assert kept.lost  # before anything else was done
         await told.wait()
-        assert trio.current_time() <= 0.5 + leases.LOOK_S
+        assert trio.current_time() <= 0.5 + leases.SLEEP_MAX_S
         assert cluster.renewals == []
 
     tell(story)
