@@ -40,10 +40,10 @@ RETRY_S = 0.2
 SLEEP_MAX_S = 1.0
 """The longest sleep. Timers stop during suspend, so this limits the delay in detecting expiry."""
 
-FAREWELL_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 """How long a closing client waits to revoke its leases. Any that remain expire on their own."""
 
-UNDO_FAREWELL_S = 4.0
+UNDO_CLOSE_TIMEOUT_S = 4.0
 """How long a closing client waits for an undo. It covers a failover, because data is at stake."""
 
 UNDO_PAUSE_S_MAX = 2.0
@@ -279,14 +279,14 @@ class Leases:
     async def end_all(self) -> None:
         """Finish pending undos and revoke all leases, so that others need not wait for expiry."""
         if self._undoing:
-            with trio.move_on_after(UNDO_FAREWELL_S):
+            with trio.move_on_after(UNDO_CLOSE_TIMEOUT_S):
                 for finished in self._undoing.copy():
                     await finished.wait()
         if self._kept:
             self._none_left = trio.Event()
             for kept in self._kept:
                 kept.drop()
-            with trio.move_on_after(FAREWELL_S):
+            with trio.move_on_after(CLOSE_TIMEOUT_S):
                 await self._none_left.wait()
 
 
