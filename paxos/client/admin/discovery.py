@@ -116,23 +116,21 @@ async def node_status(
     """
     try:
         with trio.move_on_after(timeout_s):
-            async with connect_to_node(url, transport_for, cluster=cluster) as conversation:
-                document = await _ask(conversation, StatusRequest(1))
+            async with connect_to_node(url, transport_for, cluster=cluster) as connection:
+                document = await _ask(connection, StatusRequest(1))
                 if request is not None:
                     knows = document.get("feature_known", 0) >= FEATURE_REQUESTS
                     question = FindRequest(2, *request)
-                    document["request"] = await _ask(conversation, question) if knows else None
+                    document["request"] = await _ask(connection, question) if knows else None
                 return document
     except NodeConnectionFailed as error:
         raise NoReplicaReachable(error.reason) from error
     raise NoReplicaReachable(f"{url}: no answer within {timeout_s:g} s")
 
 
-async def _ask(
-    conversation: NodeConnection, question: StatusRequest | FindRequest
-) -> dict[str, Any]:
-    conversation.say(question)
-    answer = await conversation.hear()
+async def _ask(connection: NodeConnection, question: StatusRequest | FindRequest) -> dict[str, Any]:
+    connection.say(question)
+    answer = await connection.hear()
     if not isinstance(answer, StatusAnswer):
         raise NodeConnectionFailed(f"expected a status response, got {answer}")
     document: dict[str, Any] = json.loads(answer.document)

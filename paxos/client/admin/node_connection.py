@@ -56,10 +56,10 @@ async def connect_to_node(
                 channel = await transport_for(url).connect(url, poller, nursery)
             except TransportError as error:
                 raise NodeConnectionFailed(str(error)) from error
-            conversation = NodeConnection(channel, poller)
+            connection = NodeConnection(channel, poller)
             try:
-                await conversation.greet(cluster)
-                yield conversation
+                await connection.greet(cluster)
+                yield connection
             finally:
                 channel.close()
                 nursery.cancel_scope.cancel()

@@ -113,18 +113,18 @@ async def _ask_once(
 ) -> AdminDone | None:
     """Send the request to one node. Return None if that node is not the leader."""
     opened = connect_to_node(url, transport_for, cluster=cluster)
-    async with opened as conversation:
-        search.learn(conversation.members.values())
-        conversation.say(request)
+    async with opened as connection:
+        search.learn(connection.members.values())
+        connection.say(request)
         search.asked = True
         while True:
-            answer = await conversation.hear()
+            answer = await connection.hear()
             if isinstance(answer, AdminAnswer):
                 if answer.status == Status.DONE:
                     return AdminDone(answer.slot, answer.text)
                 raise AdminRefused(answer.text)
             if isinstance(answer, Redirect):
-                search.redirected(url, conversation.members.get(answer.leader))
+                search.redirected(url, connection.members.get(answer.leader))
                 return None
 
 
@@ -180,10 +180,10 @@ async def take_snapshot(
     try:
         with trio.move_on_after(timeout):
             opened = connect_to_node(url, transport_for, cluster=cluster)
-            async with opened as conversation:
-                conversation.say(TakeSnapshot(1))
+            async with opened as connection:
+                connection.say(TakeSnapshot(1))
                 while True:
-                    answer = await conversation.hear()
+                    answer = await connection.hear()
                     if isinstance(answer, SnapshotOffer):
                         return answer.name
                     if isinstance(answer, AdminAnswer):
@@ -224,10 +224,10 @@ async def fetch_snapshot(
         while not download.whole:
             try:
                 opened = connect_to_node(url, transport_for, cluster=cluster)
-                async with opened as conversation:
+                async with opened as connection:
                     while not download.whole:
-                        conversation.say(SnapshotRequest(name, download.size))
-                        await download.take(await conversation.hear())
+                        connection.say(SnapshotRequest(name, download.size))
+                        await download.take(await connection.hear())
                         silence.deadline = trio.current_time() + timeout
             except NodeConnectionFailed as error:
                 why = error.reason
