@@ -72,7 +72,7 @@ class _Opening:
                 self.token.run_sync_soon(self._scope.cancel)
 
 
-class _NodeElsewhere:
+class _NodeFacade:
     """The base class of the asyncio and blocking facades of a node in another thread."""
 
     def __init__(self, opening: _Opening, thread: ClientThread) -> None:
@@ -145,7 +145,7 @@ class _NodeElsewhere:
 # --- asyncio --------------------------------------------------------------------------------------
 
 
-class AsyncioNode(_NodeElsewhere):
+class AsyncioNode(_NodeFacade):
     """The methods of ``Node``, for tasks of the asyncio loop that opened the node.
 
     ``status`` and ``applied_through`` block the loop until the node responds. That takes a few
@@ -233,7 +233,7 @@ async def beside_asyncio(open_here: OpenNode) -> AsyncIterator[AsyncioNode]:
 # --- plain threads --------------------------------------------------------------------------------
 
 
-class BlockingNode(_NodeElsewhere):
+class BlockingNode(_NodeFacade):
     """A thread-safe node handle with blocking versions of the methods of ``Node``.
 
     Use ``paxos.blocking.open_node`` to create one.
@@ -242,7 +242,7 @@ class BlockingNode(_NodeElsewhere):
     def __init__(self, open_here: OpenNode) -> None:
         opening = _Opening(open_here)
         try:
-            self.client = _LentClient(opening, reopens=False)
+            self.client = _NodeClient(opening, reopens=False)
             """A client of the cluster that reads from this node."""
         except BaseException:
             opening.abandon()
@@ -303,7 +303,7 @@ class BlockingNode(_NodeElsewhere):
                 raise
 
 
-class _LentClient(BlockingClient):
+class _NodeClient(BlockingClient):
     """The client of an embedded node. It stays open until the node is closed."""
 
     @property
