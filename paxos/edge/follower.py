@@ -3,7 +3,7 @@
 The follower requests all changes after the copy's revision, then watches for more, and polls every
 few seconds. After an error, it reconnects with backoff. Its source is a replica or a relay (another
 edge). Changes from a relay are served immediately, and verified against the cluster at least once a
-minute. A relay that fails verification is bypassed for ``DISTRUST_S``.
+minute. A relay that fails verification is bypassed for ``RELAY_BYPASS_S``.
 
 ``resync`` handles gaps in the history, ``digest_check`` does the verification, and
 ``statemachines.config_copy.machine`` validates and applies the changes.
@@ -65,7 +65,7 @@ CHECK_S = 36.0
 Wrong data is therefore detected and replaced within a minute.
 """
 
-DISTRUST_S = 3600.0
+RELAY_BYPASS_S = 3600.0
 """How long a relay is bypassed after it fails verification."""
 
 REACH_S = 5.0
@@ -174,7 +174,7 @@ class Follower:
                 why = str(_first(errors))
                 self._log.error("the relay was wrong: this edge follows the cluster", why=why)
                 self._is_doubtful, self._pause_s = True, RETRY_MIN_S
-                self._relay_after = trio.current_time() + DISTRUST_S
+                self._relay_after = trio.current_time() + RELAY_BYPASS_S
             except* (RequestRefused, OutcomeUnknown, CommandFailed, AnswerInvalid) as errors:
                 if self._reached:
                     why = str(_first(errors))  # concurrent errors have the same cause
