@@ -146,8 +146,8 @@ class Follower:
         self._scope = tuple(scope)
         self._area = f"{own_prefix(site_of(scope))}{name}/"
         self._local = local
-        self._budget = RateLimiter(rate)
-        self._loader = Resynchronizer(MACHINE, self._scope, local, self._budget, log)
+        self._rate_limiter = RateLimiter(rate)
+        self._resynchronizer = Resynchronizer(MACHINE, self._scope, local, self._rate_limiter, log)
         self._ages = ages
         self._reporter = Reporter(local, MACHINE, self._scope, name, ages, log, rng)
         self._log = log
@@ -213,7 +213,7 @@ class Follower:
             if self._is_doubtful or present._replace(revision=0) != there:
                 how = CORRECTS if self._is_doubtful else ANEW
                 max_age = None if is_relayed else 0.0
-                present = await self._loader.load(source, there, how, max_age=max_age)
+                present = await self._resynchronizer.load(source, there, how, max_age=max_age)
                 self._is_doubtful = False
             sender = Uploader(
                 writer, self._local, MACHINE, self._area, self._log, self._rules, self._tell
@@ -264,7 +264,7 @@ class Follower:
                     continue
                 # A replica has every real revision, so a future revision must have been forged.
                 how, max_age = CORRECTS if isinstance(why, RevisionInFuture) else GOES_ON, first_age
-                present = await self._loader.load(source, present, how, max_age=max_age)
+                present = await self._resynchronizer.load(source, present, how, max_age=max_age)
                 self._move(present.revision)
                 self._note_change()
                 goal = None
@@ -283,7 +283,7 @@ class Follower:
                 await trio.sleep(RETRY_MIN_S)  # an empty watch response means a faulty relay
             if later > self._through:
                 self._move(later)
-            await self._budget.spend(len(data))
+            await self._rate_limiter.spend(len(data))
             if not is_due:
                 continue
             if is_relayed:

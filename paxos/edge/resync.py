@@ -67,7 +67,7 @@ class Resynchronizer:
         self._machine = machine
         self._scope = scope
         self._local = local
-        self._budget = budget
+        self._rate_limiter = budget
         self._log = log
 
     async def load(self, client: Client, to: About, how: int, *, max_age: float | None) -> About:
@@ -83,7 +83,7 @@ class Resynchronizer:
         revision, there = await self._names(client, max_age)
         lacking = {key: name.size for key, name in there.items() if known.get(key) != name}
         items: list[Item] = [(key, None, "", 0, 0, 0, 0) for key in known if key not in there]
-        for keys in portions(lacking, self._budget.rate):
+        for keys in portions(lacking, self._rate_limiter.rate):
             items += await self._values(client, keys, revision, max_age)
         to = to._replace(revision=revision)
         for command in switch_commands(to, items, how):
@@ -93,7 +93,7 @@ class Resynchronizer:
 
     async def _names(self, client: Client, max_age: float | None) -> tuple[int, dict[str, Name]]:
         """Return a revision, and the keys in scope at that revision."""
-        limit = max(1, min(self._budget.rate // 100, DEFAULT_LIMITS.answer_items_max))
+        limit = max(1, min(self._rate_limiter.rate // 100, DEFAULT_LIMITS.answer_items_max))
         revision: int | None = None
         there: dict[str, Name] = {}
         for prefix in self._scope:
@@ -104,7 +104,7 @@ class Resynchronizer:
                 revision, names, start = decode_names(answer.data)
                 there |= {name.key: name for name in names}
                 if client is not self._local:
-                    await self._budget.spend(len(answer.data))
+                    await self._rate_limiter.spend(len(answer.data))
         assert revision is not None  # a scope is never empty
         return revision, there
 
@@ -120,7 +120,7 @@ class Resynchronizer:
             item = decode_get(outcome.data).item
             if item is not None:
                 items.append(astuple(item))
-            await self._budget.spend(len(outcome.data))
+            await self._rate_limiter.spend(len(outcome.data))
         return items
 
 
