@@ -163,7 +163,7 @@ class Uploader:
             _Refused: The cluster rejected the transaction permanently.
         """
         # After an equal write of 0.3.0, the condition on the mark cannot detect a repeated upload.
-        if _key_in(head.before) == head.mark and await self._look(head):
+        if _key_in(head.before) == head.mark and await self._check_mark(head):
             return True
         mark = head.idempotency_key + how
         conditions = [Condition(self._mark, "value", "==", head.before), *there]
@@ -175,11 +175,11 @@ class Uploader:
                 raise
             raise _Refused(str(refusal)) from None
         if result.succeeded:
-            await self._judge(head, mark, result.revision)
+            await self._record_outcome(head, mark, result.revision)
             return True
-        return await self._look(head)
+        return await self._check_mark(head)
 
-    async def _look(self, head: Head) -> bool:
+    async def _check_mark(self, head: Head) -> bool:
         """Check the mark's history. Return True if the write was processed or the mark changed."""
         events = await self._history(self._mark)
         own = [event for event in events if _key_in(event.value) == head.idempotency_key]
@@ -187,7 +187,7 @@ class Uploader:
             own = events[-1:]
         if own:
             assert own[0].value is not None
-            await self._judge(head, own[0].value, own[0].revision)
+            await self._record_outcome(head, own[0].value, own[0].revision)
             return True
         now = events[-1].value if events else None
         if now == head.before:
@@ -226,7 +226,7 @@ class Uploader:
             after = page.next_after
         return events
 
-    async def _judge(self, head: Head, mark: bytes, at: int) -> None:
+    async def _record_outcome(self, head: Head, mark: bytes, at: int) -> None:
         """Report and then record the outcome in ``mark``, which was written at revision ``at``."""
         wanted = {each.key: value_of(each) for each in head.operations()}
         if mark.endswith(DONE):
