@@ -122,7 +122,7 @@ class Uploader:
                 return
         except _Refused as refusal:
             self._log.warning("a write of this site was refused", why=str(refusal))
-        await self._try(head, [], self._filed(head), ASIDE)
+        await self._try(head, [], self._save_as_conflict(head), ASIDE)
 
     async def _settle(self, head: Head) -> bool:
         """Apply the conflict rules to the modified keys. Return whether they resolved the write."""
@@ -212,7 +212,7 @@ class Uploader:
             return False
         last = matches[-1]
         if last.value == head.mark + ASIDE:  # the name of a saved conflict has the write's number
-            return (await self._config.get(self._file(head))).item is not None
+            return (await self._config.get(self._conflict_key(head))).item is not None
         # Each upload changes the mark once, so its version is the number of the last upload. It is
         # lower if writes were skipped earlier; a single new match is unambiguous even then.
         return last.version == head.number or (len(matches) == 1 and last.value != head.before)
@@ -239,7 +239,7 @@ class Uploader:
             self._log.info("a write came too late, and a rule settled it", keys=keys)
             self._tell(UploadResult(wanted, at, found))
         else:
-            kept_as = self._file(head)
+            kept_as = self._conflict_key(head)
             self._log.warning("a write of this site was put aside", keys=keys, kept_as=kept_as)
             self._tell(UploadResult(wanted, None, found, kept_as))
         await self._note(head.number, None, mark)
@@ -247,13 +247,13 @@ class Uploader:
     async def _note(self, number: int, revision: int | None, before: bytes | None) -> None:
         await self._local.execute(self._machine, judge_command(number, revision, before))
 
-    def _file(self, head: Head) -> str:
+    def _conflict_key(self, head: Head) -> str:
         """Return the conflict's key. It includes a hash, since a cloned edge can reuse numbers."""
         return f"{self._area}conflicts/{head.number}-{head.mark.hex()[:8]}"
 
-    def _filed(self, head: Head) -> list[Put | Delete]:
+    def _save_as_conflict(self, head: Head) -> list[Put | Delete]:
         """Return the operations that save a write as a conflict: an index, and each value."""
-        at = self._file(head)
+        at = self._conflict_key(head)
         names = {
             key: None if value is None else f"{at}/{place}"
             for place, (key, value, _) in enumerate(head.changes)
