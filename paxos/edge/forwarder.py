@@ -106,7 +106,7 @@ class UpstreamForwarder:
         self._questions: dict[tuple[ClientId, int], trio.CancelScope] = {}
         self._heard_at = -HEARD_S
         self._is_cut_off = False  # the last liveness check failed
-        self._is_looking = False  # a background liveness check is running
+        self._is_probing = False  # a background liveness check is running
         self._cluster: Client | None = None
         self._nursery: trio.Nursery | None = None
         self._is_wanted = trio.Event()  # set by the first request to forward
@@ -160,10 +160,10 @@ class UpstreamForwarder:
         elif self._nursery is None:
             self._refuse(client, message.number, STARTING)
         elif self._is_cut_off and isinstance(message, Read):
-            self._nursery.start_soon(self._look)
+            self._nursery.start_soon(self._probe)
             self._refuse(client, message.number, NO_ANSWER)
         else:
-            self._nursery.start_soon(self._ask, client, message)
+            self._nursery.start_soon(self._forward_read, client, message)
         return b""
 
     # --- commands ---------------------------------------------------------------------------------
@@ -171,11 +171,11 @@ class UpstreamForwarder:
     def _submit(self, client: ClientId, submit: Submit) -> None:
         if self._nursery is None or not self._is_ready.is_set():
             self._is_wanted.set()
-            self._put_off(client, submit, STARTING, 0)
+            self._reject_for_retry(client, submit, STARTING, 0)
             return
         if self._is_cut_off:  # reject now: a command in flight at a timeout has an unknown outcome
-            self._nursery.start_soon(self._look)
-            self._put_off(client, submit, NO_ANSWER)
+            self._nursery.start_soon(self._probe)
+            self._reject_for_retry(client, submit, NO_ANSWER)
             return
         session = self._session(submit.session)
         if session is None:
@@ -189,7 +189,9 @@ class UpstreamForwarder:
         for number in [number for number in results if number <= submit.acked_through]:
             del results[number]
         if len(results) + len(submit.commands) > REQUESTS_MAX:
-            self._put_off(client, submit, "too many requests of this session are in flight")
+            self._reject_for_retry(
+                client, submit, "too many requests of this session are in flight"
+            )
             return
         numbered = dict(enumerate(submit.commands, submit.first))
         there = tuple(each for number in numbered if (each := results.get(number)) is not None)
@@ -198,7 +200,7 @@ class UpstreamForwarder:
         anew = {number: each for number, each in numbered.items() if number not in results}
         if anew:
             results.update(dict.fromkeys(anew))
-            self._nursery.start_soon(self._carry, session, submit, anew)
+            self._nursery.start_soon(self._forward_commands, session, submit, anew)
 
     def _session(self, number: SessionId) -> _Session | None:
         """Look up or create a session. Return None if it may have been lost."""
@@ -215,7 +217,7 @@ class UpstreamForwarder:
             self._forgotten_through = max(self._forgotten_through, oldest)
         return session
 
-    async def _carry(
+    async def _forward_commands(
         self, session: _Session, submit: Submit, commands: dict[RequestNumber, bytes]
     ) -> None:
         """Submit commands to the cluster, and send the results to the client."""
@@ -226,7 +228,7 @@ class UpstreamForwarder:
         except RequestRefused as error:
             for number in commands:
                 results.pop(number, None)
-            self._put_off(session.client, submit, str(error))
+            self._reject_for_retry(session.client, submit, str(error))
             return
         outcomes = await self._cluster.submit_many(submit.machine, list(commands.values()))
         told: list[Result] = []
@@ -241,14 +243,14 @@ class UpstreamForwarder:
                 told.append(result)
         self._node.answer(session.client, Results(submit.session, tuple(told)))
 
-    def _put_off(
+    def _reject_for_retry(
         self, client: ClientId, submit: Submit, why: str, retry_ms: int = RETRY_MS
     ) -> None:
         self._node.answer(client, Overloaded(submit.session, submit.first, retry_ms, why))
 
     # --- reads and watches ------------------------------------------------------------------------
 
-    async def _ask(self, client: ClientId, question: Read | Watch) -> None:
+    async def _forward_read(self, client: ClientId, question: Read | Watch) -> None:
         """Forward a read or watch, and send the response to the client."""
         asked = (client, question.number)
         with trio.CancelScope() as scope:
@@ -300,18 +302,18 @@ class UpstreamForwarder:
             raise RequestRefused(NO_ANSWER) from None
         self._is_cut_off, self._heard_at = False, trio.current_time()
 
-    async def _look(self) -> None:
+    async def _probe(self) -> None:
         """Check whether the cluster is reachable again, unless a check is already running."""
-        if self._is_looking:
+        if self._is_probing:
             return
         assert self._cluster is not None
-        self._is_looking = True
+        self._is_probing = True
         try:
             await self._reach(self._cluster)
         except RequestRefused:
             pass  # the next request triggers another check
         finally:
-            self._is_looking = False
+            self._is_probing = False
 
 
 def _here(question: Read | Watch) -> Read | Watch:
