@@ -185,7 +185,7 @@ async def _open(
     pass_on: str,
     routes: UpstreamRoutes,
 ) -> AsyncIterator[Node]:
-    cluster = await trio.to_thread.run_sync(_found_or_load, data)
+    cluster = await trio.to_thread.run_sync(_bootstrap_or_load, data)
     follow = partial(follow, name=cluster.cluster[:12])
     async with (
         _following(cluster, ages, follow, listen, routes) as (node, follower),
@@ -271,7 +271,7 @@ def _note_copy(data: Path, scope: tuple[str, ...]) -> None:
     cluster_file.write_durably(path, json.dumps(scope))
 
 
-def _found_or_load(data: Path) -> ClusterFile:
+def _bootstrap_or_load(data: Path) -> ClusterFile:
     if (data / FILE_NAME).exists():
         cluster = cluster_file.load(data / FILE_NAME)
         if cluster.machines.get(MACHINE) != _COPY:
