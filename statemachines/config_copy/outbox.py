@@ -71,7 +71,7 @@ class Outbox:
         self._writes: dict[int, Write] = {}
         # Indexes over ``_writes``, so that the cost per upload does not grow with the backlog.
         self._judged: dict[int, Write] = {}
-        self._standing: dict[int, list[Write]] = {}  # dependent writes, by their base's number
+        self._dependents: dict[int, list[Write]] = {}  # dependent writes, by their base's number
         self._by_key: dict[str, list[int]] = {}
         self._bytes = 0
 
@@ -135,7 +135,7 @@ class Outbox:
         if write is None or write.judged:
             return
         gone = {key for key, value, _ in write.changes if value is None}
-        for other in self._standing.pop(number, ()):
+        for other in self._dependents.pop(number, ()):
             for key, base in other.bases.items():
                 if base == WAITING + number:
                     other.bases[key] = 0 if revision is not None and key in gone else revision
@@ -157,7 +157,7 @@ class Outbox:
             self._judged[write.number] = write
         for base in write.bases.values():
             if base is not None and base > WAITING:
-                self._standing.setdefault(base - WAITING, []).append(write)
+                self._dependents.setdefault(base - WAITING, []).append(write)
         for key, _, _ in write.changes:
             self._by_key.setdefault(key, []).append(write.number)
             self._show(key)
