@@ -87,7 +87,7 @@ class Held(ABC):
             )
         self._busy = True
         until = math.inf if self._wait is None else self._client.leases.now() + self._wait
-        waiting = EdgeConfigClient(_Patience(self._client, until, self._what), self._machine)
+        waiting = EdgeConfigClient(_DeadlineClient(self._client, until, self._what), self._machine)
         try:
             await self._attempts(waiting, until)
             return True
@@ -229,7 +229,7 @@ class Held(ABC):
         return
 
 
-class _Patience:
+class _DeadlineClient:
     """A client wrapper whose watches raise ``TimeoutError`` at a deadline.
 
     Args:
