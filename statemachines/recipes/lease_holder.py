@@ -21,7 +21,7 @@ from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes import SECONDS
 from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient, Renewed
 
-HASTY_MAX = 10
+EARLY_EXPIRIES_MAX = 10
 """Acquisition fails after this many consecutive leases have each expired within a second."""
 
 
@@ -98,10 +98,10 @@ class Held(ABC):
     async def _attempts(self, store: EdgeConfigClient, until: float) -> None:
         """Take the resource, and retry with a new lease whenever the lease ends first."""
         now = self._client.leases.now
-        hasty, began = 0, now()
+        early_expiries, began = 0, now()
         while not await self._attempt(store):
-            hasty, began = (hasty + 1 if now() < began + 1 else 0), now()
-            if hasty == HASTY_MAX:
+            early_expiries, began = (early_expiries + 1 if now() < began + 1 else 0), now()
+            if early_expiries == EARLY_EXPIRIES_MAX:
                 raise LeaseLost(
                     f"a lease of {self._seconds:g} seconds expires before {self._what} can be"
                     " acquired: increase `seconds`"
