@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class _FleetAdapter(AsyncAdapter):
-    """A ``AsyncAdapter`` that also has ``read_many``, which the fleet APIs need."""
+    """An ``AsyncAdapter`` that also has ``read_many``, which the fleet APIs need."""
 
     async def read_many(
         self, machine: str, queries: Sequence[bytes], *, level: LevelName = "linearizable"

@@ -1,7 +1,8 @@
 """Adapters that run async state machine clients in blocking code, without an event loop.
 
-A state machine client awaits only the client that it wraps. ``AsyncAdapter`` exposes the blocking client
-through async methods that block and never suspend, so each coroutine completes in a single step.
+A state machine client awaits only the client that it wraps. ``AsyncAdapter`` exposes the blocking
+client through async methods that block and never suspend, so each coroutine completes in a single
+step.
 """
 
 # ruff: noqa: ASYNC109 - a timeout ends the request with an outcome, which a cancel scope cannot do
@@ -86,7 +87,7 @@ class SyncWrapper(Generic[T_co]):
     """The base class for blocking wrappers of async objects.
 
     Args:
-        awaited: The async object, which must use a ``AsyncAdapter`` as its client.
+        awaited: The async object, which must use an ``AsyncAdapter`` as its client.
     """
 
     def __init__(self, awaited: T_co) -> None:
@@ -123,7 +124,7 @@ def offered(
 
 
 def finished(coroutine: Coroutine[Any, Any, R]) -> R:
-    """Run a coroutine that uses a ``AsyncAdapter``, and so never suspends. Return its result."""
+    """Run a coroutine that uses an ``AsyncAdapter``, and so never suspends. Return its result."""
     try:
         coroutine.send(None)
     except StopIteration as end:
@@ -136,7 +137,7 @@ class Each(Generic[T_co]):
     """A blocking iterator over an async iterator. It can resume after an interrupted wait.
 
     Args:
-        awaited: The async iterator, which must use a ``AsyncAdapter`` as its client.
+        awaited: The async iterator, which must use an ``AsyncAdapter`` as its client.
     """
 
     def __init__(self, awaited: AsyncIterator[T_co]) -> None:
