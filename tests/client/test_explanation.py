@@ -25,7 +25,7 @@ def said(
     ("told", "state", "slot", "text"),
     [
         ([said(1, leads=True), said(2, "applied", 9, failed=False)], "done", 9, "done in slot 9"),
-        ([said(1, "applied", 9, failed=True)], "failed", 9, "the state machine refused it"),
+        ([said(1, "applied", 9, failed=True)], "failed", 9, "rejected by the state machine"),
         ([said(1, "applied", 9)], "done", 9, "its result is no longer stored"),
         (
             [said(1, "proposed", 812, leads=True, waiting=WAITING), SILENT],

@@ -132,7 +132,7 @@ async def test_edge_behind_a_relay_proves_itself_to_an_encrypted_cluster(
     [
         (
             b"CONNECT nowhere.invalid:1 HTTP/1.1\r\nHost: a\r\n\r\n",
-            b"502 No replica that this edge",
+            b"502 Not a known replica",
         ),
         (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", b"502 Not a known replica"),
         (b"\x00\x00\x00\x05hello\r\n\r\n", b""),
@@ -171,7 +171,7 @@ async def test_edge_is_no_replica_and_says_how_it_is_followed(
 
         nursery.start_soon(follow)
         with trio.fail_after(20):
-            while "this is an edge and no replica" not in caplog.text:
+            while "is an edge, not a replica" not in caplog.text:
                 with trio.move_on_after(0.02):
                     await trio.sleep_forever()
         nursery.cancel_scope.cancel()

@@ -214,7 +214,7 @@ def test_registry_lists_who_is_there(run: Any) -> None:
 
 def test_lease_too_short_to_take_anything_ends_the_wait(run: Any) -> None:
     async def scenario(client: Any) -> None:
-        with pytest.raises(LeaseLost, match="give it more `seconds`"):
+        with pytest.raises(LeaseLost, match="increase `seconds`"):
             await client.lock("map", seconds=1e-6).acquire()
         with pytest.raises(TimeoutError):
             await client.lock("map", seconds=1e-6, wait=0).acquire()
