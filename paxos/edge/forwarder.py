@@ -197,10 +197,10 @@ class UpstreamForwarder:
         there = tuple(each for number in numbered if (each := results.get(number)) is not None)
         if there:
             self._node.answer(client, Results(submit.session, there))
-        anew = {number: each for number, each in numbered.items() if number not in results}
-        if anew:
-            results.update(dict.fromkeys(anew))
-            self._nursery.start_soon(self._forward_commands, session, submit, anew)
+        unseen = {number: each for number, each in numbered.items() if number not in results}
+        if unseen:
+            results.update(dict.fromkeys(unseen))
+            self._nursery.start_soon(self._forward_commands, session, submit, unseen)
 
     def _session(self, number: SessionId) -> _Session | None:
         """Look up or create a session. Return None if it may have been lost."""
