@@ -1,13 +1,12 @@
-"""The ``paxos`` command line: the composition root for people and scripts.
+"""The ``paxos`` command-line interface.
 
-``program`` holds the table of commands, and each command has its module in a folder below:
-``task``, ``config``, ``member``, ``worker``, ``demo`` and ``bench`` are called like their command,
-``cluster`` has those about replicas, ``data`` those about what is on disk. What several of them
-share stands here. A command's module is imported only when that command runs, so that
-``paxos --help`` is quick.
+``program`` contains the table of commands. Most subpackages are named after their command;
+``cluster`` has the commands that operate on replicas, and ``data`` those that operate on data on
+disk. Shared helpers are top-level modules. A command's module is imported only when that command
+runs, which keeps ``paxos --help`` fast.
 
-What scripts rely on (exit statuses, the fields of ``--json``) stands in ``docs/cli.md`` and
-``docs/json.md``, and is kept in ``exits`` and ``output``.
+Exit statuses and ``--json`` fields are a stable interface for scripts. They are documented in
+``docs/cli.md`` and ``docs/json.md``, and implemented in ``exits`` and ``output``.
 """
 
 from paxos.cli.program import main

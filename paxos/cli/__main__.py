@@ -1,4 +1,4 @@
-"""Runs the command line as ``python -m paxos.cli``, where no ``paxos`` script is on the path."""
+"""Entry point for ``python -m paxos.cli``, for use when the ``paxos`` script is not on PATH."""
 
 from paxos.cli import main
 

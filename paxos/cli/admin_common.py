@@ -1,7 +1,7 @@
-"""What all operators' commands share: the running cluster, and how their tasks end.
+"""Shared helpers for administrative commands: cluster access and error translation.
 
-Owns what ``paxos.operations`` raises as exit statuses. A task that was cut short says so, and that
-to ask again goes on from there.
+Maps the exceptions of ``paxos.operations`` to exit statuses. If an operation is interrupted, the
+message explains that rerunning the command resumes it.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ T = TypeVar("T")
 
 
 def operate(target: Target, task: Callable[[LiveCluster], Awaitable[T]]) -> T:
-    """Run a task on the target's cluster.
+    """Run an administrative operation on the target's cluster.
 
     Raises:
-        CommandError: It was not done.
+        CommandError: The operation failed.
     """
 
     async def work() -> T:
@@ -43,10 +43,10 @@ def operate(target: Target, task: Callable[[LiveCluster], Awaitable[T]]) -> T:
 
 @contextmanager
 def operator_errors() -> Iterator[None]:
-    """Turn what only operators' tasks raise into a message and an exit status.
+    """Translate errors from administrative operations into a message and an exit status.
 
     Raises:
-        CommandError: For each of them.
+        CommandError: For each such error.
     """
     try:
         yield
@@ -62,15 +62,15 @@ def operator_errors() -> Iterator[None]:
         raise CommandError(
             Exit.REFUSED if error.appeared else Exit.UNREACHABLE,
             str(error),
-            "What was done so far stands. Ask again to go on from here.",
+            "Completed steps remain in effect. Run the command again to resume.",
         ) from error
     except OutcomeUnknown as error:
         raise CommandError(
             Exit.UNKNOWN,
             f"the outcome is unknown: {error.reason}",
-            "Ask again: what is done already is not done twice. If no replica leads"
-            " (`paxos status`), start those that are down; if too many are lost for good, `paxos"
-            " recover --help`.",
+            "Run the command again; completed steps are not repeated. If there is no leader "
+            "(`paxos status`), start the nodes that are down. If the quorum is permanently "
+            "lost, see `paxos recover --help`.",
         ) from error
     except (StorageError, ConfigurationInvalid) as error:
         raise CommandError(Exit.USAGE, str(error)) from error

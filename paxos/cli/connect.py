@@ -1,7 +1,7 @@
-"""From a ``Target`` to running replicas, and from how a request ended to an exit status.
+"""Client connections for a ``Target``, and the mapping from request errors to exit statuses.
 
-The one place that turns the library's errors into ``CommandError``: every command runs inside
-``run``, raises what the library raises, and says nothing about exit statuses itself.
+Commands run their async part with ``run``, which converts library exceptions to ``CommandError``,
+so they do not need to handle those exceptions themselves.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ T = TypeVar("T")
 
 
 def run(command: Callable[..., Awaitable[T]], *args: Any) -> T:
-    """Run a command's async part to its end.
+    """Run a command's async part to completion.
 
     Raises:
-        CommandError: It failed in a way that has an exit status.
-        SystemExit: It was interrupted.
+        CommandError: The command failed with an error that has an exit status.
+        SystemExit: The command was interrupted.
     """
     try:
         with exit_statuses():
@@ -49,10 +49,10 @@ def run(command: Callable[..., Awaitable[T]], *args: Any) -> T:
 
 @contextmanager
 def exit_statuses() -> Iterator[None]:
-    """Turn how a request ended into a message and an exit status.
+    """Translate request errors into a message and an exit status.
 
     Raises:
-        CommandError: For everything that can end a request but success.
+        CommandError: A request did not succeed.
     """
     try:
         yield
@@ -60,8 +60,9 @@ def exit_statuses() -> Iterator[None]:
         raise CommandError(
             Exit.UNREACHABLE,
             f"no replica could be reached: {error.reason}",
-            "Are they running? `paxos status` shows each; `paxos serve` starts one. If all nodes"
-            " that were named have been replaced since, name a present one, or its cluster.toml.",
+            "Are they running? Check with `paxos status`, and start a node with `paxos "
+            "serve`. If all listed nodes have been replaced, use a current member's URL or "
+            "cluster.toml.",
         ) from error
     except RequestForbidden as error:
         what, _, advice = error.reason.partition("; an administrator can ")
@@ -72,15 +73,15 @@ def exit_statuses() -> Iterator[None]:
         raise CommandError(
             Exit.REFUSED,
             f"refused, nothing was changed: {error.reason}",
-            "It may be asked again; `paxos status` shows whether a replica leads.",
+            "It is safe to retry. `paxos status` shows whether there is a leader.",
         ) from error
     except OutcomeUnknown as error:
         raise CommandError(
             Exit.UNKNOWN,
             f"the outcome is unknown: {error.reason}",
-            "It may have been done, or be done yet. Read what it would have changed before you"
-            " repeat it."
-            + f" `paxos explain {error.request}` says what became of it."
+            "The change may have been applied, or may still be. Read the affected data before "
+            "you retry."
+            + f" `paxos explain {error.request}` shows its outcome."
             * bool(error.request),
         ) from error
     except CommandFailed as error:
@@ -89,7 +90,7 @@ def exit_statuses() -> Iterator[None]:
         raise CommandError(Exit.USAGE, str(error)) from error
     except AnswerInvalid as error:
         raise CommandError(
-            Exit.USAGE, str(error), "Is --machine the name of a state machine of that kind?"
+            Exit.USAGE, str(error), "Check that --machine names a state machine of the right type."
         ) from error
 
 
@@ -97,7 +98,7 @@ def exit_statuses() -> Iterator[None]:
 async def open_client(
     target: Target, timeout_s: float | None = None, silence_s: float | None = None
 ) -> AsyncIterator[Client]:
-    """Run a client of the target's replicas inside the context; see ``silence_option``."""
+    """Open a client for the target's replicas. For ``silence_s``, see ``silence_option``."""
     timeout_s = target.timeout_s if timeout_s is None else timeout_s
     async with service.open_client(
         target.source, timeout=timeout_s, watch_silence=silence_s
@@ -106,17 +107,18 @@ async def open_client(
 
 
 def silence_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--silence``, of commands that watch."""
+    """Add ``--silence``, the idle timeout, to a watch command."""
     return click.option(
         "--silence",
         "silence_s",
         type=Seconds(min=0, min_open=True),
         metavar="DURATION",
-        help="Ask another replica once one gave no sign of life for so long. Default: 5s.",
+        help="Idle timeout: fail over to another replica after this long without a response. "
+        "Default: 5s.",
     )(command)
 
 
 async def ask_statuses(target: Target) -> list[NodeAnswer]:
-    """Ask every replica about itself: the target's endpoints in order, then who came later."""
+    """Fetch each replica's status: the target's endpoints in order, then any newer members."""
     live = LiveCluster(target.endpoints, target.cluster or "", target.timeout_s)
     return answers_of(await live.ask_members(), target.urls)

@@ -1,7 +1,7 @@
-"""Arguments that begin with a dash, as people type them: ``paxos config put offset -5``.
+"""Support for values that start with a dash, as in ``paxos config put offset -5``.
 
-Owns which words of a command line are options and which are values. It guards that a mistyped
-option is never taken for a value: what could be one is refused, as click does.
+Classifies each argument as an option or a value before click parses it. An argument that resembles
+a mistyped option is never treated as a value, so click still rejects it.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from typing import Any
 import click
 
 MARK = "\0"
-"""In front of a value while the options are found; no argument of a process can hold it."""
+"""Prefix that hides a value from the option parser. A process argument cannot contain NUL."""
 
 NEAR = 0.7
-"""From how much likeness on, of 1, a word is taken for a mistyped option."""
+"""Similarity (0 to 1) at which an argument is treated as a mistyped option."""
 
 _LIKE_AN_OPTION = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]*(=.*)?", re.DOTALL)
 
 
 def mark_values(command: click.Command, args: Sequence[str], any_text: int) -> list[str]:
-    """Return the arguments, with a mark in front of values that begin with a dash.
+    """Return the arguments, with ``MARK`` prepended to values that start with a dash.
 
     Args:
-        command: Says which options there are.
-        args: As they were typed.
-        any_text: Up to how many values one may be any text, even one like ``--verbose``.
+        command: The command that defines the options.
+        args: The raw arguments.
+        any_text: How many positional values may be arbitrary text, even text like ``--verbose``.
     """
     following = _following(command)
     values: list[int] = []
@@ -57,7 +57,7 @@ def mark_values(command: click.Command, args: Sequence[str], any_text: int) -> l
 
 
 def unmark(value: Any) -> Any:
-    """Return what was parsed as it was typed."""
+    """Remove ``MARK`` from a parsed value."""
     if isinstance(value, str):
         return value.removeprefix(MARK)
     if isinstance(value, list | tuple):
@@ -66,7 +66,7 @@ def unmark(value: Any) -> Any:
 
 
 def _following(command: click.Command) -> dict[str, int]:
-    """Return how many arguments follow each option."""
+    """Return the number of arguments that each option takes."""
     following = {"-h": 0, "--help": 0}
     for option in command.params:
         if isinstance(option, click.Option):
@@ -76,13 +76,13 @@ def _following(command: click.Command) -> dict[str, int]:
 
 
 def _taken(arg: str, following: Mapping[str, int]) -> int | None:
-    """Return how many arguments follow ``arg`` as its values, or None if it is no option."""
+    """Return how many following arguments ``arg`` consumes, or None if it is not an option."""
     name, equals, _ = arg.partition("=")
     if name in following:
         return 0 if equals else following[name]
     if arg[:1] != "-" or arg[:2] in ("-", "--"):
         return None
-    for place, letter in enumerate(arg[1:], 2):  # several in one, as in -kn3
+    for place, letter in enumerate(arg[1:], 2):  # combined short options, as in -kn3
         count = following.get(f"-{letter}")
         if count is None:
             return None

@@ -1,7 +1,6 @@
-"""A document that a command was given as a file or on standard input, read or refused by name.
+"""Reading of input documents from a file or standard input.
 
-Owns how a mistake in it ends the command: with the file, the place in it and the way out. What the
-document means is left to who reads it.
+The caller supplies the parser. Errors become a ``CommandError`` that names the file.
 """
 
 from __future__ import annotations
@@ -16,14 +15,14 @@ T = TypeVar("T")
 
 
 def read_document(file: BinaryIO, read: Callable[[str], T]) -> T:
-    """Return what ``read`` makes of a file's text.
+    """Read a file as text and return the result of parsing it with ``read``.
 
     Args:
-        file: As ``click.File("rb")`` opens it; standard input is called so.
-        read: Raises ValueError, with the place in the text, if it cannot.
+        file: A file opened by ``click.File("rb")``, which may be standard input.
+        read: The parser. On invalid input it raises ValueError with the location.
 
     Raises:
-        CommandError: The file is no text, too large, or ``read`` refuses it.
+        CommandError: The file is not text, is too large, or cannot be parsed.
     """
     name = _name(file)
     try:
@@ -39,15 +38,15 @@ def read_document(file: BinaryIO, read: Callable[[str], T]) -> T:
 
 
 def read_value(file: BinaryIO, bytes_max: int, what: str) -> bytes:
-    """Return a file's bytes as they are.
+    """Return a file's raw bytes.
 
     Args:
-        file: As ``click.File("rb")`` opens it.
-        bytes_max: The most that it may hold; no more is read, however long it is.
-        what: Names it in the refusal: "value".
+        file: A file opened by ``click.File("rb")``.
+        bytes_max: The size limit. Reading stops as soon as it is exceeded.
+        what: What to call the data in an error message, such as "value".
 
     Raises:
-        CommandError: It is longer, or cannot be read.
+        CommandError: The file exceeds the limit or cannot be read.
     """
     try:
         data = file.read(bytes_max + 1)
@@ -57,7 +56,7 @@ def read_value(file: BinaryIO, bytes_max: int, what: str) -> bytes:
         raise CommandError(
             Exit.USAGE,
             f"{_name(file)}: {what} too long: the limit is {bytes_max} bytes",
-            "Keep the file elsewhere, and store where it is.",
+            "Store the file elsewhere, and write a reference to it instead.",
         )
     return data
 

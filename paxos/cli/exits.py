@@ -1,7 +1,7 @@
-"""How a command ends: the exit statuses scripts rely on, and the errors that carry them.
+"""Exit statuses, and the exception that carries them.
 
-Every failure a person can cause or repair leaves as a ``CommandError``: one sentence that names
-the culprit, and a hint that says what to do. Anything else is a bug and keeps its traceback.
+Every failure that a user can cause or fix is raised as a ``CommandError``, with a message that
+names the cause and a hint that gives the fix. Any other exception is a bug and prints a traceback.
 """
 
 from __future__ import annotations
@@ -18,39 +18,39 @@ class Exit(IntEnum):
     """Exit statuses, the same for every command."""
 
     DONE = 0
-    """What was asked for is done."""
+    """Success."""
     REFUSED = 1
-    """Refused for good, a condition was false, or the key is absent. Nothing was changed."""
+    """The request was refused, a condition was false, or the key is absent. Nothing changed."""
     USAGE = 2
-    """Wrong usage or bad input: an option, a file, a port, a data directory."""
+    """Invalid usage or input, such as a bad option, file, port or data directory."""
     UNKNOWN = 3
-    """It may or may not have happened: look before you repeat it."""
+    """The outcome is unknown. Check whether the change took effect before retrying."""
     UNREACHABLE = 4
-    """No replica answered."""
+    """No replica responded."""
     DAMAGED = 5
-    """What was durable cannot be read back."""
+    """Data on disk is corrupt."""
     UNHEARD = 6
-    """What was asked for is done, but its answer could not be written to standard output."""
+    """The command succeeded, but its result could not be written to standard output."""
     DIFFERENT = 7
-    """Replicas that applied the same commands have different states."""
+    """Divergence: replicas that applied the same commands have different states."""
 
 
 INTERRUPTED = 130
-"""What shells expect of a program that Ctrl-C ended."""
+"""The conventional exit status after Ctrl-C (128 + SIGINT)."""
 
 
 class CommandError(click.ClickException):
-    """Ends a command with a message on standard error and an exit status.
+    """An error that ends a command with a message on standard error and an exit status.
 
     Args:
-        exit_status: What scripts see.
-        message: One sentence that names the culprit.
-        hint: What to do about it; printed on a line of its own.
+        exit_status: The process's exit status.
+        message: One sentence that names the cause.
+        hint: The suggested fix, printed on a separate line.
     """
 
     def __init__(self, exit_status: Exit, message: str, hint: str = "") -> None:
         super().__init__(message)
-        # click reads it from the instance; only its annotation says that classes alone have it.
+        # click reads this from the instance, but annotates it as a class variable.
         self.exit_code = exit_status  # type: ignore[misc]
         self.hint = hint
 

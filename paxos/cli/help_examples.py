@@ -1,6 +1,6 @@
-"""Commands whose help ends with examples that can be typed as they stand.
+"""Click commands and groups whose ``--help`` ends with runnable examples.
 
-The examples are data, not prose: a test runs every one of them against a cluster.
+The examples are stored as data so that a test can run them against a cluster.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from paxos.cli.dash_arguments import mark_values, unmark
 from paxos.cli.suggestions import meant
 
 Example = tuple[str, str]
-"""(what it does, the line to type)"""
+"""A caption and a command line."""
 
 
 def _write_examples(formatter: click.HelpFormatter, examples: Sequence[Example]) -> None:
@@ -30,8 +30,8 @@ class CommandWithExamples(click.Command):
     """A command with examples.
 
     Args:
-        examples: Shown at the end of ``--help``, as they stand.
-        any_text: How many of its arguments may be any text, even one that looks like an option.
+        examples: Printed verbatim at the end of ``--help``.
+        any_text: How many arguments may be arbitrary text, even text that looks like an option.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class CommandWithExamples(click.Command):
         self.any_text = any_text
 
     def make_parser(self, ctx: click.Context) -> Any:
-        """Return click's parser, to which an argument like -5 is no option."""
+        """Return a parser that treats an argument such as -5 as a value."""
         parser = super().make_parser(ctx)
         parse = parser.parse_args
 
@@ -62,16 +62,16 @@ class CommandWithExamples(click.Command):
         return parser
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the examples, then what else there is to say."""
+        """Write the examples, then the epilog."""
         _write_examples(formatter, self.examples)
         super().format_epilog(ctx, formatter)
 
 
 class GroupWithExamples(click.Group):
-    """A group with examples; its commands have their own.
+    """A command group with examples.
 
     Args:
-        examples: Shown at the end of ``--help``, as they stand.
+        examples: Printed verbatim at the end of ``--help``.
     """
 
     command_class = CommandWithExamples
@@ -81,21 +81,21 @@ class GroupWithExamples(click.Group):
         self.examples = examples
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the commands in the order they were made."""
+        """Return the command names in definition order."""
         return list(self.commands)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command, or say which one was probably meant."""
+        """Resolve a command name, or fail with a suggestion."""
         names = self.list_commands(ctx)
         if args and args[0] not in names and not args[0].startswith("-"):
             likely = " or ".join(f"`{line}`" for line in meant(args[0], names, ctx))
-            way = f"did you mean {likely}?" if likely else f"there are {', '.join(names)}"
+            way = f"did you mean {likely}?" if likely else f"choose from {', '.join(names)}"
             ctx.fail(f"no command {args[0]!r}: {way}")
         return super().resolve_command(ctx, args)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the examples, then what else there is to say."""
+        """Write the examples, then the epilog."""
         _write_examples(formatter, self.examples)
         super().format_epilog(ctx, formatter)

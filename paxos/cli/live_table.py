@@ -1,7 +1,6 @@
-"""A table that is shown again and again: in its place on a terminal, line by line elsewhere.
+"""A live table: redrawn in place on a terminal, and reprinted on each change otherwise.
 
-Owns how a table is redrawn and when that is worth it. It knows no cluster, and no clock: whoever
-has new rows says so.
+The table has no timer. The caller refreshes it by calling ``show`` with new rows.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ Rows = Sequence[Sequence[str]]
 
 
 class LiveTable:
-    """A table with a line below it. Made by ``live_table``.
+    """A table with a caption, created by ``live_table``.
 
     Args:
-        columns: Their names.
-        spare: As ``print_table`` takes them.
-        folds: Likewise.
-        live: What redraws it in its place; None where there is no terminal.
+        columns: The column names.
+        spare: See ``print_table``.
+        folds: See ``print_table``.
+        live: The rich display to redraw, or None if the output is not a terminal.
     """
 
     def __init__(
@@ -40,7 +39,7 @@ class LiveTable:
         self._shown: tuple[Rows, str] | None = None
 
     def show(self, rows: Rows, caption: str) -> None:
-        """Show rows in place of those before; off a terminal below them, if they differ."""
+        """Replace the displayed rows. Without a terminal, print them only if they changed."""
         if self._live is not None:
             from paxos.cli.tables import drawn_table
 
@@ -63,7 +62,7 @@ class LiveTable:
 def live_table(
     columns: Sequence[str], spare: Sequence[str] = (), folds: str = ""
 ) -> Iterator[LiveTable]:
-    """Redraw a table inside the context; its last rows stay on the screen."""
+    """Yield a live table. Its last rows stay on screen after the context exits."""
     if not sys.stdout.isatty():
         yield LiveTable(columns, spare, folds, None)
         return

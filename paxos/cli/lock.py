@@ -1,7 +1,8 @@
-"""``paxos lock``: runs a program while a lock of the cluster is held.
+"""``paxos lock``: execution of a program under a distributed lock.
 
-The program runs under ``paxos.cli.watchdog``, which ends it before the cluster can give the lock to
-another client, even if this process is killed or stopped. The lock is in ``statemachines.recipes``.
+The program runs under ``paxos.cli.watchdog``, which terminates it before the cluster can give the
+lock to another client, even if this process is killed or stopped. The lock is implemented in
+``statemachines.recipes``.
 """
 
 from __future__ import annotations
@@ -29,11 +30,14 @@ from statemachines.recipes import SECONDS
 from statemachines.recipes.lock import Lock
 
 VARIABLE = "PAXOS_LOCK_TOKEN"
-"""Variable in which the program finds the fencing token."""
+"""Environment variable that passes the fencing token to the program."""
 
 GRACE = 0.05
-"""From SIGTERM to SIGKILL once the lock is lost, as a part of the lease's length: the holder stops
-believing in it a tenth before the cluster does, and the program must be gone by then."""
+"""Time from SIGTERM to SIGKILL after the lock is lost, as a fraction of the lease.
+
+The holder treats the lease as expired a tenth of its length before the cluster does, and the
+program must exit within that margin.
+"""
 
 SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 """Forwarded to the program."""
@@ -43,7 +47,7 @@ SIGNALS_UNLESS_IGNORED = (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 
 
 class Wanted(NamedTuple):
-    """What was asked for on the command line."""
+    """The parsed command-line arguments."""
 
     name: str
     shared: bool
@@ -55,19 +59,24 @@ class Wanted(NamedTuple):
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("one machine at a time", "paxos lock nightly-report -- echo 'I have it'"),
-        ("not at all if another has it", "paxos lock nightly-report --wait 0 -- echo 'I have it'"),
+        ("run a command on one machine at a time", "paxos lock nightly-report -- echo 'I have it'"),
+        (
+            "fail immediately if the lock is held",
+            "paxos lock nightly-report --wait 0 -- echo 'I have it'",
+        ),
     ],
 )
 @click.argument("name", metavar="NAME")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
-@click.option("--shared", is_flag=True, help="Hold it beside others who share it, as readers do.")
+@click.option(
+    "--shared", is_flag=True, help="Take a shared (read) lock instead of an exclusive one."
+)
 @click.option(
     "--wait",
     "wait_s",
     type=Seconds(min=0),
     metavar="DURATION",
-    help="Wait for the lock so long, then end with status 1. Default: for ever.",
+    help="Exit with status 1 if the lock is not acquired within this time. Default: wait forever.",
 )
 @click.option(
     "--lease",
@@ -76,7 +85,7 @@ class Wanted(NamedTuple):
     default=SECONDS,
     show_default=True,
     metavar="DURATION",
-    help="How long others wait if this machine dies.",
+    help="Lease duration: how long the lock stays held if this machine crashes.",
 )
 @client_options
 def lock(
@@ -88,24 +97,25 @@ def lock(
     wait_s: float | None,
     lease_s: float,
 ) -> None:
-    """Run COMMAND while the lock NAME is held, and end with its exit status.
+    """Run a command while holding a distributed lock.
 
-    Who waits is served in order. If the lock is lost, because no replica can be reached for the
-    length of the lease, COMMAND is ended, and the status is 3. It finds the fencing token in
-    PAXOS_LOCK_TOKEN. Without COMMAND, the lock is held until this is interrupted.
+    Acquires the lock NAME, runs COMMAND, and exits with COMMAND's status. Waiting clients get the
+    lock in FIFO order. The fencing token is passed in PAXOS_LOCK_TOKEN. Without COMMAND, the lock
+    is held until this process is interrupted.
 
-    COMMAND and its child processes are also ended if this process is killed, or is stopped until
-    the lease expires.
+    If no replica is reachable for the duration of the lease, the lock is lost: COMMAND is
+    terminated, and the exit status is 3. COMMAND and its child processes are also terminated if
+    this process is killed, or is suspended until the lease expires.
     """
     if command and target.json:
-        raise click.UsageError("--json is for a lock without COMMAND, whose output is its own")
+        raise click.UsageError("--json cannot be used with COMMAND, which writes its own output")
     if command and shutil.which(command[0]) is None:
         raise click.UsageError(f"there is no program {command[0]!r} here")
     wanted = Wanted(name, shared, lease_s, wait_s, command)
     try:
         status = run(_hold, target, wanted)
     except TimeoutError as error:
-        raise CommandError(Exit.REFUSED, f"another has it: {error}") from error
+        raise CommandError(Exit.REFUSED, f"the lock is held by another client: {error}") from error
     except LeaseLost as error:
         ended = ", and the program was ended" if command else ""
         raise CommandError(Exit.UNKNOWN, f"{error}{ended}") from error
@@ -113,7 +123,7 @@ def lock(
 
 
 async def _hold(target: Target, wanted: Wanted) -> int:
-    """Hold the lock for as long as the program runs; return the status to end with."""
+    """Hold the lock while the program runs, and return the exit status."""
     running = _Running()
     more = [each for each in SIGNALS_UNLESS_IGNORED if signal.getsignal(each) != signal.SIG_IGN]
     with trio.open_signal_receiver(*SIGNALS, *more) as signals, plain_errors():
@@ -146,23 +156,23 @@ def _tell(target: Target, name: str, token: int) -> None:
 
 
 class _Running:
-    """The program, once it runs, and the status to end with.
+    """The running program and its exit status.
 
     Attributes:
-        interrupted: Cancelled by a signal while there is no program that could get it.
-        status: As a shell has it: 128 and more for a signal.
+        interrupted: Cancelled by a signal that arrives before the program is started.
+        status: The exit status. As in a shell, it is 128 + N after signal N.
     """
 
     def __init__(self) -> None:
         self.interrupted = trio.CancelScope()
         self.status = 0
         self._process: Supervised | None = None
-        self._early: list[int] | None = None  # signals that came while it was started
+        self._early: list[int] | None = None  # signals received during startup
         # In its own process group the program could not read from the terminal.
         self._grouped = not os.isatty(0)
 
     async def hear(self, signals: AsyncIterator[int]) -> None:
-        """Hand signals on to the program."""
+        """Forward signals to the program."""
         async for number in signals:
             if self._process is not None:
                 # The terminal sends Ctrl-C and Ctrl-\ to the program too.
@@ -175,10 +185,10 @@ class _Running:
                 self.interrupted.cancel()
 
     async def run(self, command: Sequence[str], held: Lock, grace_s: float) -> None:
-        """Run the program to its end; cancelled, end it.
+        """Run the program to completion, and terminate it on cancellation.
 
         Raises:
-            CommandError: It cannot be started.
+            CommandError: The program cannot be started.
             LeaseLost: The lease was not renewed in time, and the watchdog ended the program.
         """
         self._early = []

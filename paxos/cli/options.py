@@ -1,7 +1,7 @@
-"""The options that several commands share: which cluster, how long, and in what form.
+"""Options shared by many commands: cluster selection, timeout and output format.
 
-Resolves ``--config``, ``--endpoints`` and ``PAXOS_CONFIG`` to one ``Target``; every command that
-talks to replicas gets one and knows nothing of where it came from.
+``--config``, ``--endpoints`` and ``PAXOS_CONFIG`` are resolved to one ``Target``, which is passed
+to every command that connects to replicas.
 """
 
 from __future__ import annotations
@@ -25,21 +25,24 @@ if TYPE_CHECKING:
 ENVIRONMENT = "PAXOS_CONFIG"
 TIMEOUT_S = 10.0
 OPERATOR_TIMEOUT_S = 60.0
-"""A change of members is refused by the leader after 10 election timeouts, and they may be long."""
+"""Timeout for administrative commands.
+
+The leader may take 10 election timeouts to refuse a membership change.
+"""
 EXAMPLE_URL = "tcp://127.0.0.1:7001"
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Seconds(click.FloatRange):
-    """A duration as people write it (10, 10s, 1m30s), in seconds and within a range."""
+    """A duration parameter (10, 10s, 1m30s), converted to seconds and checked against a range."""
 
     name = "duration"
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
-        """Return the seconds."""
+        """Return the duration in seconds."""
         if isinstance(value, str):
             try:
                 value = parse_seconds(value)
@@ -50,15 +53,15 @@ class Seconds(click.FloatRange):
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The replicas a client command talks to, and how.
+    """The replicas that a client command connects to, and its common options.
 
     Attributes:
-        endpoints: URLs of replicas. The first is tried first.
-        timeout_s: How long one request may take, finding a replica included.
+        endpoints: Replica URLs. The first is tried first.
+        timeout_s: Timeout per request, including the time to find a replica.
         json: Whether to print one JSON object per line.
-        cluster: The cluster's id, in hex, where a configuration file names it.
-        urls: URL by node id as far as a configuration file names them; empty otherwise.
-        file: That configuration file, if there is one.
+        cluster: The cluster ID in hex, or None without a cluster file.
+        urls: URLs by node ID, from the cluster file; empty without one.
+        file: The cluster file, if any.
     """
 
     endpoints: tuple[str, ...]
@@ -70,14 +73,14 @@ class Target:
 
     @property
     def source(self) -> ClusterFile | tuple[str, ...]:
-        """What ``paxos.service`` takes: the file, because it knows the cluster's id, or URLs."""
+        """The argument for ``paxos.service``: the cluster file if there is one, else the URLs."""
         return self.endpoints if self.file is None else self.file
 
 
 def split_endpoints(
     _ctx: click.Context, _param: click.Parameter, value: str | None
 ) -> tuple[str, ...] | None:
-    """Split and check a comma-separated list of URLs; a bad one is named."""
+    """Split and validate a comma-separated list of URLs."""
     if value is None:
         return None
     urls = tuple(part.strip() for part in value.split(",") if part.strip())
@@ -89,7 +92,7 @@ def split_endpoints(
 
 
 def one_endpoint(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
-    """Check one URL, if one was given."""
+    """Validate an optional URL."""
     if value is not None:
         _check_url(value)
     return value
@@ -119,7 +122,7 @@ def _check_url(url: str) -> None:
 
 
 def config_option(required: bool = True) -> Callable[[F], F]:
-    """``--config FILE``, or the environment's ``PAXOS_CONFIG``."""
+    """Return the ``--config FILE`` option, which defaults to ``PAXOS_CONFIG``."""
     return click.option(
         "--config",
         "config_file",
@@ -127,7 +130,7 @@ def config_option(required: bool = True) -> Callable[[F], F]:
         envvar=ENVIRONMENT if required else None,
         required=required,
         metavar="FILE",
-        help=f"The cluster.toml that `paxos init` wrote. Default: ${ENVIRONMENT}.",
+        help=f"The cluster file (cluster.toml) written by `paxos init`. Default: ${ENVIRONMENT}.",
     )
 
 
@@ -136,7 +139,7 @@ transport_option = click.option(
     type=click.Choice(["tcp", "ws"]),
     default="tcp",
     show_default=True,
-    help="How replicas and clients talk: plain TCP, or WebSocket where proxies stand between.",
+    help="Transport for replicas and clients: TCP, or WebSocket to pass through proxies.",
 )
 base_port_option = click.option(
     "--base-port",
@@ -151,28 +154,28 @@ storage_option = click.option(
     type=click.Choice(["segments", "sqlite"]),
     default="segments",
     show_default=True,
-    help="What keeps each node's log.",
+    help="Storage backend for the write-ahead log (WAL).",
 )
-"""Of whoever founds a cluster: ``init``, ``restore`` and ``recover``."""
+"""Shared by the commands that bootstrap a cluster: ``init``, ``restore`` and ``recover``."""
 
 
 def json_option(command: F) -> F:
-    """``--json``."""
+    """Add ``--json`` to a command."""
     return click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")(
         command
     )
 
 
 def client_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command ``--config``, ``--endpoints``, ``--timeout`` and ``--json`` as one ``Target``.
+    """Add ``--config``, ``--endpoints``, ``--timeout`` and ``--json`` to a command.
 
-    The command's function takes the target as its first argument.
+    The command's function receives them as one ``Target``, in its first argument.
     """
     return _with_target(command, TIMEOUT_S)
 
 
 def operator_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """As ``client_options``, for requests that take longer: a change waits until it is settled."""
+    """Like ``client_options``, with a longer default timeout for administrative requests."""
     return _with_target(command, OPERATOR_TIMEOUT_S)
 
 
@@ -187,7 +190,7 @@ def _with_target(command: Callable[..., Any], timeout_s: float) -> Callable[...,
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """The same options before they are resolved: for a command that may need no cluster."""
+    """The unresolved client options, for a command that may not need a cluster."""
 
     config_file: Path | None
     endpoints: tuple[str, ...] | None
@@ -195,16 +198,16 @@ class Asked:
     json: bool
 
     def target(self) -> Target:
-        """Find the replicas.
+        """Resolve the options to a ``Target``.
 
         Raises:
-            click.UsageError, CommandError: As ``resolve_target``.
+            click.UsageError, CommandError: See ``resolve_target``.
         """
         return resolve_target(self.config_file, self.endpoints, self.timeout_s, self.json)
 
 
 def asked_options(default_timeout_s: float) -> Callable[[F], F]:
-    """Give a command the options of ``client_options``, unresolved: as one ``Asked``."""
+    """Like ``client_options``, but pass the options unresolved, as one ``Asked``."""
 
     def decorate(command: F) -> F:
         @json_option
@@ -215,13 +218,13 @@ def asked_options(default_timeout_s: float) -> Callable[[F], F]:
             default=default_timeout_s,
             show_default=True,
             metavar="DURATION",
-            help="How long a request may take, finding a replica included.",
+            help="Timeout per request, including the time to find a replica.",
         )
         @click.option(
             "--endpoints",
             callback=split_endpoints,
             metavar="URL,...",
-            help="URLs of replicas, instead of a configuration file.",
+            help="Replica URLs, instead of a cluster file.",
         )
         @config_option(required=False)
         @wraps(command)
@@ -246,11 +249,11 @@ def resolve_target(
     timeout_s: float,
     as_json: bool,
 ) -> Target:
-    """Find the replicas: by configuration file, by URLs, or by the environment.
+    """Find the replicas from a cluster file, from URLs, or from ``PAXOS_CONFIG``.
 
     Raises:
-        click.UsageError: Both were given, or nothing was.
-        CommandError: The configuration file cannot be used.
+        click.UsageError: Both a file and URLs were given, or no cluster was specified.
+        CommandError: The cluster file is unreadable or invalid.
     """
     if config_file is not None and endpoints is not None:
         raise click.UsageError("give --config or --endpoints, not both")
@@ -261,15 +264,15 @@ def resolve_target(
     if config_file is None:
         if not named:
             raise click.UsageError(
-                "which cluster? Give --config FILE or --endpoints URL,..., or set"
-                f" {ENVIRONMENT} to the cluster.toml that `paxos init` wrote"
+                "no cluster specified: give --config FILE or --endpoints URL,..., or set "
+                f"{ENVIRONMENT} to the cluster.toml that `paxos init` wrote"
             )
         config_file = Path(named)
     return target_of(read_cluster(config_file), timeout_s, as_json)
 
 
 def show_certificate_for(endpoints: Iterable[str]) -> None:
-    """Show the certificate that the file of the environment names, where one is needed."""
+    """Use the certificate from the ``PAXOS_CONFIG`` cluster file if any endpoint uses TLS."""
     import transports
 
     named = os.environ.get(ENVIRONMENT)
@@ -280,13 +283,11 @@ def show_certificate_for(endpoints: Iterable[str]) -> None:
 
 
 def show_certificate(cluster: ClusterFile, node: int | None = None) -> None:
-    """Show, on this process' encrypted connections, the certificate that a file names.
-
-    They go through the proxy that it names, too.
+    """Configure this process's TLS certificate and outbound proxy from a cluster file.
 
     Args:
-        cluster: The file.
-        node: Which node this process is; None if it is a client.
+        cluster: The cluster file.
+        node: This process's node ID, or None for a client.
     """
     import transports
 
@@ -307,10 +308,10 @@ def target_of(cluster: ClusterFile, timeout_s: float, as_json: bool = False) -> 
 
 
 def read_cluster(config_file: Path) -> ClusterFile:
-    """Read and check a configuration file.
+    """Read and validate a cluster file.
 
     Raises:
-        CommandError: It cannot be read or says something that cannot be run.
+        CommandError: The file is unreadable or invalid.
     """
     from paxos import cluster
 

@@ -1,7 +1,7 @@
-"""How a change ended, as ``--json`` and a person are told it, and its exit status.
+"""Reporting of a write's outcome, as text or JSON, and its exit status.
 
-Owns ``outcome``, the word for how a change ended, and its exit status where nothing went wrong but
-nothing was done either. Whether a change may be done is decided by the state machine.
+Defines the values of the ``outcome`` field. A write that completes without effect, for example
+because its condition was false, exits with status 1.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from paxos.errors import OutcomeUnknown
 from statemachines.edge_config.format import WAITING
 
 Outcome = Literal["done", "condition_false", "absent", "refused", "unknown", "unreachable"]
-"""How a change ended, as ``--json`` says it."""
+"""The values of the ``outcome`` field in ``--json`` output."""
 
 _NOT_DONE: dict[int, Outcome] = {
     Exit.REFUSED: "refused",
@@ -29,11 +29,11 @@ _NOT_DONE: dict[int, Outcome] = {
 
 @contextmanager
 def changes(target: Target, **more: Any) -> Iterator[None]:
-    """Under ``--json``, tell also a change that was not done as an object, then fail as usual.
+    """With ``--json``, print a failed write as a JSON object before re-raising its error.
 
     Args:
-        target: Says whether ``--json`` was asked for.
-        more: Further fields of that object, such as what was to be changed.
+        target: Indicates whether ``--json`` was given.
+        more: Extra fields for the object, such as the ID of the affected task.
     """
     try:
         yield
@@ -50,8 +50,8 @@ def changes(target: Target, **more: Any) -> Iterator[None]:
 def tell_change(
     target: Target, outcome: Outcome, revision: int, slot: int, text: str, **more: Any
 ) -> None:
-    """Print how a change ended; end with status 1 unless it was done."""
-    waits = revision >= WAITING  # at an edge: the cluster is still to take it
+    """Print a write's outcome, and exit with status 1 unless it is "done"."""
+    waits = revision >= WAITING  # a pending write at an edge, not uploaded yet
     if target.json:
         more |= {"waiting": True} if waits else {}
         print_json({"outcome": outcome, "revision": revision, "slot": slot} | more)

@@ -1,9 +1,8 @@
-"""What commands print: one JSON object per line for scripts, plain lines for people.
+"""Output formatting: one JSON object per line for scripts, and plain text for people.
 
-Owns the spelling of ``--json`` fields for keys, changes and values, and the law for texts that
-users wrote: a terminal shows them and obeys none, a file or pipe gets them as they are stored.
-Standard output carries results only; whatever explains goes to standard error. Tables and colours
-appear only when standard output is a terminal, so a pipe always sees the same text.
+User-supplied text is escaped on a terminal, so it cannot inject control sequences. Files and pipes
+receive it as stored. Results go to standard output, and diagnostics to standard error. Drawn tables
+and colors are used only on a terminal, so piped output is stable.
 """
 
 from __future__ import annotations
@@ -21,38 +20,37 @@ from paxos.logging.escape import escape, escape_block, one_line
 
 TROUBLE: Final = "bold red"
 LEADING: Final = "bold green"
-"""Styles of what stands out on a terminal."""
+"""Highlight styles for a terminal."""
 
 _INDENT = " " * len("paxos:")
 
 
 class Marked(str):
-    """A cell that stands out on a terminal; anywhere else it is a text like any other."""
+    """A table cell that is highlighted on a terminal, and is a plain string otherwise."""
 
     __slots__ = ("style",)
     style: str
 
     def __new__(cls, text: str, style: str) -> Marked:
-        """Return the text with a style of rich's."""
+        """Return the text with a rich style attached."""
         marked = super().__new__(cls, text)
         marked.style = style
         return marked
 
 
 def print_line(text: str = "", *, err: bool = False, style: str = "") -> None:
-    """Print one line, at once, with whatever texts of users are in it.
+    """Print and flush one line, which may contain user-supplied text.
 
-    It stays one line: a newline in a text becomes an escape, also in a file or pipe, so that no
-    value can pass for the line of another key.
+    Newlines are escaped even in a file or pipe, so that a value cannot forge another key's line.
 
     Args:
-        text: The line, without its end.
-        err: Whether it goes to standard error.
-        style: How it stands out on a terminal.
+        text: The line, without a trailing newline.
+        err: Whether to print to standard error.
+        style: The highlight style on a terminal.
     """
     stream = sys.stderr if err else sys.stdout
     if stream is None:
-        return  # closed, in a program that imports this one
+        return  # the stream is closed in a program that embeds the CLI
     if style and stream.isatty():
         from paxos.cli import screen
 
@@ -63,25 +61,24 @@ def print_line(text: str = "", *, err: bool = False, style: str = "") -> None:
 
 
 def serve_line(config: object, node: int) -> str:
-    """Return the command that runs a node of the cluster file at ``config``, to be typed."""
+    """Return the shell command that runs a node of the cluster file ``config``."""
     return f"paxos serve --config {shlex.quote(str(config))} --node {node}"
 
 
 def print_json(document: Mapping[str, Any]) -> None:
-    """Print one object on one line, at once: a reader at the other end of a pipe waits for it."""
+    """Print a JSON object on one line, and flush it for a reader that may be waiting."""
     text = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
     if sys.stdout.isatty():
         print_line(text)
     else:
-        # UTF-8 whatever the locale says: programs read this.
+        # Always UTF-8, regardless of the locale, because programs parse this.
         print_bytes(text.encode("utf-8", "replace") + b"\n")
 
 
 def print_value(value: bytes, *, exact: bool = False) -> None:
-    """Print a value that stands alone: its bytes, or on a terminal its text.
+    """Print a single value: as raw bytes, or as escaped text on a terminal.
 
-    A text that does not end with a newline gets one, so that programs that read lines see it,
-    unless it is asked for exactly.
+    Unless ``exact`` is set, text gets a trailing newline if it has none, for line-oriented readers.
     """
     ended = exact or value.endswith(b"\n") or not is_text(value)
     if sys.stdout.isatty():
@@ -93,14 +90,14 @@ def print_value(value: bytes, *, exact: bool = False) -> None:
 
 
 def print_bytes(data: bytes) -> None:
-    """Print exactly these bytes, which must be meant for a program."""
+    """Write raw bytes to standard output, without escaping."""
     sys.stdout.flush()
     sys.stdout.buffer.write(data)
     sys.stdout.buffer.flush()
 
 
 def is_text(value: bytes) -> bool:
-    """Return whether a value is a text: UTF-8, and without the zeros that no text has."""
+    """Return whether a value is valid UTF-8 without NUL bytes."""
     try:
         value.decode("utf-8")
     except UnicodeDecodeError:
@@ -119,7 +116,7 @@ def value_fields(value: bytes | None) -> dict[str, str | None]:
 
 
 def value_text(value: bytes | None) -> str:
-    """Return a value for a person: its text, or what kind of bytes it is."""
+    """Format a value for display: its text, or a placeholder if it is binary or deleted."""
     if value is None:
         return "(deleted)"
     return value.decode("utf-8") if is_text(value) else f"({len(value)} bytes, not text)"
@@ -132,14 +129,14 @@ def print_table(
     spare: Sequence[str] = (),
     folds: str = "",
 ) -> None:
-    """Print a table: drawn on a terminal, in aligned plain columns anywhere else.
+    """Print a table: drawn with rich on a terminal, and as aligned plain columns otherwise.
 
     Args:
-        columns: Their names.
-        rows: Their cells.
-        title: Above the table, on a terminal.
-        spare: Columns that a terminal without room for all does without, the first of them first.
-        folds: The column with long texts, which may go on below.
+        columns: The column names.
+        rows: The cells of each row.
+        title: Shown above the table on a terminal.
+        spare: Columns to drop, in this order, if the terminal is too narrow.
+        folds: The column whose long text may wrap.
     """
     if sys.stdout.isatty():
         from paxos.cli import screen, tables
@@ -158,7 +155,7 @@ def print_table(
 
 
 def bytes_text(count: int | None) -> str:
-    """Return a size for a person, in binary units."""
+    """Format a size in binary units."""
     if count is None:
         return "-"
     size = float(count)
@@ -170,7 +167,7 @@ def bytes_text(count: int | None) -> str:
 
 
 def warn(text: str, style: str = "", remedy: str = "") -> None:
-    """Tell the person something on standard error, and what to do about it below."""
+    """Print a message to standard error, followed by an optional hint."""
     for line in _folded("paxos:", text):
         print_line(line, err=True, style=style)
     for line in _folded(_INDENT, remedy) if remedy else ():
@@ -178,7 +175,7 @@ def warn(text: str, style: str = "", remedy: str = "") -> None:
 
 
 def _folded(front: str, text: str) -> list[str]:
-    """Break a text between words where a terminal ends; a `command` stays whole, to be copied."""
+    """Word-wrap text to the terminal width. A command in backticks stays on one line."""
     try:
         columns = os.get_terminal_size(sys.stderr.fileno()).columns
     except (AttributeError, OSError, ValueError):  # closed, or no terminal

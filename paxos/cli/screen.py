@@ -1,8 +1,7 @@
-"""What is drawn on a terminal with rich: one way to make a console, and one to keep a part moving.
+"""Terminal rendering with rich: consoles, live displays, spinners and progress bars.
 
-The law: ``sys.stdout`` and ``sys.stderr`` stay what they are. By default rich puts objects in
-their place while something moves; these have no encoding, and every other part of the program that
-writes or asks meanwhile would meet them.
+``sys.stdout`` and ``sys.stderr`` must never be replaced. By default, rich redirects them during a
+live display to proxy objects that have no encoding, which would break other code that uses them.
 """
 
 from __future__ import annotations
@@ -18,30 +17,30 @@ if TYPE_CHECKING:
     from rich.live import Live
 
 FRAMES_PER_S = 12.5
-"""Of what moves by itself."""
+"""Refresh rate of the spinner."""
 
 
 def console(*, stderr: bool = False) -> Console:
-    """Return what draws on standard output, or on standard error; a text is plain text to it."""
+    """Return a console for standard output or standard error, with markup disabled."""
     from rich.console import Console
 
     return Console(stderr=stderr, markup=False, emoji=False, highlight=False)
 
 
 def redrawn(on: Console) -> Live:
-    """Return a part of the screen that is drawn anew in its place when told so."""
+    """Return a live display that is redrawn only on an explicit refresh."""
     from rich.live import Live
 
     return Live(console=on, auto_refresh=False, redirect_stdout=False, redirect_stderr=False)
 
 
 def spinner(on: Console) -> Live:
-    """Return a sign that something is under way, below what the console prints meanwhile."""
+    """Return a spinner that stays below anything the console prints."""
     from rich.live import Live
     from rich.spinner import Spinner
 
     return Live(
-        # A terminal whose encoding is not one of Unicode's has no braille to turn.
+        # The "dots" spinner uses braille characters, which need a Unicode encoding.
         Spinner("dots" if on.encoding.startswith("utf") else "line"),
         console=on,
         refresh_per_second=FRAMES_PER_S,
@@ -53,10 +52,10 @@ def spinner(on: Console) -> Live:
 
 @contextmanager
 def progress_bar(text: str, total: float, unit: str = "") -> Iterator[Callable[[float], None]]:
-    """Show how far something has come inside the context; call the value with how much is done.
+    """Show a progress bar, and yield a function that sets the completed amount.
 
-    A bar on standard error if that is a terminal, else nothing: a bar in a log is noise. With a
-    unit it also shows how many of them are done in a second.
+    The bar is shown only if standard error is a terminal. With ``unit``, it also shows the rate per
+    second.
     """
     if not sys.stderr.isatty():
         yield lambda _: None

@@ -1,9 +1,9 @@
-"""Standard output and standard error of a process that others rely on: it never waits for them.
+"""Non-blocking standard output and standard error for long-running processes.
 
-Owns the lines that are on their way, and the count of those that were lost. A full disk, a closed
-pipe, a reader that reads no more or a terminal that somebody has stopped must not end or hold up a
-replica: three replicas often log to places that fail together. As soon as a line gets through
-again, one in front of it says how many did not.
+A full disk, a closed pipe, a stalled reader or a paused terminal must not crash or block a replica,
+because several replicas often log to the same destination. Lines are buffered and written by a
+background thread, and dropped if necessary. When writing succeeds again, a notice reports how many
+lines were lost.
 """
 
 from __future__ import annotations
@@ -21,61 +21,61 @@ from typing import Any, Final
 from paxos.cli.standard_streams import Output, text_stream
 
 WAITING_BYTES_MAX: Final = 1024 * 1024
-"""Lines that wait for a slow reader: hours of a replica's log, or minutes of one in trouble."""
+"""Size of the buffer for lines that a slow reader has not consumed yet."""
 
 RETRY_S: Final = 10.0
-"""After how long without a new line it is tried again to tell of those that were lost."""
+"""Interval for retrying the lost-lines notice when there is no new output."""
 
 FINISH_TIMEOUT_S: Final = 1.0
-"""How long the last lines are waited for when the process ends."""
+"""How long to wait at exit for buffered lines to be written."""
 
 TellLost = Callable[[int, str], str]
-"""Makes the line that tells how many lines were lost, and why."""
+"""Formats the notice for lost lines, given their number and the reason."""
 
 
 def serve_streams(output: TellLost, errors: TellLost) -> None:
-    """Let nothing that is printed from now on hold up this process, until it ends.
+    """Make standard output and standard error non-blocking for the rest of the process.
 
     Args:
-        output: Tells on standard output of lines that were lost there.
-        errors: The same for standard error.
+        output: Formats the lost-lines notice for standard output.
+        errors: Formats the lost-lines notice for standard error.
     """
     if not isinstance(getattr(getattr(sys.stdout, "buffer", None), "raw", None), Output):
-        return  # somebody else's program, who has put something in its place
+        return  # a program that embeds the CLI has replaced the streams
     sys.stdout = text_stream(ServiceOutput(1, output), sys.stdout)
     sys.stderr = text_stream(ServiceOutput(2, errors), sys.stderr)
 
 
 class ServiceOutput(io.RawIOBase):
-    """A standard stream that takes every line at once, and writes it when it can.
+    """A standard stream that buffers lines and writes them from a background thread.
 
     Args:
-        descriptor: Of the open file.
-        tell_lost: Makes the line that tells of lost ones.
+        descriptor: The file descriptor.
+        tell_lost: Formats the lost-lines notice.
     """
 
     def __init__(self, descriptor: int, tell_lost: TellLost) -> None:
         super().__init__()
         self._descriptor = descriptor
         self._tell_lost = tell_lost
-        self._changed = threading.Condition()  # guards all that follows, down to the blank line
+        self._changed = threading.Condition()  # guards the attributes down to the blank line
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
-        self._begun = b""  # a line whose end has not come yet
+        self._begun = b""  # an incomplete line
         self._is_writing = False
         self._lost = 0
         self._why = ""
 
-        self._torn = False  # whether what was written last is half a line; the writing thread's own
+        self._torn = False  # whether the last write ended mid-line; writer thread only
         threading.Thread(target=self._write_lines, name="standard stream", daemon=True).start()
         atexit.register(self.finish)
 
     def fileno(self) -> int:
-        """Return the number of the open file."""
+        """Return the file descriptor."""
         return self._descriptor
 
     def isatty(self) -> bool:
-        """Return whether it is a terminal."""
+        """Return whether the stream is a terminal."""
         return os.isatty(self._descriptor)
 
     def writable(self) -> bool:
@@ -83,7 +83,7 @@ class ServiceOutput(io.RawIOBase):
         return True
 
     def write(self, data: Any) -> int:
-        """Take all of it; where there is no room, the oldest lines make some."""
+        """Buffer all of ``data``. If the buffer is full, drop the oldest lines."""
         taken = bytes(data)
         with self._changed:
             *lines, self._begun = (self._begun + taken).split(b"\n")
@@ -92,12 +92,12 @@ class ServiceOutput(io.RawIOBase):
                 self._waiting_bytes += len(line) + 1
             while self._waiting_bytes > WAITING_BYTES_MAX:
                 self._take()
-                self._lose("nobody reads them")
+                self._lose("the reader is not keeping up")
             self._changed.notify_all()
         return len(taken)
 
     def finish(self) -> None:
-        """Wait until all lines are written or lost, but not for long."""
+        """Wait up to ``FINISH_TIMEOUT_S`` for all buffered lines to be written or dropped."""
         with self._changed:
             self._changed.wait_for(
                 lambda: not self._waiting and not self._is_writing, FINISH_TIMEOUT_S
@@ -131,8 +131,8 @@ class ServiceOutput(io.RawIOBase):
                     self._lose(trouble)
 
     def _put(self, line: bytes) -> str:
-        """Write a line, however long it takes; return why it cannot be written, or nothing."""
-        # Half a line may have found room before: that one ends here.
+        """Write a line, blocking if needed. Return the error text, or "" on success."""
+        # Terminate any partial line left by a failed write.
         rest = b"\n" + line if self._torn and line else line
         while rest:
             try:

@@ -1,7 +1,7 @@
-"""Standard output and standard error of a command: whatever becomes of them, it goes on.
+"""Standard output and standard error that never raise on a failed write.
 
-The law: to print never raises, and so never decides what is done. A change that was made stays made
-if its answer cannot be written; the loss is noted, and the exit status tells of it at the end.
+An output failure must not affect what a command does. The failure is recorded instead, and the exit
+status reports it at the end.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from typing import Any, TextIO
 from paxos.cli.exits import Exit
 
 AS_STORED = "paxos-as-stored"
-"""Name of the way to encode what UTF-8 has no bytes for."""
+"""Name of the codec error handler for characters that UTF-8 cannot encode."""
 
 
 class Output(io.FileIO):
-    """A standard stream that never raises. What comes after its first failure is lost too.
+    """A standard stream that never raises. After the first failure, it discards all output.
 
     Attributes:
-        failure: Why something was lost; None if nothing was.
+        failure: The first write error, or None.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -34,7 +34,7 @@ class Output(io.FileIO):
         self.failure: OSError | None = None
 
     def write(self, data: Any) -> int:
-        """Write what there is room for, and say that it was all if nothing can be written."""
+        """Write as much as possible. After a failure, report the data as fully written."""
         while self.failure is None:
             try:
                 written = super().write(data)
@@ -43,17 +43,16 @@ class Output(io.FileIO):
             else:
                 if written is not None:
                     return written
-                # Somebody who has the other end too made it one that does not wait: we do.
+                # Another process made the shared descriptor non-blocking, so wait here.
                 select.select([], [self], [])
         return memoryview(data).nbytes
 
 
 @contextmanager
 def standard_streams() -> Iterator[None]:
-    """Run a command inside the context; a lost answer makes its status 0 an ``Exit.UNHEARD``.
+    """Install the streams for one command. Lost output turns status 0 into ``Exit.UNHEARD``.
 
-    Where a program that imports this one has put something else in place of its standard output,
-    that stays, and only the program knows what becomes of it.
+    If a program that embeds the CLI has already replaced a stream, the streams are left alone.
     """
     if sys.stdout is not sys.__stdout__ or sys.stderr is not sys.__stderr__:
         yield
@@ -62,7 +61,7 @@ def standard_streams() -> Iterator[None]:
     _fill_closed_descriptors()
     if sys.stdin is None:
         empty = io.FileIO(0, closefd=False)
-        empty.name = "<stdin>"  # as Python calls it, and as commands tell it from a file
+        empty.name = "<stdin>"  # Python's name for it, which commands check for
         sys.stdin = io.TextIOWrapper(io.BufferedReader(empty), encoding="utf-8")
     sys.stdout = output = text_stream(Output(1), before[1])
     sys.stderr = text_stream(Output(2), before[2])
@@ -72,22 +71,22 @@ def standard_streams() -> Iterator[None]:
         failure = None if end.code else _failure()
         if failure is None:
             raise
-        # A reader that has had enough, as `head` has, is no news to anybody.
+        # A closed pipe, as with `| head`, is normal and needs no message.
         if failure.errno != errno.EPIPE:
-            why = f"done, but the answer cannot be written: {failure.strerror}"
+            why = f"done, but the output cannot be written: {failure.strerror}"
             sys.stderr.write(f"paxos: {why}\n")
         raise SystemExit(Exit.UNHEARD) from None
     finally:
         sys.stdout.flush()
         sys.stderr.flush()
-        if sys.stdout is output:  # a service keeps what it has put in its place until it is gone
+        if sys.stdout is output:  # a service keeps its own streams until it exits
             sys.stdin, sys.stdout, sys.stderr = before
 
 
 def is_heard() -> bool:
-    """Return whether all that was printed on standard output has arrived.
+    """Return whether all writes to standard output have succeeded so far.
 
-    Whoever only shows things, and has more of them, may stop if it has not.
+    A read-only command can stop early if they have not.
     """
     return _failure() is None
 
@@ -99,10 +98,10 @@ def _failure() -> OSError | None:
 
 
 def text_stream(raw: io.RawIOBase, before: TextIO | None) -> TextIO:
-    """Return a text stream like the one before, that can write every text.
+    """Wrap ``raw`` in a text stream that can encode any string.
 
-    A terminal keeps its encoding, and shows a character that it lacks as an escape. Files and pipes
-    get UTF-8, which is how texts are stored, whatever the locale says.
+    A terminal keeps the encoding of ``before``, and unsupported characters are escaped. Files and
+    pipes always get UTF-8, regardless of the locale.
     """
     terminal = raw.isatty()
     return io.TextIOWrapper(
@@ -116,7 +115,7 @@ def text_stream(raw: io.RawIOBase, before: TextIO | None) -> TextIO:
 def _as_stored(
     error: UnicodeEncodeError | UnicodeDecodeError | UnicodeTranslateError,
 ) -> tuple[str | bytes, int]:
-    """Give bytes that came as arguments back as they were; make the rest an escape."""
+    """Restore the original bytes of non-UTF-8 arguments, and escape any other character."""
     try:
         return codecs.lookup_error("surrogateescape")(error)
     except UnicodeError:
@@ -127,13 +126,14 @@ codecs.register_error(AS_STORED, _as_stored)
 
 
 def _fill_closed_descriptors() -> None:
-    """Open what whoever started us has closed, so that no file of ours gets its number.
+    """Open the null device on any closed standard descriptor.
 
-    All that is printed would go into that file. What is opened instead refuses to be written.
+    Otherwise a data file could get that descriptor and receive printed output. The device is opened
+    read-only, so writes still fail.
     """
     for descriptor in (0, 1, 2):
         try:
             os.fstat(descriptor)
         except OSError:
-            opened = os.open(os.devnull, os.O_RDONLY)  # the lowest number that is free: this one
+            opened = os.open(os.devnull, os.O_RDONLY)  # gets the lowest free descriptor: this one
             os.set_inheritable(opened, True)

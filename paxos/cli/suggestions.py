@@ -1,7 +1,6 @@
-"""Which command was meant, where there is none of the name that was typed.
+"""Suggestions for an unknown command name ("did you mean ...?").
 
-Looks for a slip of the fingers, for the word that other programs have for it, and for the group in
-which the command really stands.
+Checks for synonyms from other tools, for typos, and for the same name in another command group.
 """
 
 from __future__ import annotations
@@ -57,16 +56,16 @@ SYNONYMS: Final = {
     "verify": ("scrub",),
     "write": ("put",),
 }
-"""Words of other programs, and what each may be called here; the first that exists is meant."""
+"""Other tools' command names, and their equivalents here. The first that exists is suggested."""
 
 
 def meant(name: str, names: Sequence[str], ctx: click.Context) -> list[str]:
-    """Return what was probably meant, each as a line to type.
+    """Return the command lines that the user probably meant.
 
     Args:
-        name: What was typed.
-        names: The commands where it was typed.
-        ctx: Of the group that has them.
+        name: The unknown command name.
+        names: The commands of the current group.
+        ctx: The context of that group.
     """
     name = name.lower()
     here = " ".join(["paxos", *_path(ctx)])
@@ -76,12 +75,12 @@ def meant(name: str, names: Sequence[str], ctx: click.Context) -> list[str]:
 
 
 def _path(ctx: click.Context) -> list[str]:
-    """Return the names of the groups from the program to here, the program's left out."""
+    """Return the group names from the root to ``ctx``, without the program name."""
     return [] if ctx.parent is None else [*_path(ctx.parent), ctx.info_name or ""]
 
 
 def _elsewhere(name: str, root: click.Context) -> list[str]:
-    """Return the commands of that very name in the program and in each of its groups."""
+    """Return the commands with exactly this name, at the top level and in every group."""
     program = root.command
     assert isinstance(program, click.Group)
     tops = program.list_commands(root)

@@ -1,7 +1,7 @@
-"""Tables as a terminal shows them: whole words within its width, and trouble in colour.
+"""Terminal tables that fit the terminal's width.
 
-Owns what gives way where there is no room: notes go on below, then columns that can be spared are
-left out, then all long cells go on below. No cell is ever cut: "lea..." could be anything.
+If a table is too wide, the long-text column wraps first, then optional columns are dropped, and
+finally all cells wrap. Cells are never truncated, because "lea..." could be leader or learner.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from paxos.cli.output import Marked
 from paxos.logging.escape import escape
 
 _GAP: Final = 2
-"""Blanks between two columns, one of which is the line between them."""
+"""Spaces between columns, including the invisible border."""
 
 _FOLDED: Final = 20
-"""What long texts have room for at least, before other columns are spared for them."""
+"""Minimum width of the long-text column before optional columns are dropped."""
 
 
 def drawn_table(
@@ -34,16 +34,16 @@ def drawn_table(
     spare: Sequence[str] = (),
     folds: str = "",
 ) -> RenderableType:
-    """Return a table for a terminal; cells are plain text, whatever markup they look like.
+    """Return a table for a terminal. Cells are plain text, never rich markup.
 
     Args:
-        columns: Their names.
-        rows: Their cells.
-        width: The terminal's columns.
-        title: A line above.
-        caption: A line below.
-        spare: Names of columns that may be left out, the first of them first.
-        folds: Name of the column with long texts, which go on below.
+        columns: The column names.
+        rows: The cells of each row.
+        width: The terminal width.
+        title: A line above the table.
+        caption: A line below the table.
+        spare: Columns to drop, in this order, if the table is too wide.
+        folds: The column whose long text may wrap.
     """
     cells = [[_text(cell) for cell in row] for row in rows]
     widths = [

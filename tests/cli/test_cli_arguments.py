@@ -14,7 +14,7 @@ from paxos import cluster
 from paxos.cli import main
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import ENVIRONMENT
-from paxos.cli.program import COMMANDS, LazyGroup
+from paxos.cli.program import COMMAND_GROUPS, LazyGroup
 
 
 def run(*arguments: str, env: dict[str, str] | None = None) -> Result:
@@ -62,8 +62,17 @@ def test_help_of_the_program_imports_no_command() -> None:
 
 def test_table_of_commands_agrees_with_the_commands_themselves() -> None:
     assert isinstance(main, LazyGroup)
-    for name, (_, line) in COMMANDS.items():
+    for name, (_, line) in main.lazy.items():
         assert (find((name,)).help or "").partition("\n")[0] == line
+
+
+def test_help_lists_each_command_once_under_its_heading() -> None:
+    sections = [block.splitlines() for block in run("--help").output.split("\n\n")]
+    listed = {heading: [row.split()[0] for row in rows] for heading, *rows in sections}
+    for heading, commands in COMMAND_GROUPS.items():
+        assert listed[f"{heading}:"] == list(commands)
+    names = [name for commands in COMMAND_GROUPS.values() for name in commands]
+    assert len(names) == len(set(names))
 
 
 @pytest.mark.parametrize("path", ALL_COMMANDS, ids=" ".join)

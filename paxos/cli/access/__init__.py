@@ -1,1 +1,1 @@
-"""``paxos access``: who may do what in the cluster, and changes of it."""
+"""``paxos access``: management of the access control list (ACL)."""

@@ -1,7 +1,7 @@
-"""``paxos access``: grant, revoke, list and explain rights, and tell who changed them.
+"""``paxos access``: commands to grant, revoke, list, explain and audit ACL permissions.
 
-Only translates arguments to ``paxos.client.access`` and answers to lines. Whether something is
-allowed is decided by the replicas; ``explain`` asks them for the rights and applies the same rule.
+The commands are thin wrappers around ``paxos.client.access``. The replicas enforce the ACL;
+``explain`` fetches it and evaluates the same rule locally.
 """
 
 from __future__ import annotations
@@ -38,35 +38,35 @@ T = TypeVar("T")
 _TASK_LOG = "statemachines.task_log:TaskLog"
 
 EXAMPLES = [
-    ("the first right is your own", "paxos access grant admin administer"),
+    ("first, make yourself an administrator", "paxos access grant admin administer"),
     (
-        "alice may read and write a site's configuration",
+        "let alice read and write one site's keys",
         "paxos access grant alice read,write site-7",
     ),
-    ("from now on only who was granted something may do it", "paxos access revoke everyone"),
-    ("may she?", "paxos access explain alice write site-7/cam-3/fps"),
+    ("deny everything that is not explicitly granted", "paxos access revoke everyone"),
+    ("check a permission", "paxos access explain alice write site-7/cam-3/fps"),
 ]
 
 
 @click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def access() -> None:
-    """Say who may do what.
+    """Manage permissions in the access control list (ACL).
 
-    Rights are granted to the names in certificates, so they need a cluster that `paxos init
-    --secure` founded. Without any, everybody who gets in may do everything. The rights are read,
-    write, lease, submit, claim, and administer, which includes all others.
+    Permissions are granted to the names in certificates, so they require a cluster with mutual TLS
+    (`paxos init --secure`). While the ACL is empty, every client that can connect has full access.
+    The permissions are read, write, lease, submit, claim, and administer, which implies all others.
     """
 
 
 who_argument = click.argument("who", metavar="WHO")
 path_argument = click.argument("path", metavar="[PATH]", default="")
 machine_option = click.option(
-    "--machine", default="", metavar="NAME", help="Only in this state machine. Default: in all."
+    "--machine", default="", metavar="NAME", help="Limit to this state machine. Default: all."
 )
 
 
 def _meant(who: str, rights: str, path: str, machine: str) -> list[Grant]:
-    """Return the grants that the arguments mean; refuse what cannot be."""
+    """Parse and validate the arguments into one grant per permission."""
     path = path.removeprefix(GROUP).removesuffix("/")
     grants = [Grant(who, right.strip(), machine, path) for right in rights.split(",")]
     for grant in grants:
@@ -76,30 +76,33 @@ def _meant(who: str, rights: str, path: str, machine: str) -> list[Grant]:
 
 
 def _refuse_slips(target: Target, who: str, path: str, machine: str) -> None:
-    """Refuse a grant that would be taken, and allow nothing of what was meant."""
+    """Reject a grant that the cluster would accept but that would not have the intended effect."""
     if "*" in path.split("/"):
         raise click.UsageError(
-            "a path has no wildcards, and counts for all below it: leave out * and what follows"
+            "a path has no wildcards, and covers everything below it: remove * and what follows"
         )
-    if "," in who.replace(", ", ""):  # "Doe, Jane" is one, in a company's certificate
-        raise click.UsageError("WHO is one name: grant each its rights, or grant them to a group")
+    if "," in who.replace(", ", ""):  # a corporate certificate may name "Doe, Jane"
+        raise click.UsageError("WHO is one name: grant to each name separately, or to a group")
     if machine and target.file is not None and machine not in target.file.machines:
         known = ", ".join(target.file.machines)
-        raise click.UsageError(f"there is no state machine {machine!r}: there are {known}")
+        raise click.UsageError(f"there is no state machine {machine!r}: choose from {known}")
 
 
 @access.command(
     cls=CommandWithExamples,
     examples=[
         (
-            "read and write below site-7, and not site-70",
+            "allow reads and writes below site-7 (this does not match site-70)",
             "paxos access grant alice read,write site-7",
         ),
-        ("submit tasks of one kind", "paxos access grant alice submit resize"),
-        ("work for the task log", "paxos access grant press-7 claim"),
-        ("a group, and who is in it", "paxos access grant group:cameras write cameras"),
+        ("allow submitting tasks of one kind", "paxos access grant alice submit resize"),
+        ("allow a worker to claim tasks", "paxos access grant press-7 claim"),
+        (
+            "grant to a group, then add a member to it",
+            "paxos access grant group:cameras write cameras",
+        ),
         ("", "paxos access grant cam-3 member cameras"),
-        ("everybody who shows a certificate", "paxos access grant everyone read public"),
+        ("grant to every client with a certificate", "paxos access grant everyone read public"),
     ],
 )
 @who_argument
@@ -108,14 +111,15 @@ def _refuse_slips(target: Target, who: str, path: str, machine: str) -> None:
 @machine_option
 @client_options
 def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> None:
-    """Let WHO do something, at PATH and below.
+    """Grant permissions to WHO, at PATH and below.
 
-    WHO is the name in a certificate, "node 3" for a node's, group:NAME, or everyone. PATH is a key
-    of the configuration or the beginning of one, by whole segments, or a kind of task. Without PATH
-    the right counts everywhere.
+    WHO is the name in a certificate, a node such as "node 3", group:NAME, or everyone. RIGHT is a
+    permission: read, write, lease, submit, claim or administer. PATH is a key, a key prefix made of
+    whole segments, or a task kind. Without PATH, the grant applies everywhere.
 
-    The first right must be your own, to administer. So that nothing stops, everyone keeps all
-    others: revoke those once you have granted what is needed.
+    The first grant must give administer to yourself. It also grants all other permissions to
+    everyone, so that running clients keep working. Revoke those once you have granted what each
+    client needs.
     """
     grants = _meant(who, rights, path, machine)
     _refuse_slips(target, who, path, machine)
@@ -126,8 +130,9 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
         if first and grants[0] != Grant(told.me, ADMINISTER):
             raise CommandError(
                 Exit.REFUSED,
-                "there are no rights yet: everybody who gets in may do everything",
-                f"Begin with your own: paxos access grant {Grant(told.me, ADMINISTER)}",
+                "the ACL is empty, so every client that can connect has full access",
+                "Make yourself an administrator first: paxos access grant "
+                f"{Grant(told.me, ADMINISTER)}",
             )
         kept = [Grant(EVERYONE, right) for right in PLAIN_RIGHTS] if first else []
         await rights.grant(*grants, *kept)
@@ -136,15 +141,18 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
     kept = _ask(target, change)
     _tell(target, "granted", [*grants, *kept])
     if kept:
-        warn("everyone may still do all but administer: `paxos access revoke everyone` ends that")
+        warn(
+            "everyone still has every permission except administer; remove them with `paxos "
+            "access revoke everyone`"
+        )
 
 
 @access.command(
     cls=CommandWithExamples,
     examples=[
-        ("one right", "paxos access revoke alice write site-7"),
-        ("all that she was granted", "paxos access revoke alice"),
-        ("she leaves a group", "paxos access revoke alice member cameras"),
+        ("revoke one grant", "paxos access revoke alice write site-7"),
+        ("revoke all of alice's grants", "paxos access revoke alice"),
+        ("remove alice from a group", "paxos access revoke alice member cameras"),
     ],
 )
 @who_argument
@@ -153,10 +161,11 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
 @machine_option
 @client_options
 def revoke(target: Target, *, who: str, rights: str, path: str, machine: str) -> None:
-    """Take back what was granted to WHO: one grant, or all.
+    """Revoke one or all of WHO's grants.
 
-    Counts at once, for open connections and waiting watches too. A right that WHO has by a group,
-    or as everyone has it, stays: `paxos access explain` says where it comes from.
+    Takes effect immediately, including for open connections and pending watches. Permissions that
+    WHO has through a group or through everyone are not affected; `paxos access explain` shows which
+    grant applies.
     """
     wanted = _meant(who, rights, path, machine) if rights else []
 
@@ -167,7 +176,7 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str) ->
             gone = sorted(each for each in told.rights.grants if each.who == who)
         if not gone:
             raise CommandError(
-                Exit.REFUSED, f"{who} was granted nothing", "`paxos access list` shows who was."
+                Exit.REFUSED, f"{who} has no grants", "`paxos access list` shows all grants."
             )
         await rights.revoke(*gone)
         return gone
@@ -177,16 +186,21 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str) ->
 
 @access.command(
     cls=CommandWithExamples,
-    examples=[("for a build that cannot keep a certificate", "paxos access token builds")],
+    examples=[
+        ("create a token for a CI job that cannot store a certificate", "paxos access token builds")
+    ],
 )
 @click.argument("name", metavar="NAME")
 @client_options
 def token(target: Target, *, name: str) -> None:
-    """Make a token for a program that cannot have a certificate, and print it once.
+    """Create a bearer token and print it once.
 
-    Whoever has it is NAME, and may do what NAME was granted. The cluster keeps only its hash.
-    Give it to the program in the variable PAXOS_TOKEN, with a copy of the cluster.toml and of
-    tls/authority.pem: neither is secret. It counts until `paxos access revoke NAME`.
+    Use a token for a program that cannot have a certificate. A client that presents the token is
+    authenticated as NAME. The cluster stores only the token's hash.
+
+    Pass the token in the PAXOS_TOKEN environment variable. The program also needs copies of
+    cluster.toml and tls/authority.pem; neither is secret. The token is valid until `paxos access
+    revoke NAME`.
     """
     made = new_token()
     granted = Grant(name, BEARER, "", hash_of(made))
@@ -206,12 +220,22 @@ def token(target: Target, *, name: str) -> None:
 @access.command(
     "list",
     cls=CommandWithExamples,
-    examples=[("everybody's", "paxos access list"), ("your own", "paxos access list --mine")],
+    examples=[
+        ("list all grants", "paxos access list"),
+        ("list your own grants", "paxos access list --mine"),
+    ],
 )
-@click.option("--mine", is_flag=True, help="Only yours, by groups too. Anybody may ask for those.")
+@click.option(
+    "--mine",
+    is_flag=True,
+    help="List only your own grants, including those from groups. Needs no permission.",
+)
 @client_options
 def list_(target: Target, *, mine: bool) -> None:
-    """Show who was granted what. Administrators see all, others only what is theirs."""
+    """List grants.
+
+    Administrators see all grants. Other clients see only their own.
+    """
     told = _ask(target, Access.mine if mine else Access.everything)
     grants = sorted(told.rights.grants)
     if target.json:
@@ -220,9 +244,9 @@ def list_(target: Target, *, mine: bool) -> None:
         return
     if not grants:
         warn(
-            f"{told.me} has no rights"
+            f"{told.me} has no permissions"
             if mine
-            else "there are no rights: everybody may do everything"
+            else "the ACL is empty: every client has full access"
         )
         return
     rows = [[each.who, each.right, each.path or "-", each.machine or "-"] for each in grants]
@@ -232,8 +256,11 @@ def list_(target: Target, *, mine: bool) -> None:
 @access.command(
     cls=CommandWithExamples,
     examples=[
-        ("and by which grant?", "paxos access explain alice write site-7/cam-3/fps"),
-        ("for a script: status 1 says no", "paxos access explain alice submit resize --json"),
+        ("show the grant that allows a write", "paxos access explain alice write site-7/cam-3/fps"),
+        (
+            "check from a script: exit status 1 means denied",
+            "paxos access explain alice submit resize --json",
+        ),
     ],
 )
 @who_argument
@@ -242,9 +269,10 @@ def list_(target: Target, *, mine: bool) -> None:
 @machine_option
 @client_options
 def explain(target: Target, *, who: str, right: str, path: str, machine: str) -> None:
-    """Say whether WHO may do something, and which grant allows it.
+    """Check a permission and show the grant that allows it.
 
-    Ends with status 1 if not. Anybody may ask about himself.
+    Exits with status 1 if WHO does not have the permission RIGHT. Any client may check its own
+    permissions.
     """
     (asked,) = _meant(who, right, path, machine)
 
@@ -270,7 +298,7 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
     elif found is not None:
         print_line(f"yes: {found}")
     elif allowed:
-        print_line("yes: there are no rights, and everybody may do everything")
+        print_line("yes: the ACL is empty, so every client has full access")
     else:
         print_line(f"no: paxos access grant {asked} would allow it")
     if not allowed:
@@ -278,11 +306,15 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
 
 
 @access.command(
-    cls=CommandWithExamples, examples=[("who changed rights or members?", "paxos access log")]
+    cls=CommandWithExamples,
+    examples=[("show who changed permissions or members", "paxos access log")],
 )
 @client_options
 def log(target: Target) -> None:
-    """Show who changed rights and members, and when: the last thousand changes."""
+    """Show the audit log of ACL and membership changes.
+
+    Lists the last 1,000 changes, each with its time and author.
+    """
     told = _ask(target, Access.everything)
     for slot, calendar, by, what in told.rights.did:
         at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(calendar / 1e6))
@@ -292,7 +324,7 @@ def log(target: Target) -> None:
             print_line(f"{at}  {by}  {what}")
 
 
-# --- what they share ------------------------------------------------------------------------------
+# --- shared helpers ------------------------------------------------------------------------------
 
 
 def _ask(target: Target, work: Callable[[Access], Awaitable[T]]) -> T:
@@ -306,7 +338,7 @@ def _ask(target: Target, work: Callable[[Access], Awaitable[T]]) -> T:
 
 @contextmanager
 def _names_needed() -> Iterator[None]:
-    """Say what is missing where a replica cannot tell who asks."""
+    """Translate the error from a replica that cannot authenticate the client."""
     try:
         yield
     except CommandFailed as error:
@@ -314,8 +346,9 @@ def _names_needed() -> Iterator[None]:
             raise
         raise CommandError(
             Exit.REFUSED,
-            "refused: the replica cannot tell who asks, and rights are granted to names",
-            "They need certificates (`paxos init --secure`), and this release on every node.",
+            "refused: the replica cannot identify this client, and permissions are granted to "
+            "names",
+            "ACLs require certificates (`paxos init --secure`) and this release on every node.",
         ) from error
 
 

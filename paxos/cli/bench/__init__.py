@@ -1,1 +1,1 @@
-"""``paxos bench``: a load on running replicas, and what it measures."""
+"""``paxos bench``: load generation and measurement against a running cluster."""

@@ -1,4 +1,4 @@
-"""``paxos bench``: a closed loop against running replicas. Options in, one measurement out."""
+"""``paxos bench``: options and output of the closed-loop benchmark."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from paxos.cli.screen import progress_bar
 from statemachines.edge_config.client import get_query, put_command
 
 KEYS = 1000
-"""Keys that are written in turn: the state stays small, whatever the duration."""
+"""Number of keys written round-robin, so that the state stays small in a long run."""
 
 EXAMPLES = [
-    ("the latency of one write at a time", "paxos bench --outstanding 1 --duration 5"),
-    ("throughput", "paxos bench --connections 8 --outstanding 1024 --duration 10"),
-    ("half of it linearizable reads, for a script", "paxos bench --read-ratio 0.5 --json"),
+    ("measure latency with one write in flight", "paxos bench --outstanding 1 --duration 5"),
+    ("measure throughput", "paxos bench --connections 8 --outstanding 1024 --duration 10"),
+    ("use 50% linearizable reads, and print JSON", "paxos bench --read-ratio 0.5 --json"),
 ]
 
 
@@ -33,7 +33,7 @@ EXAMPLES = [
     default=1,
     show_default=True,
     metavar="N",
-    help="Client connections, each with a session of its own.",
+    help="Number of client connections, each with its own session.",
 )
 @click.option(
     "--outstanding",
@@ -41,7 +41,7 @@ EXAMPLES = [
     default=64,
     show_default=True,
     metavar="N",
-    help="Operations under way at once, over all connections together.",
+    help="Total operations in flight across all connections.",
 )
 @click.option(
     "--value-size",
@@ -57,7 +57,7 @@ EXAMPLES = [
     default=10.0,
     show_default=True,
     metavar="DURATION",
-    help="How long is measured.",
+    help="Length of the measurement.",
 )
 @click.option(
     "--warmup",
@@ -65,7 +65,7 @@ EXAMPLES = [
     default=1.0,
     show_default=True,
     metavar="DURATION",
-    help="How long the load runs before that.",
+    help="How long to run the load before measuring.",
 )
 @click.option(
     "--read-ratio",
@@ -73,19 +73,19 @@ EXAMPLES = [
     default=0.0,
     show_default=True,
     metavar="R",
-    help="Share of linearizable reads among the operations, 0 to 1.",
+    help="Fraction of operations that are linearizable reads, 0 to 1.",
 )
 @click.option(
     "--machine",
     default="config",
     show_default=True,
     metavar="NAME",
-    help="Which of the cluster's edge configurations.",
+    help="Name of the configuration store.",
 )
 @click.option(
     "--awaiting",
     is_flag=True,
-    help="One task per outstanding operation, as in a program that awaits each call.",
+    help="Use one async task per in-flight operation, like a program that awaits each call.",
 )
 @client_options
 def bench(
@@ -100,15 +100,16 @@ def bench(
     machine: str,
     awaiting: bool,
 ) -> None:
-    """Measure running replicas in a closed loop.
+    """Benchmark a running cluster's throughput and latency.
 
-    Each operation that ends is followed by the next. Writes keys below bench/ (1,000 of them,
-    over and over), so use a cluster that is yours to fill. An operation counts if it ends while
-    the window is open; "unknown" are operations whose outcome nobody can tell, "errors" those
-    that were refused.
+    The load is a closed loop: each completed operation starts the next. It repeatedly overwrites
+    1,000 keys below bench/, so use a test cluster.
+
+    Only operations that complete during the measurement are counted. "errors" counts refused
+    operations, and "unknown" those with an unknown outcome.
     """
     if outstanding < connections:
-        raise click.UsageError("--outstanding is a total: at least one for each connection")
+        raise click.UsageError("--outstanding is a total and must be at least --connections")
     load = Load(connections, outstanding, value_size, duration, warmup, read_ratio)
     workload = _edge_config_workload(machine, value_size)
     total = warmup + duration

@@ -1,8 +1,8 @@
-"""Puts a closed loop of operations on running replicas and notes how each one ended.
+"""Closed-loop load generator that records the outcome and latency of each operation.
 
-The generator must never be the bottleneck: many writes, or many reads, are one call of the client,
-without a task for any. A mixture of both, and everything under ``awaiting``, takes a task per
-outstanding operation, which is what a program that awaits each call pays.
+The generator must not be the bottleneck, so a write-only or read-only load is submitted in batches,
+without a task per operation. A mixed load, or ``awaiting``, uses one task per in-flight operation,
+which matches the overhead of a program that awaits each call.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
 RETRY_S = 0.1
-"""An operation that failed is followed by the next one this much later, not at once."""
+"""Delay between a failed operation and the next one."""
 
 SINGLE_MAX = 4
-"""Up to so many operations of one connection are calls of their own."""
+"""With up to this many operations in flight on a connection, each is a separate client call."""
 
 COMMANDS_MADE = 1024
-"""Commands are made before the run and used in turn, so that making them costs nothing."""
+"""Number of commands built before the run and reused, so that encoding is not measured."""
 
 
 class Workload:
-    """What the operations are.
+    """The commands and queries that make up the load.
 
     Args:
         machine: Name of the state machine.
-        commands: Commands, used in turn.
-        queries: Queries, used in turn.
+        commands: Commands, used round-robin.
+        queries: Queries, used round-robin.
     """
 
     def __init__(self, machine: str, commands: Sequence[bytes], queries: Sequence[bytes]) -> None:
@@ -57,10 +57,10 @@ class Workload:
 
 
 class _Run:
-    """What all operations of a run share."""
+    """State shared by all operations of a run."""
 
     def __init__(self) -> None:
-        self.tally: Tally | None = None  # what ends while it is None does not count
+        self.tally: Tally | None = None  # None outside the measurement window
 
     def note(self, outcome: Outcome, seconds: float) -> None:
         if self.tally is None:
@@ -74,10 +74,10 @@ class _Run:
 
 
 class _ClosedLoop:
-    """The operations of one connection, without a task for any of them: call follows call.
+    """A callback-driven closed loop on one connection.
 
-    A few are each a call of their own; many are one call, followed by the next once all of it has
-    ended, as in a program that submits or asks many at once.
+    With up to ``SINGLE_MAX`` operations in flight, each is a separate call. Otherwise they form one
+    batch, and the next batch starts when the whole previous one has completed.
     """
 
     def __init__(
@@ -88,10 +88,10 @@ class _ClosedLoop:
         self._workload = workload
         self._outstanding = outstanding
         self._reading = reading
-        self._failed: list[int] = []  # sizes of calls whose successors must wait
+        self._failed: list[int] = []  # sizes of failed calls, restarted after RETRY_S
 
     async def run(self) -> None:
-        """Keep the operations under way until cancelled; follow what failed now and then."""
+        """Keep operations in flight until cancelled, and periodically restart failed calls."""
         size = 1 if self._outstanding <= SINGLE_MAX else self._outstanding
         for _ in range(self._outstanding // size):
             self._call(size)
@@ -137,17 +137,16 @@ async def put_load(
 
     Args:
         target: The replicas.
-        load: How much, and for how long.
-        workload: What the operations are.
-        awaiting: Whether each operation takes a task, as in a program that awaits every call. It
-            does where reads and writes are mixed.
-        progress: Told now and then how many seconds of the run are over.
+        load: Concurrency, read ratio and duration.
+        workload: The commands and queries to send.
+        awaiting: Whether to use one task per operation. Mixed loads always do.
+        progress: Called periodically with the elapsed seconds.
 
     Returns:
-        How the operations ended, and what was used meanwhile.
+        The outcomes, and the time and CPU used during the measurement window.
 
     Raises:
-        RequestRefused: No replica could be reached, or none would answer, before the load began.
+        RequestRefused: No replica was reachable or responded before the load started.
     """
     run = _Run()
     gc.collect()
@@ -158,7 +157,7 @@ async def put_load(
         ]
         async with trio.open_nursery() as nursery:
             for client in clients:
-                # A session for each connection; and the first to fail tells why nothing works.
+                # Open a session on each connection, and fail early if the cluster is unusable.
                 (first,) = workload.commands(1)
                 nursery.start_soon(client.submit, workload.machine, first)
         async with trio.open_nursery() as nursery:
@@ -239,7 +238,7 @@ async def _run_for(seconds: float, over: float, progress: Callable[[float], None
 
 
 async def _cpu_of_replicas(target: Target) -> tuple[dict[str, float | None], str | None]:
-    """Return what each replica has used so far, by URL, and the URL of the one that leads."""
+    """Return each replica's CPU seconds by URL, and the leader's URL."""
     documents = {answer.url: answer.document for answer in await ask_statuses(target)}
     used = {
         url: None if document is None else float(document["cpu_s"])

@@ -1,7 +1,7 @@
-"""What a closed-loop run measured, and how it is summed up. Pure: knows no client and no clock.
+"""Benchmark statistics and the fields of ``paxos bench --json``.
 
-Owns the fields of ``paxos bench --json``. Latencies are kept one by one (8 bytes each), so that the
-percentiles are exact; an operation counts if it ended inside the window.
+Every latency is stored (8 bytes each), so percentiles are exact. An operation is counted if it
+completed inside the measurement window. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The load to put on a cluster.
+    """The parameters of a benchmark run.
 
     Attributes:
-        connections: Client connections, each with a session of its own.
-        outstanding: Operations under way at once, over all connections together.
+        connections: Number of client connections, each with its own session.
+        outstanding: Total operations in flight across all connections.
         value_size: Bytes in each value written.
-        duration_s: Length of the window that counts, in seconds.
-        warmup_s: How long the load runs before the window opens, in seconds.
-        read_ratio: Share of operations that are linearizable reads, 0 to 1.
+        duration_s: Length of the measurement window, in seconds.
+        warmup_s: How long the load runs before the window, in seconds.
+        read_ratio: Fraction of operations that are linearizable reads, 0 to 1.
     """
 
     connections: int
@@ -37,7 +37,7 @@ class Load:
 
 @dataclass(slots=True)
 class Tally:
-    """How the operations of a window ended. ``latencies`` are seconds, of those that succeeded."""
+    """Outcomes within the window. ``latencies`` has the seconds of each successful operation."""
 
     errors: int = 0
     unknown: int = 0
@@ -46,13 +46,13 @@ class Tally:
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """What was used while the window was open.
+    """Time and CPU used during the measurement window.
 
     Attributes:
-        seconds: How long it was open.
+        seconds: Length of the window.
         client_cpu_s: CPU seconds of this process.
-        server_cpu_s: CPU seconds of each replica by its URL; None if one of them did not say.
-        leader: URL of the replica that led from begin to end; None if there was no such one.
+        server_cpu_s: CPU seconds of each replica by URL; None if any replica did not report them.
+        leader: URL of the leader; None if it was unknown or changed during the window.
     """
 
     seconds: float
@@ -62,7 +62,7 @@ class Window:
 
 
 def report(load: Load, tally: Tally, window: Window) -> dict[str, Any]:
-    """Return the measurement with the fields that scripts rely on."""
+    """Return the result as the stable ``--json`` fields."""
     latencies = sorted(tally.latencies)
     ops = len(latencies)
     return {
@@ -94,9 +94,9 @@ def percentile(ordered: Sequence[float], share: float) -> float | None:
 def server_cpu(
     before: Mapping[str, float | None], after: Mapping[str, float | None]
 ) -> dict[str, float] | None:
-    """Return the CPU seconds each replica used between two askings, or None if one did not say.
+    """Return each replica's CPU seconds between two samples, or None if any are unknown.
 
-    A process whose clock went back was started anew in between: what it used is not known.
+    A counter that decreased means that the process restarted, so its usage is unknown.
     """
     used = {}
     for url, started in before.items():

@@ -1,1 +1,1 @@
-"""``paxos cert``: certificates of a cluster's own authority."""
+"""``paxos cert``: management of a cluster's private certificate authority (CA)."""

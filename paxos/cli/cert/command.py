@@ -1,7 +1,7 @@
-"""``paxos cert``: issue, renew, revoke and list certificates of a cluster's own authority.
+"""``paxos cert``: commands to issue, renew, revoke and list mutual TLS (mTLS) certificates.
 
-Only translates options: ``paxos.security.authority`` does the work. No command here talks to a
-replica: nodes read their files again by themselves.
+The commands are thin wrappers around ``paxos.security.authority``. They only write files and never
+contact a replica; nodes reload those files automatically.
 """
 
 from __future__ import annotations
@@ -34,48 +34,58 @@ from paxos.security.certificates import DAYS
 from paxos.security.credentials import ENDS_SOON_S, day
 
 EXAMPLES = [
-    ("a client on another machine: hand it the directory", "paxos cert issue client alice ./alice"),
-    ("all that are here count for another year", "paxos cert renew"),
-    ("a laptop was stolen", "paxos cert revoke client alice"),
-    ("who has one, and until when?", "paxos cert list"),
+    (
+        "issue a client certificate, then copy ./alice to the client's machine",
+        "paxos cert issue client alice ./alice",
+    ),
+    ("renew all local certificates for another year", "paxos cert renew"),
+    ("revoke a compromised certificate", "paxos cert revoke client alice"),
+    ("list certificates and their expiry dates", "paxos cert list"),
 ]
 
 
 @click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def cert() -> None:
-    """Make, renew and revoke certificates.
+    """Issue, renew and revoke mutual TLS (mTLS) certificates.
 
-    For clusters that `paxos init --secure` founded, and where the authority's key is: beside their
-    cluster.toml, in tls/authority.key. A certificate speaks for a node, a client, a worker, an
-    administrator, or a proxy in front of nodes.
+    These commands use the private certificate authority (CA) that `paxos init --secure` or `paxos
+    cert found` created. Run them on the machine that has the CA key: tls/authority.key, next to
+    cluster.toml. A certificate identifies a node, a client, a worker, an administrator, or a proxy
+    in front of nodes.
     """
 
 
 @cert.command(
     cls=CommandWithExamples,
-    examples=[("a cluster that runs without encryption gets certificates", "paxos cert found")],
+    examples=[("add certificates to an unencrypted cluster", "paxos cert found")],
 )
 @config_option()
 def found(*, config_file: Path) -> None:
-    """Make an authority, and certificates for the nodes and a first administrator.
+    """Create a CA for an existing unencrypted cluster.
 
-    For a cluster that was founded without --secure. Its cluster.toml names them afterwards, and
-    lets in plain connections too until `plain` is taken out of it: docs/security.md says how the
-    nodes of a running cluster are upgraded one by one.
+    For a cluster that was created without --secure. Creates a certificate authority (CA), issues
+    certificates for every node and one administrator, and adds them to cluster.toml.
+
+    Nodes still accept plaintext connections until you remove `plain = true` from cluster.toml. See
+    docs/security.md for how to migrate a running cluster one node at a time.
     """
     cluster = read_cluster(config_file)
     if cluster.tls is not None:
         raise CommandError(
             Exit.USAGE,
-            f"{config_file}: its [tls] names certificates already",
-            "`paxos cert issue` makes more.",
+            f"{config_file} already has a [tls] table",
+            "Use `paxos cert issue` to issue more certificates.",
         )
     with _exit_statuses():
         Authority(config_file.parent, cluster.cluster).found(cluster.urls)
         text = with_tls(read_text(config_file), UPGRADE_SETTINGS)
         write_durably(config_file, text)
-    print_line(f"{config_file} names certificates of its nodes and an administrator, in tls")
-    print_line("start each node again with it; then take out `plain = true`, and do so once more")
+    print_line(
+        f"issued node and administrator certificates in tls/, and added them to {config_file}"
+    )
+    print_line(
+        "restart each node with this file; then remove `plain = true` and restart each again"
+    )
 
 
 def _whom(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -89,16 +99,25 @@ days_option = click.option(
     default=DAYS,
     show_default=True,
     metavar="N",
-    help="How long it counts. Its end is told 30 days before.",
+    help="Validity in days. Expiry warnings start 30 days before the end.",
 )
 
 
 @cert.command(
     cls=CommandWithExamples,
     examples=[
-        ("a client's directory, with a cluster.toml", "paxos cert issue client alice ./alice"),
-        ("a worker's, for ten days", "paxos cert issue worker press-7 ./press-7 --days 10"),
-        ("for a node that joined without one", "paxos cert issue node 4 ./node-4"),
+        (
+            "create a client directory with a certificate and a cluster.toml",
+            "paxos cert issue client alice ./alice",
+        ),
+        (
+            "issue a worker certificate that is valid for ten days",
+            "paxos cert issue worker press-7 ./press-7 --days 10",
+        ),
+        (
+            "issue a certificate for a node that joined without one",
+            "paxos cert issue node 4 ./node-4",
+        ),
     ],
 )
 @_whom
@@ -109,10 +128,10 @@ days_option = click.option(
 def issue(
     *, role: str, name: str, directory: Path, days: int, config_file: Path, as_json: bool
 ) -> None:
-    """Make a certificate for NAME, in DIR.
+    """Issue a certificate for NAME into DIR.
 
-    DIR is for whom it is made: copy it to the machine, and every command and program there works
-    with DIR/cluster.toml. If DIR has a cluster.toml already, only the certificate is made.
+    Copy DIR to the machine that needs it, and use DIR/cluster.toml as the cluster file there. If
+    DIR already contains a cluster.toml, only the certificate is written.
     """
     cluster = read_cluster(config_file)
     authority = Authority(config_file.parent, cluster.cluster)
@@ -126,13 +145,13 @@ def issue(
 def _hand_over(
     cluster: ClusterFile, authority: Authority, directory: Path, role: Role, name: str
 ) -> None:
-    """Make a directory with a cluster file for somebody, and whom it may trust."""
+    """Create a directory with a cluster file and the trust files for a certificate holder."""
     check_name(role, name)
     authority.require_key()
     settings = settings_for(role, name)
     directory.mkdir(parents=True, exist_ok=True)
     authority.equip(settings, directory)
-    # How this machine dials out says nothing of theirs, and may be a secret.
+    # The outbound proxy is specific to this machine, and its URL may contain a secret.
     serving = replace(cluster.serving, connect_proxy="")
     write_durably(directory / FILE_NAME, dump(replace(cluster, tls=settings, serving=serving)))
 
@@ -140,8 +159,8 @@ def _hand_over(
 @cert.command(
     cls=CommandWithExamples,
     examples=[
-        ("all that stand beside the cluster.toml", "paxos cert renew"),
-        ("those in a directory that was handed over", "paxos cert renew --in ./alice"),
+        ("renew all certificates stored next to cluster.toml", "paxos cert renew"),
+        ("renew the certificates in a client's directory", "paxos cert renew --in ./alice"),
     ],
 )
 @click.option(
@@ -149,16 +168,17 @@ def _hand_over(
     "directory",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Where `paxos cert issue` put them, if not beside the cluster.toml.",
+    help="A directory created by `paxos cert issue`. Default: the directory of cluster.toml.",
 )
 @days_option
 @config_option()
 @json_option
 def renew(*, directory: Path | None, days: int, config_file: Path, as_json: bool) -> None:
-    """Make new certificates and keys in place of those that are there.
+    """Replace existing certificates and keys with new ones.
 
-    Processes that use the files go on, and show the new certificate from their next connection on.
-    Copies on other machines have to be copied again. The old certificates count until they end.
+    Running processes need no restart: they present the new certificate on their next connection.
+    Copy the new files to any other machine that uses them. The old certificates remain valid until
+    they expire.
     """
     cluster = read_cluster(config_file)
     authority = Authority(config_file.parent, cluster.cluster)
@@ -168,8 +188,8 @@ def renew(*, directory: Path | None, days: int, config_file: Path, as_json: bool
         if not present:
             raise CommandError(
                 Exit.USAGE,
-                f"{directory or config_file.parent}: no certificate of this cluster is there",
-                "`paxos cert issue` makes one.",
+                f"{directory or config_file.parent} contains no certificate of this cluster",
+                "Issue one with `paxos cert issue`.",
             )
         for role, name in present:
             made = authority.issue(role, name, days, directory)
@@ -177,17 +197,18 @@ def renew(*, directory: Path | None, days: int, config_file: Path, as_json: bool
 
 
 @cert.command(
-    cls=CommandWithExamples, examples=[("a laptop was stolen", "paxos cert revoke client al")]
+    cls=CommandWithExamples,
+    examples=[("revoke a compromised certificate", "paxos cert revoke client al")],
 )
 @_whom
 @config_option()
 @json_option
 def revoke(*, role: str, name: str, config_file: Path, as_json: bool) -> None:
-    """Let no certificate of NAME count any more.
+    """Revoke all certificates of NAME.
 
-    Adds them to tls/revoked.txt. Copy that file to the machine of every node: each reads its own,
-    and ends connections that are open within seconds. A certificate that is issued afterwards
-    counts.
+    Adds the certificates to tls/revoked.txt. Copy that file to every node's machine: each node
+    reads its own copy, and closes affected connections within seconds. Certificates issued to NAME
+    later are valid.
     """
     cluster = read_cluster(config_file)
     authority = Authority(config_file.parent, cluster.cluster)
@@ -196,14 +217,14 @@ def revoke(*, role: str, name: str, config_file: Path, as_json: bool) -> None:
     if not gone:
         raise CommandError(
             Exit.REFUSED,
-            f"no certificate of {role} {name} counts",
-            "`paxos cert list` shows whose do.",
+            f"{role} {name} has no valid certificate",
+            "`paxos cert list` shows all certificates.",
         )
     for each in gone:
         if as_json:
             print_json(_fields(each) | {"state": "revoked"})
         else:
-            print_line(f"revoked: {each}, which would have counted until {day(each.ends)}")
+            print_line(f"revoked: {each} (was valid until {day(each.ends)})")
     if not as_json:
         print_line(f"copy {authority.revoked} to the machine of every node")
 
@@ -211,12 +232,18 @@ def revoke(*, role: str, name: str, config_file: Path, as_json: bool) -> None:
 @cert.command(
     "list",
     cls=CommandWithExamples,
-    examples=[("all of them", "paxos cert list"), ("for a script", "paxos cert list --json")],
+    examples=[
+        ("list all certificates", "paxos cert list"),
+        ("print JSON", "paxos cert list --json"),
+    ],
 )
 @config_option()
 @json_option
 def list_(*, config_file: Path, as_json: bool) -> None:
-    """List every certificate that was issued, and until when it counts."""
+    """List all issued certificates and their expiry dates.
+
+    The state "counts" means valid, "ends soon" means close to expiry, and "ended" means expired.
+    """
     cluster = read_cluster(config_file)
     with _exit_statuses():
         found = Authority(config_file.parent, cluster.cluster).issued()

@@ -1,1 +1,1 @@
-"""Commands about replicas: init, serve, status, transfer-leader, snapshot, upgrade."""
+"""Commands that create, run, monitor and upgrade replicas and edges."""

@@ -1,6 +1,6 @@
-"""``paxos doctor``: looks for what would go wrong later, before a cluster runs and while it does.
+"""``paxos doctor``: preflight checks of this machine, and health checks of the running cluster.
 
-What is looked at is ``paxos.operations.preflight``'s; of the running cluster, ``findings``'.
+The checks are implemented in ``paxos.operations.preflight`` and ``paxos.operations.diagnostics``.
 """
 
 from __future__ import annotations
@@ -26,19 +26,20 @@ from paxos.operations.status import NodeAnswer, cluster_document
 from paxos.security.settings import CredentialsInvalid
 
 EXAMPLES = [
-    ("on each machine, before its node starts and now and then", "paxos doctor"),
-    ("for a script", "paxos doctor --json"),
+    ("run on each machine before starting its node, and periodically afterwards", "paxos doctor"),
+    ("print JSON", "paxos doctor --json"),
 ]
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @client_options
 def doctor(target: Target) -> None:
-    """Look for what would go wrong: disks, clocks, limits, addresses, certificates, replicas.
+    """Check this machine and the cluster for problems.
 
-    It looks at this machine, at the data directories of the configuration file that are on it, and
-    at the replicas that answer. Run it on each machine. It changes nothing. What it finds comes
-    first, with what to do about it; then the exit status is 1.
+    Checks disks, clocks, open file limits, addresses and certificates on this machine, and the
+    health of the reachable replicas. Run it on each machine. It changes nothing.
+
+    Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
     """
     checks = [] if target.file is None else _of_this_machine(target.file)
     checks += run(_of_the_cluster, target)
@@ -52,8 +53,8 @@ def doctor(target: Target) -> None:
         rows = [(each.what, _verdict(each), each.found) for each in checks]
         print_table(("looked at", "", "found"), rows, folds="found")
     if found:
-        count = f"{len(found)} thing{'s' * (len(found) > 1)}"
-        raise CommandError(Exit.REFUSED, f"{count} to look after")
+        count = f"{len(found)} problem{'s' * (len(found) > 1)}"
+        raise CommandError(Exit.REFUSED, f"{count} found")
 
 
 def _verdict(check: Check) -> str:
@@ -77,14 +78,14 @@ def _of_this_machine(cluster: ClusterFile) -> list[Check]:
 
 
 def _certificates(cluster: ClusterFile) -> Iterator[Check]:
-    """Look at the certificates that are on this machine."""
+    """Check the certificates stored on this machine."""
     for node in (None, *(entry.id for entry in cluster.entries)):
         try:
             own = credentials_of(cluster, node)().own
         except CredentialsInvalid:
             if node is None:
                 raise
-            continue  # it is on that node's machine
+            continue  # stored on that node's machine
         yield preflight.certificate(own, time.time())
 
 
@@ -92,7 +93,7 @@ async def _of_the_cluster(target: Target) -> list[Check]:
     answers = await ask_statuses(target)
     documents = [answer.document for answer in answers if answer.document is not None]
     if not documents:
-        warn("no replica answers, so only this machine was looked at")
+        warn("no replica responded, so only this machine was checked")
         return []
     document = cluster_document(target.cluster, answers)
     found = [each for each in findings(document, answers) if each.is_urgent or each.remedy]
@@ -108,17 +109,17 @@ async def _of_the_cluster(target: Target) -> list[Check]:
 
 
 async def _offsets(target: Target, answers: Sequence[NodeAnswer]) -> dict[int, float]:
-    """Return by how much each node's clock differs from this machine's, at the least."""
+    """Return a lower bound on each node's clock offset from this machine, in seconds."""
     live = LiveCluster(target.endpoints, target.cluster or "", target.timeout_s)
     offsets = {}
     for answer in answers:
         if answer.document is None:
-            continue  # it did not answer a moment ago, and would be waited for again
+            continue  # avoid waiting for a second timeout
         before = time.time()
         said = await live.status(answer.url)
         after = time.time()
         if isinstance(said, str) or "clock" not in said:
-            continue  # it does not answer, or is of a release that does not say
+            continue  # unreachable, or its release does not report the clock
         clock = said["clock"]
         offsets[said["node"]] = min(clock - before, 0.0) + max(clock - after, 0.0)
     return offsets

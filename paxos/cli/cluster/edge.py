@@ -1,4 +1,4 @@
-"""``paxos edge``: a site's own copy of a part of the configuration, as the purpose of a process."""
+"""``paxos edge``: a process that serves a site's local copy of part of the configuration store."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ from paxos.runtime.node import Node
 
 EXAMPLES = [
     (
-        "follow what concerns site 7, and what concerns all",
+        "replicate the keys of site 7 and the global keys",
         "paxos edge --upstream cluster.toml --scope site-7/ --scope global/ --data ./edge",
     ),
     (
-        "by the URLs of two replicas, for all machines of the site",
+        "connect to two replicas by URL, and serve every machine at the site",
         "paxos edge --upstream ws://a:7001,ws://b:7001 --scope site-7/ --data ./edge"
         " --listen tcp://0.0.0.0:7101",
     ),
     (
-        "let the site win where both have changed a camera's settings",
+        "resolve write conflicts on camera settings in favor of the site",
         "paxos edge --upstream cluster.toml --scope site-7/ --data ./edge"
         " --rule site-7/cams/=site-wins",
     ),
     (
-        "let edges in other buildings follow this one",
+        "act as a relay for edges in other buildings",
         "paxos edge --upstream cluster.toml --scope site-7/ --data ./edge"
         " --pass-on tcp://0.0.0.0:7102",
     ),
     (
-        "in such a building",
+        "connect through that relay",
         "paxos edge --upstream cluster.toml --scope site-7/hall-2/ --data ./hall-2"
         " --via tcp://10.0.7.1:7102",
     ),
@@ -56,8 +56,8 @@ EXAMPLES = [
     "--upstream",
     required=True,
     metavar="FILE|URL,...",
-    help="What to follow: a cluster.toml, or URLs of replicas. With URLs, the certificate is the"
-    " one that $PAXOS_CONFIG names.",
+    help="The cluster to replicate from: a cluster.toml, or replica URLs. With URLs, the "
+    "certificate comes from the cluster file in $PAXOS_CONFIG.",
 )
 @click.option(
     "--scope",
@@ -65,34 +65,35 @@ EXAMPLES = [
     multiple=True,
     required=True,
     metavar="PREFIX",
-    help="Follow the keys that begin so; may be repeated.",
+    help="Replicate the keys with this prefix. Repeatable.",
 )
 @click.option(
     "--data",
     type=click.Path(file_okay=False, path_type=Path),
     required=True,
     metavar="DIR",
-    help="The edge's own directory, made at the first start. Never copy it.",
+    help="Data directory, created on first start. Never copy it.",
 )
 @click.option(
     "--listen",
     default=site.LISTEN,
     show_default=True,
     metavar="URL",
-    help="Where clients connect: tcp://, ws://, or unix:///path/of/a/socket. It has no TLS and no"
-    " authentication, even if the cluster is secure.",
+    help="Client address: tcp://, ws://, or unix:///path/to/socket. It has no TLS and no "
+    "authentication, even if the cluster uses them.",
 )
 @click.option(
     "--pass-on",
     default="",
     metavar="URL",
-    help="Where other edges may follow this one, and get through to the cluster.",
+    help="Relay port: other edges connect here (with --via) to replicate from this edge and to "
+    "reach the cluster.",
 )
 @click.option(
     "--via",
     default="",
     metavar="URL",
-    help="Follow another edge, by the URL of its --pass-on, and reach the cluster through it.",
+    help="Use another edge as a relay. URL is that edge's --pass-on address.",
 )
 @click.option(
     "--rate",
@@ -100,15 +101,16 @@ EXAMPLES = [
     default="256KiB",
     show_default=True,
     metavar="SIZE",
-    help="Fetch no more than this per second.",
+    help="Download rate limit, per second.",
 )
 @click.option(
     "--rule",
     "rules",
     multiple=True,
     metavar="PREFIX=RULE",
-    help="Who wins if a write of the site comes too late: refuse (the cluster, as without a rule), "
-    "last-writer or site-wins. May be repeated; the longest prefix counts.",
+    help="How to resolve a write conflict between the site and the cluster: refuse (the cluster "
+    "wins; the default), last-writer or site-wins. Repeatable; the longest matching prefix "
+    "applies.",
 )
 @log_options
 def edge(
@@ -124,14 +126,16 @@ def edge(
     log_format: log_setup.LogFormat,
     log_level: str,
 ) -> None:
-    """Keep a site's own copy of a part of the configuration, and answer from it.
+    """Run an edge: a site's local copy of selected keys.
 
-    `paxos config get`, `list`, `watch` and every client work against it as against a replica, also
-    while the cluster is out of reach and after a restart without a link. Writes are kept until the
-    cluster has them. `paxos worker` and `paxos task` reach the cluster through it.
+    Clients, including `paxos config get`, `list` and `watch`, connect to an edge as they would to a
+    replica. The edge keeps serving while the cluster is unreachable, even after a restart, and
+    stores pending writes until they are uploaded. Requests from `paxos worker` and `paxos task` are
+    forwarded to the cluster.
 
-    Once it answers it prints one JSON object on a line of standard output, with "event" ("ready"),
-    "listen" (its URL) and "scope". SIGTERM and SIGINT end it with status 0, within 5 seconds.
+    When the edge is ready, it prints one line of JSON to standard output, with the fields "event"
+    ("ready"), "listen" (its URL) and "scope". On SIGTERM or SIGINT, it exits with status 0 within 5
+    seconds.
     """
     serve_streams(
         lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
@@ -141,8 +145,8 @@ def edge(
     )
     log_setup.configure(log_format, log_level)
     anew = (
-        f"Move {data} aside, and start the edge again: it fetches a new copy. Writes that still"
-        " waited for the cluster are not in that."
+        f"Move {data} aside and restart the edge to download a new copy. The new copy will "
+        "not contain pending writes that were never uploaded."
     )
     with exit_statuses(anew, anew):
         if "://" in upstream:
@@ -164,7 +168,7 @@ def edge(
 
 
 def _named(rules: tuple[str, ...]) -> dict[str, str]:
-    """Return rules by prefix."""
+    """Parse ``PREFIX=RULE`` arguments into a mapping from prefix to rule."""
     for rule in rules:
         if "=" not in rule:
             raise CommandError(

@@ -1,4 +1,4 @@
-"""``paxos explain``: why a write waits, from what the replicas say about themselves."""
+"""``paxos explain``: diagnosis of a stalled write, based on the replicas' status reports."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from paxos.operations.live import LiveCluster
 from paxos.operations.status import cluster_document
 
 EXAMPLES = [
-    ("a write hangs: what does it wait for?", "paxos explain"),
-    ("what became of the one that an error names?", "paxos explain 17.42"),
+    ("find out why writes are stalled", "paxos explain"),
+    ("look up a request ID from an error message", "paxos explain 17.42"),
 ]
 
 
@@ -28,20 +28,23 @@ EXAMPLES = [
 @click.argument("request", required=False)
 @client_options
 def explain(target: Target, request: str | None) -> None:
-    """Say what writes wait for: which slot, who has voted, who is silent since when.
+    """Explain what a stalled write is waiting for.
 
-    A write is done once enough voters have it on disk. If nothing waits at the leader, the write
-    has not reached it: `paxos status` says what is wrong.
+    A write completes when a quorum of voters has it on disk. This command shows the undecided slot,
+    which voters have accepted it, and how long the others have been silent. If the leader has
+    nothing pending, the write has not reached it; run `paxos status` to find out why.
 
-    With the name of one REQUEST, as errors show it, say what that waits for, or what became of it.
-    If no replica can tell, the exit status is 3.
+    REQUEST is a request ID from an error message. With it, the command shows that request's
+    progress or outcome, and exits with status 3 if no replica knows it.
     """
     if request is not None:
         _explain_one(target, request)
         return
     answers = run(ask_statuses, target)
     if all(answer.document is None for answer in answers):
-        raise CommandError(Exit.UNREACHABLE, "no replica answered", "`paxos status` says why.")
+        raise CommandError(
+            Exit.UNREACHABLE, "no replica responded", "Run `paxos status` for details."
+        )
     document = cluster_document(target.cluster, answers)
     leader = next((node for node in document["nodes"] if node["role"] == "leader"), None)
     if target.json:
@@ -51,7 +54,10 @@ def explain(target: Target, request: str | None) -> None:
         for finding in findings(document, answers):
             print_line(finding.text)
     elif leader["waiting"] is None:
-        print_line(f"nothing: node {leader['node']} leads, and all that it was asked is decided")
+        print_line(
+            f"nothing is pending: node {leader['node']} is the leader, and all its proposals are "
+            "decided"
+        )
     else:
         needed = document["configuration"]["quorums"]["phase2"]
         for line in waiting_lines(leader["waiting"], needed):

@@ -1,4 +1,4 @@
-"""``paxos init``: founds a cluster. Only translates options; ``paxos.cluster`` does the work."""
+"""``paxos init``: cluster bootstrap, as a thin wrapper around ``paxos.cluster``."""
 
 from __future__ import annotations
 
@@ -16,22 +16,25 @@ MACHINES = {
     "config": "statemachines.edge_config:EdgeConfig",
     "tasks": "statemachines.task_log:TaskLog",
 }
-"""The state machines of a new cluster, by the name that commands address them with."""
+"""The default state machines of a new cluster, by their ``--machine`` name."""
 
 
 EXAMPLES = [
     ("three replicas on this machine, ports 7001 to 7003", "paxos init ./cluster --replicas 3"),
     (
-        "five, over WebSocket, ports 9001 to 9005",
+        "five replicas over WebSocket, ports 9001 to 9005",
         "paxos init ./cluster --replicas 5 --transport ws --base-port 9001",
     ),
-    ("three, on a network that nobody trusts", "paxos init ./cluster --replicas 3 --secure"),
     (
-        "on three machines, with a directory for each",
+        "three replicas with mutual TLS, for an untrusted network",
+        "paxos init ./cluster --replicas 3 --secure",
+    ),
+    (
+        "three machines, with a directory to move to each",
         "paxos init ./cluster --host a.example --host b.example --host c.example --secure",
     ),
     (
-        "a second state machine on the same log",
+        "an additional state machine on the same log",
         "paxos init ./cluster --replicas 3 --machine drafts=statemachines.edge_config:EdgeConfig",
     ),
 ]
@@ -43,15 +46,16 @@ EXAMPLES = [
     "--replicas",
     type=click.IntRange(1, 9),
     metavar="N",
-    help="How many replicas, all on this machine. 3 survive the loss of one, 5 of two.",
+    help="Number of replicas, all on this machine. 3 tolerate one failure; 5 tolerate two.",
 )
 @click.option(
     "--host",
     "hosts",
     multiple=True,
     metavar="NAME",
-    help="In place of --replicas: the machine of a replica, as the others reach it; repeat it for"
-    " each. They listen on port P. DIR gets a directory for each machine.",
+    help="Instead of --replicas: a replica's host name or address, as the other replicas reach "
+    "it. Repeat for each replica. All listen on --base-port. DIR gets one subdirectory per "
+    "host.",
 )
 @transport_option
 @base_port_option
@@ -61,19 +65,20 @@ EXAMPLES = [
     "machines",
     multiple=True,
     metavar="NAME=MODULE:CLASS",
-    help="Another state machine on the same log; may be repeated.",
+    help="Add a state machine to the same log. Repeatable.",
 )
 @click.option(
     "--http",
     default="",
     metavar="HOST:PORT",
-    help="Where each machine's replica has its pages for monitoring, like 0.0.0.0:9101."
-    " Replicas on one machine take this port and those after it.",
+    help="Address of the HTTP monitoring endpoints, such as 0.0.0.0:9101. Replicas on the same "
+    "machine use consecutive ports.",
 )
 @click.option(
     "--secure",
     is_flag=True,
-    help="Encrypt all connections. Makes a private authority, and certificates, in DIR/tls.",
+    help="Use mutual TLS (mTLS) on all connections. Creates a private CA and certificates in "
+    "DIR/tls.",
 )
 @json_option
 def init(
@@ -89,11 +94,13 @@ def init(
     secure: bool,
     as_json: bool,
 ) -> None:
-    """Found a cluster: configuration file and data directories.
+    """Bootstrap a cluster: cluster.toml and data directories.
 
-    Writes DIR/cluster.toml and makes a data directory for each node beside it. DIR must be empty
-    or not exist. Each node's data directory gets its identity here and nowhere
-    else: to move a node to another machine, stop it and move its directory; never copy it.
+    Writes the cluster file DIR/cluster.toml, and creates a data directory for each node next to it.
+    DIR must be empty or not exist.
+
+    A data directory contains its node's identity. To move a node to another machine, stop it and
+    move the directory. Never copy it.
     """
     from paxos import cluster
     from paxos.core.errors import ConfigurationInvalid
@@ -128,7 +135,7 @@ def init(
         ]
         print_json({"cluster_id": made.cluster, "config": str(made.path), "nodes": nodes})
         return
-    print_line(f"founded cluster {made.cluster} in {made.path}")
+    print_line(f"created cluster {made.cluster} in {made.path}")
     for node, path in parts.items():
         start = serve_line("cluster.toml", node)
         print_line(f"  {path}: move it to {hosts[node - 1]}; in it: {start}")
@@ -136,18 +143,20 @@ def init(
         print_line(f"  {serve_line(made.path, entry.id)}    # {entry.url}")
     if secure:
         key = made.path.parent / "tls" / "authority.key"
-        print_line(f"connections are encrypted; whoever has {key} can join: keep it off the nodes")
+        print_line(
+            f"connections are encrypted; anyone with {key} can join, so keep it off the nodes"
+        )
 
 
 def _host(text: str) -> str:
-    """Return a machine's name or address as it stands in a URL."""
+    """Return a host name or address in URL form, with brackets around an IPv6 address."""
     if re.fullmatch(r"[\w.-]+|\[[^]]+\]", text):
         return text
     if text.count(":") > 1 and "/" not in text and "[" not in text:
         return f"[{text}]"
     raise click.UsageError(
-        f"--host {text!r} is no name or address, like a.example or 10.0.0.7: the port is"
-        " --base-port, the scheme --transport"
+        f"--host {text!r} is not a host name or address such as a.example or 10.0.0.7; set "
+        "the port with --base-port and the scheme with --transport"
     )
 
 

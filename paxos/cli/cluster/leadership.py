@@ -1,4 +1,4 @@
-"""``paxos transfer-leader``: hands leadership over, and waits until the other one leads."""
+"""``paxos transfer-leader``: leadership transfer that waits for the new leader."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import PlanRefused
 
 EXAMPLES = [
-    ("before the leader's machine is worked on", "paxos transfer-leader"),
-    ("to a certain node", "paxos transfer-leader --to 2"),
+    ("move leadership before maintenance on the leader's machine", "paxos transfer-leader"),
+    ("transfer to a specific node", "paxos transfer-leader --to 2"),
 ]
 
 
@@ -27,14 +27,15 @@ EXAMPLES = [
     "--to",
     type=click.IntRange(min=1),
     metavar="N",
-    help="The node that is to lead. Default: whichever is best placed.",
+    help="The new leader. Default: the best-placed voter.",
 )
 @client_options
 def transfer_leader(target: Target, to: int | None) -> None:
-    """Hand leadership over to another voter, without waiting for a timeout.
+    """Transfer leadership to another voter.
 
-    Returns once the other node leads. Writes wait for a moment and none is lost. To prefer a node
-    for good, give it a priority: `paxos member update N --priority 10`.
+    The transfer does not wait for an election timeout. Writes pause briefly, and none are lost. The
+    command returns when the new leader has taken over. To prefer a node permanently, raise its
+    priority: `paxos member update N --priority 10`.
     """
 
     async def work(cluster: LiveCluster) -> int:
@@ -57,10 +58,10 @@ def transfer_leader(target: Target, to: int | None) -> None:
                 await trio.sleep(POLL_S)
         raise CommandError(
             Exit.UNKNOWN,
-            f"node {before} was asked to hand over, and "
-            + (f"node {to} does not lead" if to else "no other node leads")
+            f"node {before} was asked to transfer leadership, but "
+            + (f"node {to} is not the leader" if to else "no other node is the leader")
             + f" after {target.timeout_s:g} s",
-            "`paxos status` shows who leads. To ask again does no harm.",
+            "`paxos status` shows the current leader. It is safe to retry.",
         )
 
     leader = operate(target, work)

@@ -34,7 +34,7 @@ EXAMPLES = [
 @click.option("--history", callback=SIZE, metavar="SIZE", help="Set the limit for history.")
 @client_options
 def quota(target: Target, *, machine: str, state: int | None, history: int | None) -> None:
-    """Show or change how much data a state machine may hold.
+    """Show or set the storage quota of a state machine.
 
     The state is the current keys and values, or the unfinished tasks. At its limit, commands that
     add data are refused; reads and deletes still work. History is overwritten and deleted values,
@@ -57,7 +57,8 @@ def quota(target: Target, *, machine: str, state: int | None, history: int | Non
                 raise CommandError(
                     Exit.REFUSED,
                     f"quotas need a cluster at feature level {FEATURE_QUOTAS}",
-                    "Upgrade every node, then run `paxos upgrade`. Ask the cluster, not an edge.",
+                    "Upgrade every node, then run `paxos upgrade`. Connect to the cluster, "
+                    "not an edge.",
                 ) from error
             return decode_usage(answer)
 

@@ -1,7 +1,6 @@
-"""``paxos replay``: an incident of a real cluster, run again in the simulator.
+"""``paxos replay``: reproduction of a real cluster's incident in the simulator.
 
-What the events mean, and the search for a run with the same elections, are
-``jepsen_like.sim.incident``'s.
+``jepsen_like.sim.incident`` interprets the events and searches for a run with the same elections.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from paxos.logging.flight_recorder import read_events
 
 EXAMPLES = [
     (
-        "why did the leader change? From copies of the data directories, or where they are",
+        "analyze a leader change, from the data directories or copies of them",
         "paxos replay ./cluster/node-1 ./cluster/node-2 ./cluster/node-3",
     ),
     (
-        "the last hour, and a file for the simulator",
+        "replay the last hour, and save the run for the simulator",
         "paxos replay ./cluster/node-1 ./cluster/node-2 --last 1h --save incident.json",
     ),
 ]
@@ -49,15 +48,15 @@ EXAMPLES = [
 @click.option(
     "--save",
     type=click.Path(dir_okay=False, writable=True, path_type=Path),
-    help="Write the run there: `python -m jepsen_like simulate --replay FILE` repeats it.",
+    help="Save the run. Repeat it with `python -m jepsen_like simulate --replay FILE`.",
 )
 @json_option
 def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_json: bool) -> None:
-    """Run an incident again in the simulator, with the same elections.
+    """Reproduce an incident's elections in the simulator.
 
-    Each node keeps its latest events in its data directory (events.jsonl). This reads those of all
-    nodes, says which faults they tell of and who led, and looks for the smallest simulated run in
-    which the leaders follow one another in the same order. If there is none, the exit status is 1.
+    Each node records its recent events in events.jsonl in its data directory. This command reads
+    those files, prints the faults and leaders that they show, and searches for the smallest
+    simulated run with the same sequence of leaders. Exits with status 1 if it finds none.
     """
     from jepsen_like.sim import incident
     from jepsen_like.sim import replay as cases
@@ -66,7 +65,7 @@ def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_j
         happened = incident.understand([read_events(each) for each in directories], last_s)
     except (OSError, incident.IncidentUnclear) as error:
         raise CommandError(
-            Exit.USAGE, str(error), "Name the data directory of every node, or a copy of it."
+            Exit.USAGE, str(error), "Pass the data directory of every node, or a copy of it."
         ) from error
     if not as_json:
         for fault in happened.faults:
@@ -90,7 +89,7 @@ def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_j
         raise CommandError(
             Exit.REFUSED,
             f"no simulated run of {incident.TRIES} had the same elections",
-            "Give a shorter --last, with fewer of them.",
+            "Use a shorter --last, so that it covers fewer elections.",
         )
     if not as_json:
         count = f"{found.spells} of {len(happened.faults)} faults"

@@ -1,8 +1,8 @@
-"""``paxos serve``: one replica as the whole purpose of a process.
+"""``paxos serve``: a process that runs one replica.
 
-Owns the ready line, the signals, and what a node's failures mean to whoever started it. A node
-that stops by itself always ends with a message, and with status 0 only if it was removed from the
-cluster and nobody needs it any more.
+Prints the ready line, handles signals, and maps node failures to exit statuses. A node that stops
+on its own always prints a message. Its exit status is then 0 only if it was removed from the
+cluster and is no longer needed.
 """
 
 from __future__ import annotations
@@ -38,47 +38,50 @@ from transports import ENCRYPTED_AS
 F = TypeVar("F", bound=Callable[..., Any])
 
 STOP_TIMEOUT_S = 4.0
-"""From the signal to the end at the latest. What was acknowledged is durable already, so a node
-that cannot finish its tasks in time may simply end."""
+"""Maximum time from a stop signal to exit.
+
+Acknowledged writes are already durable, so a node that cannot shut down in time can safely exit.
+"""
 
 EXAMPLES = [
-    ("node 1 of three; start the others likewise", "paxos serve --config c/cluster.toml --node 1"),
     (
-        "under a service manager, with logs for machines",
+        "run node 1; start the other nodes the same way",
+        "paxos serve --config c/cluster.toml --node 1",
+    ),
+    (
+        "log JSON, for example under a service manager",
         "paxos serve --config c/cluster.toml --node 1 --log-format json",
     ),
 ]
 
 
 def log_options(command: F) -> F:
-    """Add ``--log-format`` and ``--log-level`` to a command that runs until it is told to stop."""
+    """Add ``--log-format`` and ``--log-level`` to a long-running command."""
     log_format = click.option(
         "--log-format",
         type=click.Choice(["console", "json"]),
         default="console",
         show_default=True,
-        help="Logs, on standard error: for people, or one JSON object per line.",
+        help="Format of the log on standard error: human-readable, or one JSON object per line.",
     )
     log_level = click.option(
         "--log-level",
         type=click.Choice(list(log_setup.LEVELS)),
         default="info",
         show_default=True,
-        help="The least that is logged.",
+        help="Minimum level to log.",
     )
     return log_format(log_level(command))
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @config_option()
-@click.option(
-    "--node", type=int, required=True, metavar="N", help="Which node of the file this is."
-)
+@click.option("--node", type=int, required=True, metavar="N", help="ID of the node to run.")
 @click.option(
     "--url",
     metavar="URL",
-    help="Listen here, not where the file says: after `paxos member update N --url URL`."
-    " On a secure cluster, tcp:// and ws:// use TLS too.",
+    help="Override the listen address in the cluster file, after `paxos member update N --url "
+    "URL`. On a secure cluster, tcp:// and ws:// use TLS too.",
 )
 @log_options
 def serve(
@@ -88,20 +91,21 @@ def serve(
     log_format: log_setup.LogFormat,
     log_level: str,
 ) -> None:
-    """Run one replica until it is told to stop.
+    """Run one replica until it is stopped.
 
-    SIGTERM and SIGINT end it with status 0, within 5 seconds. Once it answers clients it prints
-    one JSON object on a line of standard output, with "event" ("ready"), "node", "listen" (its
-    URL) and "applied_through" (a slot). Logs go to standard error.
+    When the node is ready for clients, it prints one line of JSON to standard output, with the
+    fields "event" ("ready"), "node", "listen" (its URL) and "applied_through" (a slot). Logs go to
+    standard error. On SIGTERM or SIGINT, it exits with status 0 within 5 seconds.
 
-    A node that was removed from the cluster ends by itself, with status 0, once a leader has said
-    that nobody needs anything of it. It prints one more object first, with "event" ("removed"),
-    "node", "configuration" (the version that is without it) and "text": its directory may be
-    deleted. Started again, it ends likewise.
+    A node that was removed from the cluster exits with status 0 once a leader confirms that it is
+    no longer needed, and does so again if restarted. It first prints a line with "event"
+    ("removed"), "node", "configuration" (the membership version without it) and "text". Its data
+    directory can then be deleted.
 
-    Killing it in any way loses nothing that was acknowledged. A write or sync that fails ends it
-    with status 1: start it again once the disk is well. A log that may have lost a promise is
-    refused with status 5; with any other damage the node runs, and is mended by its peers.
+    Killing the process never loses an acknowledged write. If a disk write or fsync fails, the node
+    exits with status 1; fix the disk and restart it. If corruption may have destroyed a promise,
+    the node refuses to start, with status 5. With any other corruption, it starts and repairs its
+    log from its peers.
     """
     cluster = read_cluster(config_file)
     serve_streams(
@@ -114,9 +118,8 @@ def serve(
     show_certificate(cluster, node)
     replace = f"paxos member replace {node} --url URL NEW_DIR"
     with exit_statuses(
-        "`paxos inspect DATA_DIR` shows what is left of it, and this puts a new node in its"
-        f" place: {replace}",
-        f"If this node's data is lost, put a new one in its place, here or elsewhere: {replace}",
+        f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}",
+        f"If this node's data is lost, replace the node, on this machine or another: {replace}",
     ):
         trio.run(_serve_until_told, cluster, node, url)
 
@@ -138,7 +141,7 @@ async def _serve_until_told(cluster: ClusterFile, node: int, url: str | None) ->
 
 
 async def stop_when_told(signals: Any, serving: trio.CancelScope) -> None:
-    """End what is served at the first signal, and the process if that takes too long."""
+    """Cancel ``serving`` on a signal, and force an exit after ``STOP_TIMEOUT_S``."""
     async for number in signals:
         log_setup.logger().info("stopping", signal=signal.Signals(number).name)
         signal.signal(signal.SIGALRM, _end_now)
@@ -162,14 +165,14 @@ def is_open(url: str) -> bool:
 
 
 def warn_if_open(url: str) -> None:
-    """Say it where a network can reach a node that lets in everybody."""
+    """Log a warning if other machines can reach the node without authentication."""
     if is_open(url):
         log_setup.logger().warning(
             "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
             " a node",
             url=url,
-            advice="`paxos init --secure` makes a cluster with certificates, `paxos cert found`"
-            " those of this one; docs/security.md",
+            advice="use `paxos init --secure` for a new cluster, or `paxos cert found` to add "
+            "certificates to this one; see docs/security.md",
         )
 
 
@@ -187,11 +190,11 @@ def _print_ready(running: Node) -> None:
 
 @contextmanager
 def exit_statuses(damaged: str, lost: str) -> Iterator[None]:
-    """Say what ended the node, and what to do about it.
+    """Translate a fatal node error into a message, a hint and an exit status.
 
     Args:
-        damaged: What mends it if its data is damaged.
-        lost: What mends it if its data is somebody else's.
+        damaged: The hint for corrupt data.
+        lost: The hint for a data directory with the wrong identity.
     """
     try:
         with plain_errors():
@@ -204,19 +207,19 @@ def exit_statuses(damaged: str, lost: str) -> Iterator[None]:
         raise CommandError(
             Exit.REFUSED,
             f"the node stopped because its disk failed: {error}",
-            "Nothing that was acknowledged is lost. Start it again once the disk is well.",
+            "No acknowledged write is lost. Fix the disk, then restart the node.",
         ) from error
     except StatesDiffer as error:
         raise CommandError(
             Exit.REFUSED,
-            f"the node stopped because others have another state: {error}",
-            "`paxos inspect DATA_DIR` shows what it has; docs/operations.md says how to use it.",
+            f"the node stopped because its state diverged from the other replicas: {error}",
+            "`paxos inspect DATA_DIR` shows its data; see docs/operations.md for the next steps.",
         ) from error
     except InvariantBroken as error:
         raise CommandError(
             Exit.REFUSED,
-            f"the node stopped because it broke its own rules: {error}",
-            "This is a defect. Keep the data directory, and report it.",
+            f"the node stopped because an internal invariant was violated: {error}",
+            "This is a bug. Keep the data directory, and report it.",
         ) from error
     except (StorageError, TransportError, ConfigurationInvalid) as error:
         raise CommandError(Exit.USAGE, str(error)) from error

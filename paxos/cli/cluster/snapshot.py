@@ -1,4 +1,4 @@
-"""``paxos snapshot``: has nodes take a snapshot now, and compact their logs by it."""
+"""``paxos snapshot``: on-demand snapshots and log compaction."""
 
 from __future__ import annotations
 
@@ -17,20 +17,21 @@ from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 
 EXAMPLES = [
-    ("every node, one after the other", "paxos snapshot"),
-    ("one node, whose disk is nearly full", "paxos snapshot --node 2"),
+    ("snapshot every node, one at a time", "paxos snapshot"),
+    ("snapshot one node whose disk is nearly full", "paxos snapshot --node 2"),
 ]
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@click.option("--node", type=click.IntRange(min=1), metavar="N", help="Only this node.")
+@click.option("--node", type=click.IntRange(min=1), metavar="N", help="Snapshot only this node.")
 @operator_options
 def snapshot(target: Target, node: int | None) -> None:
-    """Have nodes take a snapshot now, and free the log below it.
+    """Take a snapshot now and compact the log.
 
-    Nodes do so by themselves as their logs grow (limits.snapshot_log_bytes and snapshot_entries);
-    this is for when you cannot wait. The node goes on working. Returns when the snapshot is
-    durable; what is left in the log is for peers that are a little behind.
+    Nodes take snapshots automatically as their logs grow (see limits.snapshot_log_bytes and
+    limits.snapshot_entries). Use this command to free disk space sooner. Nodes keep serving
+    meanwhile, and the command returns when the snapshots are durable. A tail of the log is kept for
+    followers that lag slightly.
     """
 
     async def work(cluster: LiveCluster) -> list[tuple[Member, SnapshotName | str]]:
@@ -40,7 +41,7 @@ def snapshot(target: Target, node: int | None) -> None:
         if node is not None:
             asked = [plans.the_member(configuration, node)]
         taken: list[tuple[Member, SnapshotName | str]] = []
-        # One after the other, so that the rest have their disks to themselves.
+        # One node at a time, so that the other nodes' disks stay free for writes.
         for member in asked:
             try:
                 taken.append((member, await cluster.take_snapshot(found.url_of(member))))
@@ -56,7 +57,9 @@ def snapshot(target: Target, node: int | None) -> None:
     for member, name in taken:
         _tell(target, member, name)
     if not any(isinstance(name, SnapshotName) for _, name in taken):
-        raise CommandError(Exit.REFUSED, "no node took a snapshot", "`paxos status` shows each.")
+        raise CommandError(
+            Exit.REFUSED, "no node took a snapshot", "Check the nodes with `paxos status`."
+        )
 
 
 def _tell(target: Target, member: Member, name: SnapshotName | str) -> None:

@@ -1,7 +1,8 @@
-"""``paxos status``: what is wrong with a cluster, and its replicas side by side.
+"""``paxos status``: a cluster's problems, followed by a table of its replicas.
 
-The document is ``paxos.operations.status``'s, the findings are ``paxos.operations.diagnostics``'. A
-replica that does not answer is a row like the others: the command fails only if none answers.
+``paxos.operations.status`` builds the status document, and ``paxos.operations.diagnostics`` finds
+the problems. An unreachable replica still gets a row; the command reports the cluster as
+unreachable only if no replica responds.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ COLUMNS = (
 )
 
 SPARE = ("clients", "snapshot", "ballot", "decided", "digest")
-"""What a terminal of 80 columns does without, the first of them first."""
+"""Columns to drop on a narrow terminal, in this order."""
 
 EXAMPLES = [
-    ("every replica at a glance", "paxos status --config ./cluster/cluster.toml"),
+    ("show every replica", "paxos status --config ./cluster/cluster.toml"),
     (
-        "ask replicas by URL, for a script",
+        "query replicas by URL, and print JSON",
         "paxos status --endpoints tcp://127.0.0.1:7001,tcp://127.0.0.1:7002 --json",
     ),
 ]
@@ -57,13 +58,15 @@ EXAMPLES = [
     help="Exit with status 1 if there is no leader, a voter is down, or a disk or quota is full.",
 )
 def status(target: Target, check: bool) -> None:
-    """Show every replica: role, progress, digest, disk.
+    """Show each replica's role, lag, digest and disk usage.
 
-    Replicas with equal "applied" must show equal digests. "lag" is how many decided slots a
-    replica has yet to apply, as far as the replicas that answered know. "snapshot" is the slot of
-    its latest one. Replicas that joined after the configuration file was written are shown too.
-    What is wrong or under way comes first, on standard error, with what to do about it. If states
-    differ, the exit status is 7.
+    "lag" is the replication lag: the number of slots that a replica has yet to apply, out of those
+    that the responding replicas know to be decided. "snapshot" is the slot of its latest snapshot.
+    Replicas with the same "applied" slot must have the same digest. Members that joined after the
+    cluster file was written are included.
+
+    Problems and operations in progress are printed first, to standard error, with suggested fixes.
+    Exits with status 7 if replica states have diverged.
     """
     answers = run(ask_statuses, target)
     document = cluster_document(target.cluster, answers)
@@ -73,7 +76,7 @@ def status(target: Target, check: bool) -> None:
         reasons = troubles_text({answer.url: answer.reason for answer in answers})
         raise CommandError(
             Exit.UNREACHABLE,
-            f"no replica answered ({reasons})",
+            f"no replica responded ({reasons})",
             "Are they running? Start each with `paxos serve`.",
         )
     found = findings(document, answers)

@@ -1,4 +1,4 @@
-"""``paxos upgrade``: what release each member runs, and raising what all of them understand."""
+"""``paxos upgrade``: the release of each member, and the cluster's feature level."""
 
 from __future__ import annotations
 
@@ -18,27 +18,29 @@ from paxos.operations import membership_plans as plans
 from paxos.operations.live import LiveCluster
 
 EXAMPLES = [
-    ("what does each member run, and what could be raised?", "paxos upgrade --show"),
-    ("use what all of them understand", "paxos upgrade"),
+    ("show each member's release and supported feature level", "paxos upgrade --show"),
+    ("raise the feature level to the highest that all members support", "paxos upgrade"),
 ]
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@click.option("--show", is_flag=True, help="Only show; change nothing.")
+@click.option("--show", is_flag=True, help="Show the releases without changing anything.")
 @click.option(
     "--to",
     type=click.IntRange(min=1),
     metavar="FEATURE",
-    help="Raise to this feature version. Default: the highest that every member understands.",
+    help="Target feature level. Default: the highest that every member supports.",
 )
 @operator_options
 def upgrade(target: Target, *, show: bool, to: int | None) -> None:
-    """Show each member's release, and raise the feature version of the cluster.
+    """Show node releases and raise the feature level.
 
-    To upgrade, install the new release on one machine after the other, restarting each node and
-    waiting until `paxos status` shows it well; old and new run side by side, and a node can go back
-    to the old release. Then give this command once: from then on the cluster uses what is new, and
-    the old release can no longer take part.
+    For a rolling upgrade, install the new release on one machine at a time. Restart its node, and
+    wait until `paxos status` shows it healthy. Old and new releases can run side by side, and a
+    node can still be downgraded.
+
+    Then run this command once to enable the new features. After that, the old release can no longer
+    take part in the cluster.
     """
 
     async def work(cluster: LiveCluster) -> tuple[Survey, Configuration]:
@@ -58,13 +60,13 @@ def upgrade(target: Target, *, show: bool, to: int | None) -> None:
         return
     print_table(("node", "release", "understands"), [_text(row) for row in rows])
     if now == before.feature:
-        print_line(f"the cluster uses feature version {now}; nothing was changed")
+        print_line(f"the cluster is at feature level {now}; nothing was changed")
     else:
-        print_line(f"raised from feature version {before.feature} to {now}")
+        print_line(f"raised from feature level {before.feature} to {now}")
     known = {row["node"]: row["feature_known"] for row in rows if row["feature_known"] is not None}
     behind = [str(node) for node, feature in known.items() if feature < max(known.values())]
     if behind:
-        print_line(f"it can be raised once node {', '.join(behind)} runs the later release too")
+        print_line(f"to raise it further, upgrade node {', '.join(behind)} first")
 
 
 def _understood_by_all(found: Survey) -> int:
@@ -74,8 +76,8 @@ def _understood_by_all(found: Survey) -> int:
     if silent:
         raise CommandError(
             Exit.REFUSED,
-            f"node {', '.join(silent)} did not answer, so nobody knows what it understands",
-            "Start it, or remove it with `paxos member remove`, and ask again.",
+            f"node {', '.join(silent)} did not respond, so its supported feature level is unknown",
+            "Start it, or remove it with `paxos member remove`, then retry.",
         )
     return max(configuration.feature, min(int(row["feature_known"]) for row in rows))
 

@@ -1,1 +1,1 @@
-"""``paxos config``: the replicated configuration, and the documents that people write for it."""
+"""``paxos config``: commands for the configuration store, and parsers for its import formats."""

@@ -1,7 +1,6 @@
-"""The ``paxos config`` commands that change something: each ends with an outcome.
+"""The ``paxos config`` write commands: put, delete, txn and compact.
 
-How an outcome is told is decided in ``outcomes``, and whether a change may be done by the state
-machine.
+The state machine validates each change, and ``paxos.cli.outcomes`` reports the result.
 """
 
 from __future__ import annotations
@@ -46,17 +45,17 @@ TAKE_IF_FREE = (
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("a text", "paxos config put site-7/cam-3/fps 25"),
+        ("write a text value", "paxos config put site-7/cam-3/fps 25"),
         (
-            "a JSON document, checked before it is sent",
+            "write a JSON value, validated before it is sent",
             "paxos config put site-7/cam-3/roi '[0,0,640,480]' --content-type application/json",
         ),
-        ("any bytes, from a file", "paxos config put site-7/logo --file logo.png"),
+        ("write binary data from a file", "paxos config put site-7/logo --file logo.png"),
         (
-            "only if nobody changed it since you read it at revision 4",
+            "write only if the key was last modified at revision 4",
             "paxos config put site-7/cam-3/fps 30 --if-revision 4",
         ),
-        ("only if it is new", "paxos config put site-7/owner alice --if-absent"),
+        ("write only if the key does not exist", "paxos config put site-7/owner alice --if-absent"),
     ],
     any_text=2,
 )
@@ -67,7 +66,7 @@ TAKE_IF_FREE = (
     "file",
     type=click.File("rb"),
     metavar="FILE",
-    help="Take the value from a file; - is standard input.",
+    help="Read the value from a file (- for standard input).",
 )
 @click.option(
     "--content-type",
@@ -78,14 +77,14 @@ TAKE_IF_FREE = (
     "--if-revision",
     type=click.IntRange(min=0),
     metavar="REVISION",
-    help="Only if the key's last change has this revision (0: the key is absent).",
+    help="Write only if the key was last modified at this revision (0: the key is absent).",
 )
 @click.option(
     "--if-value",
     metavar="TEXT",
-    help="Only if the key has this value. A JSON text may be given without its quotes.",
+    help="Write only if the key has this value. A JSON string may be given without its quotes.",
 )
-@click.option("--if-absent", is_flag=True, help="Only if there is no such key.")
+@click.option("--if-absent", is_flag=True, help="Write only if the key does not exist.")
 @store_options
 def put(
     target: Target,
@@ -101,11 +100,11 @@ def put(
 ) -> None:
     """Write VALUE to KEY.
 
-    With one of the --if options it is a compare-and-set: if the condition is false, nothing is
-    changed and the exit status is 1.
+    With an --if option, the write is a compare-and-set: if the condition is false, nothing changes
+    and the exit status is 1.
     """
     if (value is None) == (file is None):
-        raise click.UsageError("give a VALUE or --file, one of the two")
+        raise click.UsageError("give either a VALUE or --file")
     conditions = [if_revision is not None, if_value is not None, if_absent]
     if sum(conditions) > 1:
         raise click.UsageError("give at most one of --if-revision, --if-value and --if-absent")
@@ -124,7 +123,7 @@ def put(
             now = result.current
             if typed is None or result.succeeded or now is None or not is_as_typed(now, typed):
                 return result
-            # The value in another spelling: it must still be these very bytes.
+            # The stored JSON is equivalent but encoded differently: retry with its exact bytes.
             return await store.compare_and_set(key, now.value, data, kind)
 
     with changes(target):
@@ -144,7 +143,10 @@ def put(
 @click.argument("key")
 @store_options
 def delete(target: Target, *, machine: str, key: str) -> None:
-    """Delete KEY. If there is no such key, the exit status is 1."""
+    """Delete KEY.
+
+    Exits with status 1 if the key does not exist.
+    """
 
     async def act() -> DeleteResult:
         async with open_store(target, machine) as store:
@@ -162,24 +164,26 @@ def delete(target: Target, *, machine: str, key: str) -> None:
     cls=CommandWithExamples,
     examples=[
         (
-            "take a key only if it is free, else read who has it",
+            "claim a key if it is absent; otherwise read its value",
             TAKE_IF_FREE,
         ),
-        ("from a file", "paxos config txn roll-out.json"),
+        ("run a transaction from a file", "paxos config txn roll-out.json"),
     ],
 )
 @click.argument("file", type=click.File("rb"))
 @store_options
 def txn(target: Target, *, machine: str, file: BinaryIO) -> None:
-    """Run the transaction in FILE (- is standard input): conditions, then, else.
+    """Run an atomic if/then/else transaction.
 
-    FILE holds a JSON object. If all conditions in "if" hold, the operations in "then" run, else
-    those in "else"; either all of them at one revision, or none. If the conditions are false the
-    exit status is 1, even though "else" ran.
+    FILE (- for standard input) contains a JSON object. If all conditions in "if" are true, the
+    operations in "then" run; otherwise those in "else" run. The operations apply atomically, at one
+    revision. If a condition is false, the exit status is 1, even though "else" ran.
 
-    A condition is {"key": K} with one of "value", "value_base64", "json", "absent", "revision",
-    "created", "version", and "comparison" (==, !=, <, >; default ==). An operation is {"put": K}
-    with "value", "value_base64" or "json" and perhaps "content_type"; {"delete": K}; {"get": K}.
+    A condition is {"key": K} plus one of "value", "value_base64", "json", "absent", "revision",
+    "created" or "version", and an optional "comparison" (==, !=, < or >; default ==).
+
+    An operation is {"get": K}, {"delete": K}, or {"put": K} plus one of "value", "value_base64" or
+    "json". The first two accept an optional "content_type".
     """
     transaction = read_document(file, parse_transaction)
 
@@ -191,7 +195,7 @@ def txn(target: Target, *, machine: str, file: BinaryIO) -> None:
             try:
                 return result, await other_spellings(store, transaction.conditions, result)
             except PaxosError:
-                return result, []  # what happened is told all the same
+                return result, []  # still report the result, without the hints
 
     with changes(target):
         result, remarks = run(act)
@@ -213,7 +217,7 @@ def _transaction_result(result: KeyValue | bool | None) -> Any:
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("forget what is older than revision 900", "paxos config compact 900"),
+        ("discard history older than revision 900", "paxos config compact 900"),
         ("keep the last 500 revisions from now on", "paxos config compact --keep 500"),
     ],
 )
@@ -226,13 +230,13 @@ def _transaction_result(result: KeyValue | bool | None) -> Any:
 )
 @store_options
 def compact(target: Target, *, machine: str, revision: int | None, keep: int | None) -> None:
-    """Forget the history before REVISION, on every replica.
+    """Discard the history before REVISION on every replica.
 
-    Reads at, and watches from, an older revision are refused afterwards. The present value of
-    every key stays, whatever its age; a deleted key leaves nothing.
+    Afterwards, reads and watches at an older revision are refused. The current value of every key
+    is kept, regardless of its age. Keys deleted before REVISION are removed completely.
     """
     if (revision is None) == (keep is None):
-        raise click.UsageError("give a REVISION or --keep, one of the two")
+        raise click.UsageError("give either a REVISION or --keep")
 
     async def act() -> RetentionResult:
         async with open_store(target, machine) as store:
@@ -251,7 +255,7 @@ def compact(target: Target, *, machine: str, revision: int | None, keep: int | N
 
 
 def _argument_bytes(text: str) -> bytes:
-    # Bytes that are not UTF-8 arrive as lone surrogates; this gives them back as they were typed.
+    # Python decodes non-UTF-8 argument bytes as lone surrogates; restore the original bytes.
     return text.encode("utf-8", "surrogateescape")
 
 

@@ -1,8 +1,7 @@
-"""``paxos config``: the replicated configuration, one command per thing one can do with it.
+"""The ``paxos config`` command group.
 
-Only the group stands here. The commands translate arguments to requests of
-``statemachines.edge_config.client`` and answers to lines; how a request that failed is told is
-decided in ``connect``.
+Its subcommands are thin wrappers around ``statemachines.edge_config.client``. ``paxos.cli.connect``
+maps failed requests to messages and exit statuses.
 """
 
 from __future__ import annotations
@@ -13,19 +12,18 @@ from paxos.cli.config import changes, conflicts, effective, importing, reads, sc
 from paxos.cli.help_examples import GroupWithExamples
 
 EXAMPLES = [
-    ("change a key", "paxos config put site-7/cam-3/fps 25"),
+    ("write a key", "paxos config put site-7/cam-3/fps 25"),
     ("read it back", "paxos config get site-7/cam-3/fps"),
-    ("everything below a prefix", "paxos config list site-7/"),
+    ("list all keys with a prefix", "paxos config list site-7/"),
 ]
 
 
 @click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def config() -> None:
-    """Read, change and watch the replicated configuration.
+    """Read, write and watch keys in the configuration store.
 
-    Keys are paths like site-7/cam-3/fps, values are text, JSON or any bytes. Every change has a
-    revision, one higher than the one before, over all keys. Reads are linearizable unless
-    --level says otherwise.
+    Keys are paths such as site-7/cam-3/fps. Values are text, JSON or arbitrary bytes. Every change
+    increments a store-wide revision number. Reads are linearizable by default; see --level.
     """
 
 

@@ -1,4 +1,4 @@
-"""What all ``paxos config`` commands share: their options, their client, the fields of a key."""
+"""Options, clients and JSON fields shared by the ``paxos config`` commands."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ from statemachines.edge_config.format import WAITING
 
 
 def store_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command its ``Target`` and the name of the state machine."""
+    """Add the client options and ``--machine`` to a command."""
     machine = click.option(
         "--machine",
         default="config",
         show_default=True,
         metavar="NAME",
-        help="Which of the cluster's edge configurations.",
+        help="Name of the configuration store.",
     )
     return machine(client_options(command))
 
 
 LOCAL_READS = (
-    "Without a quorum `--level local` still reads, from one replica alone; its answer may be old."
+    "`--level local` reads from a single replica without a quorum; the result may be stale."
 )
 
 
 def level_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--level``, of a read; one that fails for want of a quorum says how to do without."""
+    """Add ``--level`` to a read command, and suggest ``--level local`` if the read is refused."""
 
     @wraps(command)
     def with_level(*args: Any, level: Level, **kwargs: Any) -> Any:
@@ -55,12 +55,12 @@ def level_option(command: Callable[..., Any]) -> Callable[..., Any]:
         type=click.Choice(get_args(Level)),
         default="linearizable",
         show_default=True,
-        help="How fresh the answer must be; local asks no quorum and may be old.",
+        help="Read consistency level. A local read needs no quorum, but may be stale.",
     )(with_level)
 
 
 def max_age_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--max-age``, of a read whose answer then says its age."""
+    """Add ``--max-age`` (bounded staleness) to a read command."""
 
     @wraps(command)
     def with_max_age(*args: Any, level: Level, max_age: float | None, **kwargs: Any) -> Any:
@@ -72,17 +72,18 @@ def max_age_option(command: Callable[..., Any]) -> Callable[..., Any]:
         "--max-age",
         type=Seconds(min=0, max=MAX_AGE_S),
         metavar="DURATION",
-        help="Any replica may answer that can prove its state to be no older, like 500ms.",
+        help="Bounded staleness: read from any replica whose state is provably at most this old, "
+        "such as 500ms.",
     )(with_max_age)
 
 
 def at_revision_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--at-revision``."""
+    """Add ``--at-revision`` to a read command."""
     return click.option(
         "--at-revision",
         type=click.IntRange(min=0),
         metavar="REVISION",
-        help="Read as of this revision, as long as it is kept.",
+        help="Read at this revision, unless it has been compacted.",
     )(command)
 
 
@@ -90,14 +91,14 @@ def at_revision_option(command: Callable[..., Any]) -> Callable[..., Any]:
 async def open_store(
     target: Target, machine: str, silence_s: float | None = None
 ) -> AsyncIterator[EdgeConfigClient]:
-    """Run a client of the configuration inside the context."""
+    """Open a configuration store client for the duration of the context."""
     async with open_client(target, silence_s=silence_s) as client:
         yield EdgeConfigClient(client, machine)
 
 
 @asynccontextmanager
 async def open_checked_store(target: Target, machine: str) -> AsyncIterator[EdgeConfigClient]:
-    """As ``open_store``, for changes: what does not fit its schema is refused before it is sent."""
+    """Like ``open_store``, but validate values against their schemas before sending them."""
     from paxos.fleet.validating_store import ValidatingStore, ValueRefused
 
     async with open_client(target) as client:
@@ -112,12 +113,12 @@ async def open_checked_store(target: Target, machine: str) -> AsyncIterator[Edge
 
 
 def item_fields(item: KeyValue) -> dict[str, Any]:
-    """Return a key that is there with the fields that scripts rely on."""
+    """Return the stable ``--json`` fields of an existing key."""
     fields = {
         "key": item.key,
         **value_fields(item.value),
         "content_type": item.content_type,
         "revision": item.mod_revision,
     }
-    # At an edge: the cluster is still to take it.
+    # "waiting" marks a pending write at an edge that has not been uploaded yet.
     return fields | ({"waiting": True} if item.mod_revision >= WAITING else {})

@@ -1,6 +1,6 @@
-"""``paxos config conflicts``: writes of edge sites that came too late, beside what there is now.
+"""``paxos config conflicts``: conflicting writes from edge sites, next to the current values.
 
-Which keys keep them is laid down in ``paxos.edge.uploader``.
+``paxos.edge.uploader`` defines the keys under which conflicts are saved.
 """
 
 from __future__ import annotations
@@ -24,19 +24,23 @@ _is_conflict = re.compile(r"(?:.*/)?\.edge/[^/]+/conflicts/\d+-[0-9a-f]{8}").ful
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("those of one site", "paxos config conflicts site-7/"),
-        ("and those to come, for a script", "paxos config conflicts --follow --json"),
-        ("once they are dealt with", "paxos config conflicts site-7/ --forget"),
+        ("list one site's conflicts", "paxos config conflicts site-7/"),
+        ("keep printing new conflicts, as JSON", "paxos config conflicts --follow --json"),
+        (
+            "delete the conflict records after resolving them",
+            "paxos config conflicts site-7/ --forget",
+        ),
     ],
 )
 @click.argument("prefix", default="")
-@click.option("--follow", is_flag=True, help="Go on, and show each new one when it comes.")
-@click.option("--forget", is_flag=True, help="Delete what was kept of those that are shown.")
+@click.option("--follow", is_flag=True, help="Keep running, and print each new conflict.")
+@click.option("--forget", is_flag=True, help="Delete the conflict records that are shown.")
 @store_options
 def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget: bool) -> None:
-    """Show writes of edge sites that came too late: the site's value, and the cluster's now.
+    """Show write conflicts from edge sites.
 
-    Only what is kept below PREFIX is shown: a site keeps it in the first prefix of its scope.
+    Prints the value that the site wrote and the cluster's current value. Only conflict records
+    stored below PREFIX are shown. An edge stores its records under the first prefix of its --scope.
     """
     if follow and forget:
         raise click.UsageError("give --follow or --forget, not both")
@@ -63,7 +67,7 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
 
 
 async def _show(target: Target, store: EdgeConfigClient, kept_as: str, *, forget: bool) -> None:
-    """Show a conflict, unless somebody has deleted it meanwhile."""
+    """Print a conflict, unless its record has been deleted since it was listed."""
     there = (await store.get(kept_as)).item
     if there is None:
         return

@@ -1,4 +1,4 @@
-"""``paxos config effective``: what counts for a device, with what it inherits."""
+"""``paxos config effective``: a device's settings after inheritance."""
 
 from __future__ import annotations
 
@@ -24,8 +24,11 @@ from statemachines.edge_config.inheritance import read_effective
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("the settings of a device", "paxos config effective --device eu/site-7/cam-3"),
-        ("and where each came from", "paxos config effective --device eu/site-7/cam-3 --explain"),
+        ("show the settings of a device", "paxos config effective --device eu/site-7/cam-3"),
+        (
+            "also show where each setting comes from",
+            "paxos config effective --device eu/site-7/cam-3 --explain",
+        ),
     ],
 )
 @level_option
@@ -42,11 +45,11 @@ def effective(
     device: str,
     explain: bool,
 ) -> None:
-    """Show the settings of a device: its own, and those that it inherits.
+    """Show a device's settings, including inherited ones.
 
-    Its own are the keys below its path. What it lacks there comes from the nearest level above that
-    has it below "defaults": for eu/site-7/cam-3 from eu/site-7/defaults/, then eu/defaults/, then
-    defaults/. If there is no setting at all, the exit status is 1.
+    A device's own settings are the keys below its path. Any other setting is inherited from the
+    nearest "defaults" prefix above it. For eu/site-7/cam-3, the order is eu/site-7/defaults/,
+    eu/defaults/, then defaults/. Exits with status 1 if the device has no settings.
     """
 
     async def act() -> tuple[int, dict[str, KeyValue]]:

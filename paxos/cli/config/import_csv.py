@@ -302,6 +302,6 @@ def _entries(rows: Sequence[Row], columns: tuple[int, int], width: int) -> list[
         if not key:
             raise InputInvalid(f"the key is empty in {row.shown}; add it, or remove the row", line)
         if key in entries:
-            raise InputInvalid(f"{key} stands twice; take one out", line)
+            raise InputInvalid(f"duplicate key {key}; remove one", line)
         entries[key] = text_entry(key, value)
     return list(entries.values())

@@ -1,8 +1,8 @@
-"""Exports of programs that people come from, known by their form and read for what they mean.
+"""Detection and import of other tools' export formats.
 
-Owns the forms of our own ``--json`` output, ``etcdctl get -w json``, ``consul kv export`` and
-Kubernetes' ConfigMaps. It guards that one of these is never imported as a plain document, whose
-keys would then be the names of its fields.
+Recognizes this CLI's ``--json`` output, ``etcdctl get -w json``, ``consul kv export`` and
+Kubernetes ConfigMaps by their structure. Importing one as a plain document would wrongly turn its
+field names into keys.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _OWN_FIELDS = {"key", "content_type", "revision"}
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What a text holds.
+    """The result of parsing an import file.
 
     Attributes:
-        what: What it was taken for, in words.
-        entries: Its keys and values.
-        remark: What a person should know beside that, or nothing.
+        what: A description of the detected format.
+        entries: The keys and values.
+        remark: An optional note for the user.
     """
 
     what: str
@@ -36,18 +36,18 @@ class Found:
 
 
 def text_entry(key: str, value: str) -> Put:
-    """Return a key with a text, as ``paxos config put`` would write it."""
+    """Return a text entry, as ``paxos config put`` would write it."""
     return Put(key, value.encode("utf-8", "surrogatepass"), TEXT)
 
 
 def known_export(documents: Sequence[Any]) -> Found | None:
-    """Return what a known export holds; None if it is none.
+    """Parse a known export format; return None if the documents match none.
 
     Args:
-        documents: All of the text, in order.
+        documents: All documents in the file, in order.
 
     Raises:
-        InputInvalid: It is one, and damaged or without what an import needs.
+        InputInvalid: The format is recognized, but the export is malformed or lacks required data.
     """
     objects = [each for each in documents if isinstance(each, dict)]
     if objects and len(objects) == len(documents):
@@ -61,7 +61,7 @@ def known_export(documents: Sequence[Any]) -> Found | None:
     if isinstance(document, dict) and {"header", "kvs"} <= document.keys():
         return _etcd(document)
     if isinstance(document, dict) and document.keys() == {"header"}:
-        return Found("an answer of etcd", [])
+        return Found("an etcd response", [])
     if isinstance(document, list) and document and all(map(_is_consul, document)):
         return _consul(document)
     return None
@@ -73,8 +73,8 @@ def _own(rows: Sequence[dict[str, Any]]) -> Found:
         key, content_type = row["key"], row["content_type"]
         if "type" in row:
             raise InputInvalid(
-                "these are changes, as `paxos config watch` and `history` print them; import what"
-                " `paxos config export` or `list --json` prints"
+                "this is the output of `paxos config watch` or `history`; import the output "
+                "of `paxos config export` or `list --json` instead"
             )
         if isinstance(row.get("value_base64"), str):
             value = _decoded(row["value_base64"], key)
@@ -114,13 +114,13 @@ def _consul(rows: Sequence[dict[str, Any]]) -> Found:
 
 
 def _without_slash(found: Found) -> Found:
-    """Take off the slash with which keys begin by custom there; here none can."""
+    """Strip the conventional leading slash of etcd and Consul keys, which is invalid here."""
     begun = [entry for entry in found.entries if entry.key.startswith("/")]
-    # Where only some have it, two keys could become one.
+    # If only some keys have it, stripping could make two keys collide.
     if not begun or len(begun) < len(found.entries):
         return found
     entries = [replace(entry, key=entry.key[1:]) for entry in begun]
-    remark = "each key begins with a slash there, and without it here"
+    remark = "removed the leading slash from each key"
     return Found(found.what, entries, "; ".join(filter(None, (found.remark, remark))))
 
 
@@ -132,7 +132,7 @@ def _kubernetes(documents: Sequence[dict[str, Any]]) -> Found:
     for each in found:
         if each.get("kind", "ConfigMap") != "ConfigMap":
             raise InputInvalid(f"it holds a {each['kind']} of Kubernetes; only ConfigMaps are read")
-        # Several would mix their keys: each gets its name in front.
+        # Prefix each ConfigMap's keys with its name, so that they cannot collide.
         below = f"{each['metadata']['name']}/" if len(found) > 1 else ""
         entries += [text_entry(f"{below}{k}", v) for k, v in (each.get("data") or {}).items()]
         for key, value in (each.get("binaryData") or {}).items():
@@ -154,7 +154,7 @@ def _text(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        raise InputInvalid(f"the key {data!r} is not text; keys here are") from None
+        raise InputInvalid(f"the key {data!r} is not text; keys must be UTF-8") from None
 
 
 def _decoded(text: object, where: str) -> bytes:
@@ -163,4 +163,4 @@ def _decoded(text: object, where: str) -> bytes:
             return base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
             pass
-    raise InputInvalid(f"{where}: not base64, which this export holds")
+    raise InputInvalid(f"{where}: not base64, which this export format requires")

@@ -1,8 +1,8 @@
-"""What ``paxos config import`` takes: which format a text is in, and the keys that it holds.
+"""Format selection and parsers for ``paxos config import``.
 
-Owns the choice of a reader: the one asked for, else that of the file's name, else JSON. Exports of
-programs that people come from are known by their form (``import_exports``). It guards that no
-format is guessed from text that could be read in two ways.
+The format comes from ``--format``, then from the file extension, and defaults to JSON. Exports from
+other tools are recognized by their structure (see ``import_exports``). The format of ambiguous text
+is never guessed.
 """
 
 from __future__ import annotations
@@ -36,27 +36,27 @@ _SUFFIXES: Final = {
 
 
 def read_entries(text: str, name: str, asked: str | None = None) -> Found:
-    """Return the keys of a text, and what it was taken for.
+    """Parse a file into keys and values, and report the detected format.
 
     Args:
-        text: Of the whole file.
-        name: The file's; its ending says the format.
-        asked: One of FORMATS, whatever the name says.
+        text: The file's contents.
+        name: The file name, whose extension selects the format.
+        asked: A key of ``FORMATS`` that overrides the extension.
 
     Raises:
-        InputInvalid, RequestInvalid: It cannot be read so, or what it holds cannot be a key.
+        InputInvalid, RequestInvalid: The text is not valid in that format, or has an invalid key.
     """
     return FORMATS[asked or _format_of(text, name)](text)
 
 
 def _format_of(text: str, name: str) -> str:
     path = PurePath(name.removesuffix(".gz"))
-    # ".env" and ".env.local" are names without an ending.
+    # ".env" and ".env.local" cannot be recognized by their extension.
     known = "env" if path.name.startswith(".env") else _SUFFIXES.get(path.suffix.lower())
     if known is None and text.lstrip()[:1] not in ("{", "[", ""):
         formats = ", ".join(FORMATS)
         raise InputInvalid(
-            f"neither its name nor its text says the format; add --format: {formats}"
+            f"cannot detect the format from the file name or contents; add --format: {formats}"
         )
     return known or "json"
 
@@ -104,7 +104,7 @@ def _toml_number(text: str) -> float:
 
 
 def _without_times(value: object) -> object:
-    """JSON has no dates and times: they are kept as text."""
+    """Convert dates and times to strings, because JSON has no such types."""
     match value:
         case dict():
             return {name: _without_times(inner) for name, inner in value.items()}
@@ -116,9 +116,9 @@ def _without_times(value: object) -> object:
 
 
 def _ini(text: str) -> Found:
-    # Only Python gives [DEFAULT] a meaning of its own: here it is a section like any other.
+    # Treat [DEFAULT] as an ordinary section; its special meaning is specific to Python.
     parser = configparser.RawConfigParser(default_section="")
-    parser.optionxform = str  # type: ignore[assignment,method-assign] # or names lose their case
+    parser.optionxform = str  # type: ignore[assignment,method-assign] # preserves the case of names
     try:
         parser.read_string(text)
     except configparser.MissingSectionHeaderError as error:
@@ -126,7 +126,7 @@ def _ini(text: str) -> Found:
         raise InputInvalid(reason, error.lineno) from None
     except (configparser.DuplicateSectionError, configparser.DuplicateOptionError) as error:
         name = getattr(error, "option", f"[{error.section}]")
-        raise InputInvalid(f"{name} stands twice; take one out", error.lineno) from None
+        raise InputInvalid(f"duplicate name {name}; remove one", error.lineno) from None
     except configparser.ParsingError as error:
         line, what = error.errors[0]
         raise InputInvalid(f"neither [section] nor NAME = VALUE: {what}", line) from None
@@ -146,7 +146,7 @@ def _env(text: str) -> Found:
     entries: dict[str, Put] = {}
     for binding in parse_stream(io.StringIO(text)):
         line = binding.original.line
-        # The parser counts a binding from where the one before ended: over blank lines.
+        # The parser's line number includes the blank lines before a binding; skip them.
         whole = binding.original.string
         line += whole[: len(whole) - len(whole.lstrip())].count("\n")
         if binding.error or (binding.key is not None and binding.value is None):
@@ -154,7 +154,7 @@ def _env(text: str) -> Found:
         if binding.key is None or binding.value is None:
             continue
         if binding.key in entries:
-            raise InputInvalid(f"{binding.key} stands twice; take one out", line)
+            raise InputInvalid(f"duplicate key {binding.key}; remove one", line)
         entries[binding.key] = text_entry(binding.key, binding.value)
     return Found("an .env file", list(entries.values()))
 
@@ -172,4 +172,4 @@ FORMATS: Final[dict[str, Callable[[str], Found]]] = {
     "env": _env,
     "csv": read_csv,
 }
-"""Readers by the name that --format gives; ``document`` is JSON that is taken for no export."""
+"""Parsers by ``--format`` name. ``document`` is JSON without export detection."""

@@ -1,9 +1,9 @@
-"""YAML as a document like those of JSON: the library gives the structure, the words are read here.
+"""YAML parsing with JSON's scalar types.
 
-Owns what a plain word means. Only what JSON knows is more than text: numbers (with their digits),
-true, false and null. So a version 1.10 keeps its zero, 22:22 is no number and "no" is a word, which
-YAML's older rules all get wrong. It guards that nothing stands twice, and that aliases, which can
-repeat one another, do not grow without end.
+PyYAML parses the structure, and this module resolves plain scalars. Only numbers (with their digits
+preserved), true, false and null are converted; everything else is a string. So 1.10 keeps its zero,
+and 22:22 and "no" stay strings, unlike in YAML 1.1. Duplicate keys are rejected, and alias
+expansion is limited to ``VALUES_MAX`` values.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from paxos.input.json_document import written_number
 from paxos.input.text import InputInvalid
 
 VALUES_MAX: Final = 5_000_000
-"""Values that a document may hold, those of its aliases counted each time."""
+"""Maximum number of values in a document after aliases are expanded."""
 
 _WHOLE = re.compile(r"-?(0|[1-9][0-9]{0,999})").fullmatch
 _FRACTION = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?").fullmatch
@@ -26,10 +26,10 @@ _MERGE = "<<"
 
 
 def parse_yaml(text: str) -> list[Any]:
-    """Return the documents of a text.
+    """Return the YAML documents in ``text``.
 
     Raises:
-        InputInvalid: It is not YAML, a name stands twice, or a name is no plain text.
+        InputInvalid: The text is not YAML, or a mapping key is a duplicate or not a scalar.
     """
     loader = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
     try:
@@ -46,7 +46,7 @@ def parse_yaml(text: str) -> list[Any]:
 
 
 class _Reader:
-    """Turns the nodes of one document into values."""
+    """Converts the nodes of one YAML document to Python values."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -59,7 +59,7 @@ class _Reader:
         if isinstance(node, yaml.ScalarNode):
             return _word(node)
         if any(node is each for each in self._around):
-            raise _at(node, "an alias stands inside of what it names")
+            raise _at(node, "an alias refers to a node that contains it")
         self._around.append(node)
         try:
             if isinstance(node, yaml.SequenceNode):
@@ -74,16 +74,16 @@ class _Reader:
         merged: dict[str, Any] = {}
         for name, inner in node.value:
             if not isinstance(name, yaml.ScalarNode):
-                raise _at(name, "a name is no plain text")
+                raise _at(name, "a mapping key must be a scalar")
             if name.value == _MERGE and not name.style:
                 given = self.value(inner)
                 for each in given if isinstance(given, list) else [given]:
                     if not isinstance(each, dict):
-                        raise _at(inner, "<< takes in what is no mapping")
-                    merged = each | merged  # the first one named counts
+                        raise _at(inner, "<< can only merge mappings")
+                    merged = each | merged  # the first mapping takes precedence
                 continue
             if name.value in members:
-                raise _at(name, f"{name.value} stands twice; take one out")
+                raise _at(name, f"duplicate key {name.value}; remove one")
             members[name.value] = self.value(inner)
         return merged | members
 
@@ -93,9 +93,9 @@ def _word(node: yaml.ScalarNode) -> Any:
     if node.tag == "tag:yaml.org,2002:binary":
         return {"$base64": "".join(text.split())}
     if node.style:
-        return text  # it stands in quotes, or as a block
+        return text  # a quoted or block scalar
     if _WHOLE(text):
-        # The library takes all of these for numbers, unless "!!str" stands in front.
+        # PyYAML tags these as numbers unless they have an explicit "!!str" tag.
         return text if node.tag == "tag:yaml.org,2002:str" else int(text)
     if _FRACTION(text):
         return written_number(text)

@@ -1,7 +1,6 @@
-"""``paxos config import``: every key of a file, checked as a whole before the first is sent.
+"""``paxos config import``: bulk import that validates the whole file before sending any key.
 
-Owns what is said and shown of it. Which formats there are, and what they mean, stands in
-``import_formats``.
+This module has the command and its output. The parsers are in ``import_formats``.
 """
 
 from __future__ import annotations
@@ -31,11 +30,14 @@ from statemachines.edge_config.client import ImportResult, KeyValue, Put, import
     "import",
     cls=CommandWithExamples,
     examples=[
-        ("a document of keys and values", "paxos config import fleet.json"),
-        ("see first what would change", "paxos config import site-7.yaml --dry-run"),
-        ("copy a cluster", "paxos config export | paxos config import - --config other.toml"),
+        ("import a JSON document", "paxos config import fleet.json"),
+        ("preview the changes", "paxos config import site-7.yaml --dry-run"),
         (
-            "come from etcd, below a prefix",
+            "copy all keys to another cluster",
+            "paxos config export | paxos config import - --config other.toml",
+        ),
+        (
+            "migrate from etcd, below a prefix",
             "etcdctl get --prefix '' -w json | paxos config import - --below old/",
         ),
     ],
@@ -45,13 +47,13 @@ from statemachines.edge_config.client import ImportResult, KeyValue, Put, import
     "--format",
     "as_format",
     type=click.Choice(list(FORMATS)),
-    help="What FILE is, whatever its name and its form say. document: JSON, and no export.",
+    help='Override format detection. "document" reads plain JSON, even if it looks like an export.',
 )
 @click.option(
     "--below",
     default="",
     metavar="PREFIX",
-    help="Put this in front of every key: site-7/ makes fps site-7/fps.",
+    help="Prepend PREFIX to every key: with site-7/, fps becomes site-7/fps.",
 )
 @click.option("--dry-run", is_flag=True, help="Show what would change, and write nothing.")
 @store_options
@@ -64,19 +66,19 @@ def import_(
     below: str,
     dry_run: bool,
 ) -> None:
-    """Write every key that FILE holds (- is standard input).
+    """Import keys and values from FILE (- for standard input).
 
-    FILE is a JSON document, YAML, TOML, INI, .env or CSV (columns key and value, or just two); or
-    what another program exports: `etcdctl get --prefix -w json`, `consul kv export`, a Kubernetes
-    ConfigMap, and our own `get --json`, `list --json` and `export`. A line on standard error says
-    what it was taken for.
+    FILE can be JSON, YAML, TOML, INI, .env or CSV (with columns named key and value, or exactly two
+    columns). It can also be a Kubernetes ConfigMap, or the output of `etcdctl get --prefix -w
+    json`, `consul kv export`, or `paxos config` (`export`, `get --json`, `list --json`). The
+    detected format is printed to standard error.
 
-    Nested objects are paths: {"site-7": {"cam-3": {"fps": 25}}} is the key site-7/cam-3/fps with
-    the JSON value 25. What that cannot say is {"$json": ...}, {"$text": "..."} or
-    {"$base64": "..."}, the last two perhaps with "$content_type".
+    Nested objects become paths: {"site-7": {"cam-3": {"fps": 25}}} sets the key site-7/cam-3/fps to
+    the JSON value 25. To give a value explicitly, use {"$json": ...}, {"$text": "..."} or
+    {"$base64": "..."}. The last two accept an optional "$content_type".
 
-    All of it is checked before anything is sent; many keys take several transactions. To import it
-    again is safe.
+    The whole file is validated before anything is sent. A large import uses several transactions.
+    It is safe to repeat an import.
     """
     name = os.fspath(getattr(file, "name", ""))
     found = read_document(file, lambda text: _checked(read_entries(text, name, as_format), below))
@@ -108,7 +110,7 @@ def import_(
 
 
 def _checked(found: Found, below: str) -> Found:
-    """Put the prefix in front, and refuse what cannot be written while the file can be named."""
+    """Prepend the prefix and validate the entries now, so that an error can name the file."""
     below = f"{below.rstrip('/')}/" if below.strip("/") else ""
     entries = [replace(entry, key=below + entry.key) for entry in found.entries]
     for _ in import_commands(entries):

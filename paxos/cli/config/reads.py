@@ -1,4 +1,4 @@
-"""The ``paxos config`` commands that only look: answers become lines, in order, as they come."""
+"""The ``paxos config`` read commands: get, list, history, watch and export."""
 
 from __future__ import annotations
 
@@ -49,11 +49,14 @@ from statemachines.edge_config.keys import prefix_fault
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("the value, as text", "paxos config get site-7/cam-3/fps"),
-        ("exactly the value's bytes", "paxos config get site-7/logo --raw > logo.png"),
-        ("as it was at revision 4", "paxos config get site-7/cam-3/fps --at-revision 4"),
-        ("for a script", "paxos config get site-7/cam-3/fps --json"),
-        ("as it was half a second ago or later", "paxos config get site-7/fps --max-age 500ms"),
+        ("print the value as text", "paxos config get site-7/cam-3/fps"),
+        ("write the exact bytes to a file", "paxos config get site-7/logo --raw > logo.png"),
+        ("read the value at revision 4", "paxos config get site-7/cam-3/fps --at-revision 4"),
+        ("print JSON", "paxos config get site-7/cam-3/fps --json"),
+        (
+            "accept a value that is up to 500 ms stale",
+            "paxos config get site-7/fps --max-age 500ms",
+        ),
     ],
     any_text=1,
 )
@@ -73,12 +76,14 @@ def get(
     at_revision: int | None,
     raw: bool,
 ) -> None:
-    """Print the value of KEY. If there is no such key, the exit status is 1.
+    """Print the value of KEY.
 
-    Under --json, "revision" is that of the key's last change (0: absent), which is what
-    `put --if-revision` compares; "store_revision" is that of the whole configuration as it was
-    read: a watch from the next one on misses nothing. With --max-age, "age" says how old the answer
-    is, in seconds and at most.
+    Exits with status 1 if the key does not exist.
+
+    With --json, "revision" is the revision at which the key was last modified (0 if absent); pass
+    it to `put --if-revision`. "store_revision" is the revision of the whole store at the time of
+    the read; a watch that starts at the next revision misses no change. With --max-age, "age" is an
+    upper bound on the staleness, in seconds.
     """
     if raw and target.json:
         raise click.UsageError("give --raw or --json, not both")
@@ -109,7 +114,7 @@ def _get_fields(key: str, item: KeyValue | None) -> dict[str, Any]:
 
 
 def _bound(_ctx: click.Context, _param: click.Parameter, key: str | None) -> str | None:
-    """Refuse a bound that lies before or behind all keys because of a slash."""
+    """Reject a range bound that a misplaced slash would sort before or after all keys."""
     fault = None if key is None else prefix_fault(key, DEFAULT_LIMITS)
     if fault is not None:
         raise click.BadParameter(fault)
@@ -120,17 +125,19 @@ def _bound(_ctx: click.Context, _param: click.Parameter, key: str | None) -> str
     "list",
     cls=CommandWithExamples,
     examples=[
-        ("every key below a prefix", "paxos config list site-7/"),
-        ("the names only, as they were at revision 4", "paxos config list -k --at-revision 4"),
-        ("a range, for a script", "paxos config list --start site-3 --stop site-5 --json"),
+        ("list all keys with a prefix", "paxos config list site-7/"),
+        ("list only the key names, at revision 4", "paxos config list -k --at-revision 4"),
+        ("list a range, as JSON", "paxos config list --start site-3 --stop site-5 --json"),
     ],
 )
 @level_option
 @max_age_option
 @at_revision_option
 @click.argument("prefix", default="")
-@click.option("--start", default="", callback=_bound, metavar="KEY", help="The first key to list.")
-@click.option("--stop", callback=_bound, metavar="KEY", help="The first key not to list.")
+@click.option(
+    "--start", default="", callback=_bound, metavar="KEY", help="Start at this key (inclusive)."
+)
+@click.option("--stop", callback=_bound, metavar="KEY", help="Stop at this key (exclusive).")
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="List at most N keys.")
 @click.option("-k", "--keys-only", is_flag=True, help="List the keys without their values.")
 @store_options
@@ -147,9 +154,10 @@ def list_(
     limit: int | None,
     keys_only: bool,
 ) -> None:
-    """List the keys that begin with PREFIX, in order, all as of one revision.
+    """List the keys that start with PREFIX.
 
-    End a prefix with a slash to keep to a subtree: site-7/ leaves out site-70/.
+    Keys are sorted, and all are read at the same revision. End PREFIX with a slash to select a
+    subtree: site-7/ does not match site-70/.
     """
     asked = {"stop": stop, "limit": limit, "revision": at_revision, "max_age": max_age}
 
@@ -167,7 +175,7 @@ def list_(
 async def _pages(
     page: Callable[..., Any], prefix: str, start: str, level: Level, asked: dict[str, Any]
 ) -> AsyncIterator[tuple[KeyValue | KeySummary, dict[str, int | float]]]:
-    """Yield each item, and what it was read at; the first page fixes the revision for all."""
+    """Yield each item with its read position. The first page fixes the revision for all pages."""
     left = asked["limit"]
     while True:
         answer = await page(prefix, start=start, level=level, **asked)
@@ -180,7 +188,7 @@ async def _pages(
             return
         start = answer.next_key
         asked = asked | {"limit": left, "revision": answer.revision, "max_age": None}
-        # An old revision is the same wherever it is: no quorum need be asked again.
+        # A fixed revision is identical on every replica, so later pages need no quorum.
         level = "local" if level == "local" else "session"
 
 
@@ -202,7 +210,7 @@ def _print_item(
 
 @click.command(
     cls=CommandWithExamples,
-    examples=[("every kept change of a key", "paxos config history site-7/cam-3/fps")],
+    examples=[("show every retained change of a key", "paxos config history site-7/cam-3/fps")],
     any_text=1,
 )
 @level_option
@@ -212,11 +220,14 @@ def _print_item(
     type=click.IntRange(min=0),
     default=0,
     metavar="REVISION",
-    help="Only changes after this revision.",
+    help="Show only changes after this revision.",
 )
 @store_options
 def history(target: Target, *, machine: str, key: str, level: Level, after: int) -> None:
-    """Show every kept change of KEY, oldest first. If there is none, the exit status is 1."""
+    """Show the retained changes of KEY, oldest first.
+
+    Exits with status 1 if there are none.
+    """
 
     async def act() -> list[Event]:
         found: list[Event] = []
@@ -236,16 +247,22 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
         rows = [(str(one.revision), one.type, value_text(one.value)) for one in events]
         print_table(("revision", "change", "value"), rows, key, folds="value")
     if not events:
-        raise CommandError(Exit.REFUSED, f"no change of {key} is kept")
+        raise CommandError(Exit.REFUSED, f"{key} has no retained history")
 
 
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("everything, from now on", "paxos config watch"),
-        ("what there is, and then what changes", "paxos config watch site-7/ --present"),
-        ("one site, from a revision on", "paxos config watch site-7/ --from-revision 12"),
-        ("the next change of one key, for a script", "paxos config watch k --exact --events 1"),
+        ("watch all keys from now on", "paxos config watch"),
+        (
+            "print the current values, then watch for changes",
+            "paxos config watch site-7/ --present",
+        ),
+        (
+            "watch one site, starting at revision 12",
+            "paxos config watch site-7/ --from-revision 12",
+        ),
+        ("wait for the next change of one key", "paxos config watch k --exact --events 1"),
     ],
 )
 @click.argument("prefix", default="")
@@ -258,14 +275,14 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
 @click.option(
     "--present",
     is_flag=True,
-    help="First show the last change of each key that is there; no change is missed in between.",
+    help="First print the last change of each existing key, then continue without a gap.",
 )
-@click.option("--exact", is_flag=True, help="Watch the one key PREFIX, not what begins with it.")
+@click.option("--exact", is_flag=True, help="Treat PREFIX as one exact key.")
 @click.option(
     "--events",
     type=click.IntRange(min=1),
     metavar="N",
-    help="End once N changes were shown, not counting those of --present; changes of one revision "
+    help="Exit after N changes, not counting those from --present. The changes of one revision "
     "are never split.",
 )
 @silence_option
@@ -281,17 +298,18 @@ def watch(
     events: int | None,
     silence_s: float | None,
 ) -> None:
-    """Show every change of the keys that begin with PREFIX, in order, as it happens.
+    """Stream changes to the keys that start with PREFIX.
 
-    Goes on until it is interrupted, over the loss of any replica, without a gap or a repeat.
-    --timeout is for the first answer. A revision that was compacted is refused with status 1.
+    Runs until interrupted. If a replica fails, the watch continues on another without missing or
+    repeating a change. --timeout applies only to the first response. Exits with status 1 if the
+    requested revision has been compacted.
     """
     if present and from_revision is not None:
         raise click.UsageError("give --present or --from-revision, not both")
 
     async def act() -> None:
         async with open_store(target, machine, silence_s) as store:
-            # Also finds out, within the timeout, whether there is anybody to ask.
+            # This read also checks, within the timeout, that a replica is reachable.
             after = (await store.stats()).revision
             if from_revision is not None:
                 after = from_revision - 1
@@ -313,7 +331,7 @@ def watch(
 
 
 async def _show_present(target: Target, store: EdgeConfigClient, prefix: str, exact: bool) -> int:
-    """Show the last change of each key that is there; return the revision they were read at."""
+    """Print the last change of each existing key, and return the revision of the read."""
     items = store.items(prefix)
     async for item in items:
         if not exact or item.key == prefix:
@@ -339,8 +357,8 @@ def _event_fields(event: Event) -> dict[str, Any]:
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("everything, on standard output", "paxos config export"),
-        ("one site, into a file", "paxos config export site-7/ --output site-7.json"),
+        ("export all keys to standard output", "paxos config export"),
+        ("export one site to a file", "paxos config export site-7/ --output site-7.json"),
     ],
 )
 @level_option
@@ -362,9 +380,9 @@ def export(
     at_revision: int | None,
     output: Path | None,
 ) -> None:
-    """Write all keys that begin with PREFIX as one JSON document that `import` reads.
+    """Export the keys that start with PREFIX as JSON.
 
-    Importing it gives the same keys with the same bytes and content types.
+    `paxos config import` reads the document back into the same keys, bytes and content types.
     """
 
     async def act() -> list[KeyValue]:

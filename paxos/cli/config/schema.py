@@ -1,4 +1,4 @@
-"""``paxos config schema``: what values below a prefix must look like."""
+"""``paxos config schema``: JSON Schema validation of the values below a prefix."""
 
 from __future__ import annotations
 
@@ -26,15 +26,16 @@ WHOLE_NUMBER = """echo '{"type": "integer", "minimum": 1}' | paxos config schema
 @click.group(
     cls=GroupWithExamples,
     examples=[
-        ("every camera's fps is a whole number", f"{WHOLE_NUMBER} '*/*/fps' -"),
-        ("which prefixes have a schema", "paxos config schema show"),
+        ("require every camera's fps to be a positive integer", f"{WHOLE_NUMBER} '*/*/fps' -"),
+        ("list the prefixes that have a schema", "paxos config schema show"),
     ],
 )
 def schema() -> None:
-    """Say what values must look like: with a JSON Schema for all keys at or below a prefix.
+    """Manage JSON Schemas that validate values.
 
-    Values are checked before a change is sent: by `paxos config put`, txn and import, by rollouts,
-    and in Python by `client.checked_config`.
+    A schema applies to all keys at or below a prefix. Validation is client-side, before a change is
+    sent. It is done by `paxos config put`, `txn` and `import`, by rollouts, and by
+    `client.checked_config` in Python.
     """
 
 
@@ -48,22 +49,27 @@ async def _schemas(target: Target, machine: str) -> AsyncIterator[Schemas]:
     "set",
     cls=CommandWithExamples,
     examples=[
-        ("from standard input", f"{WHOLE_NUMBER} '*/*/fps' -"),
+        ("read the schema from standard input", f"{WHOLE_NUMBER} '*/*/fps' -"),
         (
-            "see first which values would not fit",
+            "preview which values would violate the schema",
             f"{WHOLE_NUMBER} site-7/cam-3/fps - --dry-run",
         ),
     ],
 )
 @click.argument("prefix")
 @click.argument("file", type=click.File("rb"))
-@click.option("--dry-run", is_flag=True, help="Only show which values would not fit.")
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="List the values that would violate the schema, and change nothing.",
+)
 @store_options
 def set_(target: Target, *, machine: str, prefix: str, file: BinaryIO, dry_run: bool) -> None:
-    """Let the JSON Schema in FILE (- is standard input) count for the keys at or below PREFIX.
+    """Set the JSON Schema for the keys at or below PREFIX.
 
-    PREFIX is whole segments of keys, and * stands for any one of them. If several schemas count for
-    a key, its value must fit all. Values that are there and do not fit are listed, and stay.
+    FILE contains the schema (- for standard input). PREFIX consists of whole key segments, and *
+    matches any one segment. If several schemas apply to a key, its value must satisfy all of them.
+    Existing values that violate the schema are listed but not changed.
     """
     document = read_document(file, parse_json)
 
@@ -80,27 +86,27 @@ def set_(target: Target, *, machine: str, prefix: str, file: BinaryIO, dry_run: 
         outcome = "dry_run" if revision is None else "done"
         print_json({"outcome": outcome, "revision": revision, "misfits": len(misfits)})
     elif revision is None:
-        print_line(f"values that would not fit: {len(misfits)}; nothing was changed")
+        print_line(f"values that would violate the schema: {len(misfits)}; nothing was changed")
     else:
-        there = f"; values there that do not fit: {len(misfits)}" if misfits else ""
-        print_line(f"the schema of {prefix} counts (revision {revision}){there}")
+        there = f"; existing values that violate it: {len(misfits)}" if misfits else ""
+        print_line(f"set the schema of {prefix} (revision {revision}){there}")
 
 
 @schema.command(
     cls=CommandWithExamples,
     examples=[
-        ("which prefixes have one", "paxos config schema show"),
-        ("one of them", "paxos config schema show '*/*/fps'"),
-        ("and the values that do not fit", "paxos config schema show '*/*/fps' --misfits"),
+        ("list the prefixes that have a schema", "paxos config schema show"),
+        ("print one schema", "paxos config schema show '*/*/fps'"),
+        ("list the values that violate it", "paxos config schema show '*/*/fps' --misfits"),
     ],
 )
 @click.argument("prefix", required=False)
-@click.option("--misfits", is_flag=True, help="Show the values that do not fit it instead.")
+@click.option("--misfits", is_flag=True, help="List the values that violate the schema instead.")
 @store_options
 def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> None:
-    """Print the schema of PREFIX, or list the prefixes that have one.
+    """Print a schema, or list the prefixes that have one.
 
-    If PREFIX has none, or with --misfits if there are any, the exit status is 1.
+    Exits with status 1 if PREFIX has no schema, or if --misfits finds a violation.
     """
     if prefix is None:
         if misfits:
@@ -117,13 +123,13 @@ def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> 
         raise CommandError(
             Exit.REFUSED,
             f"{prefix} has no schema",
-            "`paxos config schema show` lists those that do.",
+            "`paxos config schema show` lists the prefixes that have one.",
         )
     if misfits:
         _tell_misfits(target, found)
         if found:
             raise CommandError(
-                Exit.REFUSED, f"values that do not fit the schema of {prefix}: {len(found)}"
+                Exit.REFUSED, f"values that violate the schema of {prefix}: {len(found)}"
             )
     elif target.json:
         print_json({"prefix": prefix, "schema": document})
@@ -145,12 +151,15 @@ def _list(target: Target, machine: str) -> None:
 
 @schema.command(
     cls=CommandWithExamples,
-    examples=[("let any value in again", "paxos config schema remove '*/*/fps'")],
+    examples=[("stop validating these keys", "paxos config schema remove '*/*/fps'")],
 )
 @click.argument("prefix")
 @store_options
 def remove(target: Target, *, machine: str, prefix: str) -> None:
-    """Let the schema of PREFIX count no more. If it has none, the exit status is 1."""
+    """Remove the schema of PREFIX.
+
+    Exits with status 1 if PREFIX has no schema.
+    """
 
     async def act() -> bool:
         async with _schemas(target, machine) as schemas:
@@ -162,7 +171,7 @@ def remove(target: Target, *, machine: str, prefix: str) -> None:
     if not removed:
         raise CommandError(Exit.REFUSED, f"{prefix} has no schema; nothing was changed")
     if not target.json:
-        print_line(f"the schema of {prefix} counts no more")
+        print_line(f"removed the schema of {prefix}")
 
 
 def _tell_misfits(target: Target, misfits: Sequence[SchemaViolation]) -> None:

@@ -1,7 +1,7 @@
-"""Transactions as people write them: one JSON document with conditions, "then" and "else".
+"""Parser for the JSON format of ``paxos config txn``, with its "if", "then" and "else" lists.
 
-Owns that format and nothing else. Whatever is wrong with a document is said with the place in it;
-whether keys and values are allowed is left to the builder of the command.
+Errors give their location in the document. Keys and values are validated later, when the command is
+built.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class Transaction(NamedTuple):
-    """A transaction that was read."""
+    """A parsed transaction."""
 
     conditions: list[Condition]
     then: list[Operation]
@@ -39,10 +39,10 @@ class Transaction(NamedTuple):
 
 
 def parse_transaction(text: str | bytes) -> Transaction:
-    """Read a transaction.
+    """Parse a transaction document.
 
     Raises:
-        RequestInvalid: It is no transaction; the text names the place.
+        RequestInvalid: The document is invalid. The message gives the location.
     """
     try:
         text = decode_text(text) if isinstance(text, bytes) else text
@@ -53,7 +53,7 @@ def parse_transaction(text: str | bytes) -> Transaction:
         raise RequestInvalid('the transaction is not a JSON object with "if", "then" and "else"')
     for section in document:
         if section not in SECTIONS:
-            raise RequestInvalid(f'unknown member {section!r}: there are "if", "then" and "else"')
+            raise RequestInvalid(f'unknown member {section!r}: expected "if", "then" or "else"')
     return Transaction(
         _each(text, document, "if", _condition),
         _each(text, document, "then", _operation),

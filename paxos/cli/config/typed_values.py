@@ -1,7 +1,7 @@
-"""Whether a stored value is the one that a person typed, and what is said if it is not.
+"""Comparison of a stored value with a value typed on the command line.
 
-A text that came out of a JSON document is stored as JSON, with its quotes, for programs that read
-it as JSON; nobody types these quotes. It owns that difference, and changes nothing.
+A string imported from a JSON document is stored with its quotes, which users do not type. These
+helpers recognize equivalent JSON encodings and describe mismatches. They never write to the store.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import JSON
 
 SHOWN_MAX = 80
-"""Characters of a value within a sentence."""
+"""Maximum number of characters of a value to quote in a message."""
 
 
 def is_as_typed(item: KeyValue, typed: bytes) -> bool:
-    """Whether ``typed`` means the item's value: its bytes, or JSON in another spelling."""
+    """Whether ``typed`` equals the item's value, byte for byte or as equivalent JSON."""
     if item.value == typed:
         return True
     if item.content_type != JSON:
@@ -33,7 +33,7 @@ def is_as_typed(item: KeyValue, typed: bytes) -> bool:
     try:
         stored = parse_json(item.value)
     except InputInvalid:
-        return False  # bytes that another client called JSON
+        return False  # another client stored invalid JSON under the JSON content type
     if isinstance(stored, str) and stored.encode("utf-8", "surrogatepass") == typed:
         return True
     try:
@@ -43,13 +43,13 @@ def is_as_typed(item: KeyValue, typed: bytes) -> bool:
 
 
 def shown(value: bytes) -> str:
-    """Return a value as it stands in a sentence: cut if it is long."""
+    """Format a value for a message, truncated to ``SHOWN_MAX`` characters."""
     text = value_text(value)
     return text if len(text) <= SHOWN_MAX else f"{text[:SHOWN_MAX]}... ({len(value)} bytes)"
 
 
 def difference(key: str, item: KeyValue | None, typed: bytes | None) -> str:
-    """Say what a key is, and what it was expected to be if a value was."""
+    """Describe a key's current state, and the expected value if one was given."""
     if item is None:
         return f"{key} is absent"
     if typed is None:
@@ -60,12 +60,12 @@ def difference(key: str, item: KeyValue | None, typed: bytes | None) -> str:
 async def other_spellings(
     store: EdgeConfigClient, conditions: Iterable[Condition], result: TransactionResult
 ) -> list[str]:
-    """Return a sentence for each value that a transaction found other than typed, but not by much.
+    """Return a hint for each value condition that failed only because of its JSON encoding.
 
     Args:
-        store: Asked for the values that the conditions were judged by.
-        conditions: Of the transaction; not all of them held.
-        result: What came of it.
+        store: Used to read the values that the conditions were compared with.
+        conditions: The transaction's conditions, at least one of which was false.
+        result: The transaction's result.
     """
     before = result.revision - any(each is True for each in result.results)
     told = []

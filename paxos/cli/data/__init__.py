@@ -1,1 +1,1 @@
-"""Commands about what is on disk: backup, restore, recover, inspect, scrub."""
+"""Commands for data on disk: backup, restore, recover, inspect and scrub."""

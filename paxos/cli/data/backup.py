@@ -1,4 +1,4 @@
-"""``paxos backup`` and ``paxos restore``: a cluster's whole state as one file, and back."""
+"""``paxos backup`` and ``paxos restore``: single-file backups of a cluster's replicated state."""
 
 from __future__ import annotations
 
@@ -35,24 +35,29 @@ VERIFY_EXAMPLE = "paxos backup --verify monday.backup"
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("the whole state, while the cluster works", "paxos backup monday.backup"),
-        ("is it whole, and what is in it?", VERIFY_EXAMPLE),
-        ("from a certain node, for a script", "paxos backup --node 2 node-2.backup --json"),
+        ("back up a running cluster", "paxos backup monday.backup"),
+        ("verify a backup and print its summary", VERIFY_EXAMPLE),
+        (
+            "back up from a specific node, and print JSON",
+            "paxos backup --node 2 node-2.backup --json",
+        ),
     ],
 )
 @click.argument("file", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path))
-@click.option("--verify", is_flag=True, help="Read FILE and check every byte of it, instead.")
-@click.option("--node", type=click.IntRange(min=1), metavar="N", help="Take it from this node.")
+@click.option("--verify", is_flag=True, help="Verify FILE instead of creating a backup.")
+@click.option(
+    "--node", type=click.IntRange(min=1), metavar="N", help="Take the backup from this node."
+)
 @asked_options(OPERATOR_TIMEOUT_S)
 def backup(asked: Asked, *, file: Path, verify: bool, node: int | None) -> None:
-    """Write the whole replicated state to one file.
+    """Back up the replicated state to a file.
 
-    The cluster goes on working. The file reflects everything up to one slot, at least all that was
-    acknowledged before you asked. It is verified and durable when the command returns, and until
-    then nothing stands under its name. It is never written over another file. Taken with --config
-    it also holds the cluster.toml, and all that `paxos restore` needs.
+    The cluster keeps serving during the backup. FILE contains the state at one slot, including
+    every write acknowledged before the command started. It appears only after it has been verified
+    and fsynced, and it never overwrites an existing file. With --config, the backup also includes
+    cluster.toml, so `paxos restore` needs no other input.
 
-    --verify needs no cluster. A file that is damaged or cut ends it with status 5.
+    --verify needs no cluster. It exits with status 5 if FILE is corrupt or truncated.
     """
     if verify:
         _verify(file, asked.json)
@@ -87,10 +92,10 @@ def _tell(file: Path, head: BackupHead, as_json: bool, what: str) -> None:
 
 @contextmanager
 def damaged(file: Path) -> Iterator[None]:
-    """Say that a backup is no good.
+    """Translate the errors for a corrupt backup.
 
     Raises:
-        CommandError: With status 5.
+        CommandError: With exit status 5.
     """
     try:
         yield
@@ -102,7 +107,7 @@ def damaged(file: Path) -> Iterator[None]:
 
 @contextmanager
 def bar(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
-    """Draw a bar on standard error inside the context, if there is somebody to see it."""
+    """Show a progress bar on standard error if it is a terminal and ``as_json`` is false."""
     if as_json or not sys.stderr.isatty():
         yield lambda _done, _total: None
         return
@@ -120,11 +125,11 @@ def bar(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
     cls=CommandWithExamples,
     examples=[
         (
-            "a new cluster of three on this machine",
+            "restore into three replicas on this machine",
             "paxos restore monday.backup ./restored --replicas 3 --base-port 7004",
         ),
         (
-            "one that listens elsewhere, with SQLite",
+            "restore at another address, with SQLite storage",
             "paxos restore monday.backup ./again --url tcp://10.0.0.1:7001 --storage sqlite",
         ),
     ],
@@ -135,16 +140,17 @@ def bar(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
     "--like",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="A cluster.toml to take machines and limits from, instead of the one in the backup.",
+    help="Take state machines and limits from this cluster.toml instead of the one in the backup.",
 )
 @json_option
 def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> None:
-    """Found a new cluster in DIR that begins with the state of a backup.
+    """Bootstrap a new cluster from a backup.
 
-    It has a cluster id and data directories of its own, so that no node of the old cluster can mix
-    in, and no client that still looks for the old one is answered. Revisions, stamps and slots go
-    on from where the backup was taken; what was acknowledged after it is not there. Requests that
-    clients of the old cluster had open end as unknown.
+    Creates the cluster in DIR from the backup FILE. It has a new cluster ID and new data
+    directories, so nodes and clients of the old cluster are rejected.
+
+    Revisions, timestamps and slots continue from the backup. Writes acknowledged after the backup
+    are lost. Requests still in flight to the old cluster end with an unknown outcome.
     """
     from paxos import cluster as cluster_file
     from paxos.operations.bootstrap import bootstrap_from

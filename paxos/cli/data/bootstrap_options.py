@@ -1,4 +1,4 @@
-"""What ``paxos restore`` and ``paxos recover`` share: where the new cluster is, what is said."""
+"""Options and output shared by ``paxos restore`` and ``paxos recover``."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ REPLICAS_MAX = 9
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What the options say of the new cluster.
+    """The options that describe the new cluster.
 
     Attributes:
-        directory: Where it will be.
-        urls: Where its nodes listen.
-        storage: What keeps the logs.
+        directory: Where to create the cluster.
+        urls: The listen address of each node.
+        storage: The storage backend for the logs.
     """
 
     directory: Path
@@ -36,7 +36,7 @@ class Wanted:
     storage: str
 
     def founding(self, like: ClusterFile) -> BootstrapPlan:
-        """Return it as what ``paxos.operations.bootstrap`` takes."""
+        """Return a ``BootstrapPlan`` with the settings of the cluster file ``like``."""
         from paxos.operations.bootstrap import BootstrapPlan
         from transports.tls_only import encrypted
 
@@ -48,19 +48,23 @@ class Wanted:
 
 
 def founding_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command ``DIR`` and who the nodes of the new cluster are, as one ``Wanted``."""
+    """Add ``DIR`` and the options for the new nodes, passed to the command as one ``Wanted``."""
 
     @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
     @click.option(
         "--replicas",
         type=click.IntRange(1, REPLICAS_MAX),
         metavar="N",
-        help="How many replicas, on this machine.",
+        help="Number of replicas, all on this machine.",
     )
     @transport_option
     @base_port_option
     @click.option(
-        "--url", "urls", multiple=True, metavar="URL", help="Where each node listens, instead."
+        "--url",
+        "urls",
+        multiple=True,
+        metavar="URL",
+        help="Instead of --replicas: a node's listen address. Repeat for each node.",
     )
     @storage_option
     @wraps(command)
@@ -85,21 +89,21 @@ def founding_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def tell_founded(made: ClusterFile, through: int, as_json: bool, rights: AccessControlList) -> None:
-    """Say what was founded, how it is run, and which rights came back."""
+    """Print the new cluster, the commands that start its nodes, and the restored grants."""
     if as_json:
         nodes = [{"node": entry.id, "url": entry.url, "data": entry.data} for entry in made.nodes]
         fields = {"cluster_id": made.cluster, "config": str(made.path), "through": through}
         kept = [str(each) for each in sorted(rights.grants)] if made.tls is not None else []
         print_json(fields | {"nodes": nodes} | ({"rights": kept} if rights.grants else {}))
         return
-    print_line(f"founded cluster {made.cluster} in {made.path}; it goes on after slot {through}")
+    print_line(f"created cluster {made.cluster} in {made.path}; it continues after slot {through}")
     for entry in made.nodes:
         print_line(f"  {serve_line(made.path, entry.id)}    # {entry.url}")
     if rights.grants and made.tls is None:
         print_line(
-            "  its rights are left out: nobody can prove a name here, and all may do everything"
+            "  the ACL was not restored: this cluster has no TLS, so every client has full access"
         )
     elif rights.grants:
-        print_line("  these rights came back (`paxos access list`):")
+        print_line("  restored these grants (`paxos access list`):")
         for grant in sorted(rights.grants):
             print_line(f"    {grant}")

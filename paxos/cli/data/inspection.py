@@ -1,6 +1,7 @@
-"""``paxos inspect``: what is in a data directory, and whether it is sound. Reads only.
+"""``paxos inspect``: a read-only summary and integrity check of a data directory.
 
-Owns the wording alone; every judgement is that of ``paxos.storage.inspection``, and so of recovery.
+This module only formats the result of ``paxos.storage.inspection``, which applies the same checks
+as crash recovery.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ from paxos.storage.inspection import inspect as inspect_directory
 
 KEEP = "Keep the directory: the other replicas hold the data."
 MENDABLE = (
-    "Start the node: what is in doubt is mended from its peers, and it votes for it again as soon"
-    " as it may. If it happens again, replace the disk."
+    "Start the node: it repairs the affected slots from its peers, and resumes voting on them "
+    "when that is safe. If the corruption recurs, replace the disk."
 )
 
 
 def replace_hint(node: int) -> str:
-    """Return the one command that puts a new node in the place of one that must not vote again."""
+    """Return the hint for replacing a node that must not vote again."""
     return (
         "The node must never vote again, because it may have forgotten a promise. Replace it:"
         f" paxos member replace {node} --url URL NEW_DIR"
@@ -35,8 +36,8 @@ def replace_hint(node: int) -> str:
 
 
 EXAMPLES = [
-    ("is the log of node 1 sound?", "paxos inspect ./cluster/node-1"),
-    ("the same, for a script", "paxos inspect ./cluster/node-1 --json"),
+    ("check the log of node 1", "paxos inspect ./cluster/node-1"),
+    ("print JSON", "paxos inspect ./cluster/node-1 --json"),
 ]
 
 
@@ -44,12 +45,13 @@ EXAMPLES = [
 @click.argument("directory", metavar="DATA_DIR", type=click.Path(path_type=Path))
 @json_option
 def inspect(directory: Path, as_json: bool) -> None:
-    """Read a node's log and say whether it is sound.
+    """Summarize and validate a node's write-ahead log (WAL).
 
-    Shows what is in DATA_DIR and changes nothing, so it may be asked at any time; while a node
-    runs on the directory, its last write may be seen half done. A log that is damaged ends it
-    with status 5, and the lines say which slots are in doubt. A last write that was never
-    finished is no damage: nobody was told of it.
+    The command only reads DATA_DIR, so it is safe while the node runs, although the latest write
+    may then appear incomplete. An incomplete final write (a torn write) is not corruption, because
+    it was never acknowledged.
+
+    If the log is corrupt, the command lists the affected slots and exits with status 5.
     """
     try:
         found = inspect_directory(directory)
@@ -66,12 +68,15 @@ def inspect(directory: Path, as_json: bool) -> None:
         if found.damage.hides_promise:
             hint = replace_hint(found.identity.node)
         if found.in_use_by is not None:
-            hint = f"Process {found.in_use_by} uses it just now: stop that node and look again."
-        raise CommandError(Exit.DAMAGED, f"{directory}: the log is damaged", hint)
+            hint = (
+                f"Process {found.in_use_by} is using the directory. Stop that node and inspect it "
+                "again."
+            )
+        raise CommandError(Exit.DAMAGED, f"{directory}: the log is corrupt", hint)
 
 
 def inspection_document(directory: Path, found: Inspection) -> dict[str, Any]:
-    """Return what was found, with the fields that scripts rely on."""
+    """Return the result as the stable ``--json`` fields."""
     return {
         "data_dir": str(directory),
         "sound": found.sound,
@@ -108,7 +113,7 @@ def inspection_document(directory: Path, found: Inspection) -> dict[str, Any]:
 
 
 def name_fields(name: SnapshotName) -> dict[str, Any]:
-    """Return which snapshot this is, as status documents say it too."""
+    """Return the fields that identify a snapshot, as in status documents."""
     return {"through": name.through, "size": name.size, "digest": name.digest.hex()}
 
 
@@ -147,12 +152,12 @@ def _print_for_people(directory: Path, found: Inspection) -> None:
     for line in found.torn:
         print_line(f"  unfinished {line}")
     if found.damage is None:
-        print_line("sound: nothing that was durable is lost")
+        print_line("sound: no durable write is lost")
         return
     for first, last in found.damage.unknown:
         end = "on" if last == SLOT_UNBOUNDED else f"to {last}"
         print_line(f"  in doubt   slots {first} {end}")
     if found.damage.hides_promise:
-        print_line("  in doubt   what it promised: this node must never vote again")
+        print_line("  in doubt   its promises: this node must never vote again")
     for line in found.damage.findings:
         print_line(f"  damage     {line}")

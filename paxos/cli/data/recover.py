@@ -1,7 +1,7 @@
-"""``paxos recover``: a new cluster from what is left, when the quorum is gone for good.
+"""``paxos recover``: disaster recovery from surviving data directories after quorum loss.
 
-Owns what is said before anything is done, and that it is done only by somebody who has read it: the
-cluster's id is asked for. Every judgement is that of ``paxos.operations.disaster_recovery``.
+The command prints what may be lost, and requires the old cluster's ID as confirmation before it
+writes anything. The analysis is in ``paxos.operations.disaster_recovery``.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from paxos.storage.snapshots import SnapshotSpoilt
 
 EXAMPLES = [
     (
-        "nodes 2 and 3 of three are gone, and will not come back",
+        "recover from node 1 after nodes 2 and 3 are permanently lost",
         "paxos recover ./recovered --from ./cluster/node-1 --replicas 3 --base-port 7004",
     ),
 ]
@@ -51,14 +51,15 @@ EXAMPLES = [
     required=True,
     type=click.Path(path_type=Path),
     metavar="DATA_DIR",
-    help="A data directory that is left. Give every one there is: each may know something more.",
+    help="A surviving data directory. Repeat for all of them: each may contain writes that the "
+    "others lack.",
 )
 @config_option()
 @click.option(
     "--yes-lose-data",
     "confirmed",
     metavar="CLUSTER_ID",
-    help="Go on without asking; the old cluster's id shows that you have read what is lost.",
+    help="Skip the prompt. Passing the old cluster's ID confirms that you accept the data loss.",
 )
 @json_option
 def recover(
@@ -69,16 +70,14 @@ def recover(
     confirmed: str | None,
     as_json: bool,
 ) -> None:
-    """Found a new cluster in DIR from the data directories that are left.
+    """Bootstrap a new cluster after permanent loss of quorum.
 
-    Only for a cluster that has lost its quorum for good: so many nodes that the rest can decide
-    nothing more. While a quorum is left, replace the lost nodes instead (`paxos member replace`).
-    --config is the old cluster's cluster.toml.
+    Creates the cluster in DIR from the surviving data directories. --config is the old cluster's
+    cluster.toml. If a quorum still exists, use `paxos member replace` instead.
 
-    Writes that were acknowledged may be lost. The command says what the directories hold, what
-    may be missing, and asks for the old cluster's id before it does anything. The directories are
-    only read. The new cluster has an id of its own, so that a node that comes back after all cannot
-    mix in.
+    Acknowledged writes may be lost. The command first prints what the directories contain and what
+    may be missing, then asks for the old cluster's ID as confirmation. It does not modify the old
+    directories. The new cluster has a new ID, so an old node that comes back cannot join it.
     """
     file = read_cluster(config_file)
     with operator_errors(), _damaged():
@@ -87,8 +86,8 @@ def recover(
     if remains.has_quorum:
         raise CommandError(
             Exit.REFUSED,
-            "refused: a quorum of the cluster is left, and it can go on without losing anything",
-            "Start these nodes, then `paxos member replace` those that are lost.",
+            "refused: a quorum of the cluster survives, so it can continue without data loss",
+            "Start these nodes, then replace the lost ones with `paxos member replace`.",
         )
     _confirm(file, confirmed)
     with operator_errors(), _damaged(), bar("recovering", as_json) as progress:
@@ -100,14 +99,15 @@ def recover(
 
 def _confirm(file: ClusterFile, confirmed: str | None) -> None:
     if confirmed is None:
-        # What may be lost was printed: whoever is asked must have been able to read it.
+        # Prompt only if the user could see the data loss report.
         if not (sys.stdin.isatty() and is_heard()):
             raise CommandError(
                 Exit.REFUSED,
-                "refused: nobody is there to confirm what may be lost; nothing was done",
-                f"Read the above, and give --yes-lose-data {file.cluster}",
+                "refused: cannot confirm the possible data loss without a terminal; nothing "
+                "was done",
+                f"Read the report above, then pass --yes-lose-data {file.cluster}",
             )
-        confirmed = click.prompt("Type the old cluster's id to go on", err=True)
+        confirmed = click.prompt("Type the old cluster's id to continue", err=True)
     if confirmed != file.cluster:
         raise CommandError(
             Exit.REFUSED,
@@ -117,11 +117,11 @@ def _confirm(file: ClusterFile, confirmed: str | None) -> None:
 
 
 def tell_remains(file: ClusterFile, remains: RecoveredState, as_json: bool) -> None:
-    """Say what the directories hold, and what may be lost."""
+    """Print what the surviving directories contain, and what may be lost."""
     if as_json:
         print_json(remains_fields(file, remains))
         return
-    print_line(f"cluster {file.cluster}: what is left of it")
+    print_line(f"cluster {file.cluster}: surviving data")
     for survivor in remains.survivors:
         held = f"slots up to {max(survivor.held)}" if survivor.held else "no slots above that"
         base = (
@@ -143,8 +143,8 @@ def tell_remains(file: ClusterFile, remains: RecoveredState, as_json: bool) -> N
         )
     if remains.dropped:
         print_line(
-            f"  LOST      slots {_ranges(remains.dropped)} are here, and are dropped: nobody knows"
-            f" slot {remains.through + 1} before them"
+            f"  LOST      slots {_ranges(remains.dropped)} are present but will be dropped, "
+            f"because the earlier slot {remains.through + 1} is missing"
         )
     print_line(f"  {_verdict(remains)}")
 
@@ -152,16 +152,17 @@ def tell_remains(file: ClusterFile, remains: RecoveredState, as_json: bool) -> N
 def _verdict(remains: RecoveredState) -> str:
     if not remains.may_lose:
         return (
-            "SAFE      nothing that was acknowledged is lost: every quorum that decides is met here"
+            "SAFE      no acknowledged write is lost: the survivors intersect every phase-2 quorum"
         )
     return (
-        f"MAY LOSE  whatever {_nodes(remains.missing) or 'the damaged logs'} decided without the"
-        f" nodes above: any number of acknowledged writes after slot {remains.decided_through}"
+        f"MAY LOSE  anything that {_nodes(remains.missing) or 'the corrupt logs'} decided "
+        "without the nodes above: any number of acknowledged writes after slot "
+        f"{remains.decided_through}"
     )
 
 
 def remains_fields(file: ClusterFile, remains: RecoveredState) -> dict[str, Any]:
-    """Return what is left with the fields that scripts rely on."""
+    """Return the recovered state as the stable ``--json`` fields."""
     return {
         "event": "remains",
         "cluster_id": file.cluster,
@@ -191,7 +192,7 @@ def _nodes(nodes: Sequence[int]) -> str:
 
 
 def _ranges(slots: Sequence[int]) -> str:
-    """Return slots in words, like 3-7, 9."""
+    """Format slots as ranges, such as ``3-7, 9``."""
     told: list[list[int]] = []
     for slot in slots:
         if told and slot == told[-1][1] + 1:
@@ -206,6 +207,4 @@ def _damaged() -> Iterator[None]:
     try:
         yield
     except (DataDamaged, SnapshotInvalid, SnapshotSpoilt) as error:
-        raise CommandError(
-            Exit.DAMAGED, str(error), "Leave that directory out, and see what the others hold."
-        ) from error
+        raise CommandError(Exit.DAMAGED, str(error), "Retry without that directory.") from error

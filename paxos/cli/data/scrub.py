@@ -1,6 +1,7 @@
-"""``paxos scrub``: reads all that a node has on disk, while it runs or not. Changes nothing.
+"""``paxos scrub``: a read-only corruption check of all of a node's data on disk.
 
-Owns the wording alone; every judgement is that of ``paxos.storage.scrub``, and so of recovery.
+This module only formats the result of ``paxos.storage.scrub``, which applies the same checks as
+crash recovery.
 """
 
 from __future__ import annotations
@@ -22,30 +23,36 @@ from paxos.storage.scrub import ScrubReport
 from paxos.storage.scrub import scrub as scrub_directory
 
 MENDABLE = (
-    "Start the node, or start it again if it runs: it is mended from its peers by itself, and votes"
-    " again as soon as it may. If it happens again, replace the disk."
+    "Start or restart the node: it repairs itself from its peers, and resumes voting when "
+    "that is safe. If the corruption recurs, replace the disk."
 )
 
 EXAMPLES = [
-    ("a node of the cluster file at hand, also while it runs", "paxos scrub --node 1"),
-    ("a data directory, for a script", "paxos scrub ./cluster/node-1 --json"),
+    ("check a node from the cluster file, even while it runs", "paxos scrub --node 1"),
+    ("check a data directory, and print JSON", "paxos scrub ./cluster/node-1 --json"),
 ]
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("directory", metavar="[DATA_DIR]", required=False, type=click.Path(path_type=Path))
-@click.option("--node", type=click.IntRange(min=1), metavar="N", help="The node of --config.")
+@click.option(
+    "--node",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Check this node of the cluster file instead of DATA_DIR.",
+)
 @config_option(required=False)
 @json_option
 def scrub(
     directory: Path | None, node: int | None, config_file: Path | None, as_json: bool
 ) -> None:
-    """Read everything a node has on disk and check every byte.
+    """Check a node's log and snapshots for corruption.
 
-    Disks rot in places that nobody reads; this reads all of them: log and snapshots. It reads
-    beside the node, which may run meanwhile and is asked nothing, on the machine that the directory
-    is on. Findings end it with status 5, and each line says which file, which bytes, and which
-    slots are in doubt.
+    Reads every byte, to detect bit rot in data that is rarely read. Run it on the machine that has
+    the data directory. It does not contact the node, which can keep running.
+
+    If it finds corruption, the command lists the affected files, bytes and slots, and exits with
+    status 5.
     """
     directory = _directory(directory, node, config_file)
     try:
@@ -63,7 +70,7 @@ def scrub(
         _print_for_people(directory, report)
     if not report.sound:
         raise CommandError(
-            Exit.DAMAGED, f"{directory}: damaged in {_places(report)}", _what_to_do(report)
+            Exit.DAMAGED, f"{directory}: corrupt in {_places(report)}", _what_to_do(report)
         )
 
 
@@ -76,7 +83,7 @@ def _directory(directory: Path | None, node: int | None, config_file: Path | Non
     named = config_file or os.environ.get(ENVIRONMENT)
     if not named:
         raise click.UsageError(
-            f"--node N is of a cluster.toml: give --config, or set {ENVIRONMENT}"
+            f"--node N needs a cluster.toml: give --config, or set {ENVIRONMENT}"
         )
     return read_cluster(Path(named)).data_directory(node)
 
@@ -93,7 +100,7 @@ def _what_to_do(report: ScrubReport) -> str:
 
 
 def report_fields(directory: Path, report: ScrubReport) -> dict[str, Any]:
-    """Return what was found, with the fields that scripts rely on."""
+    """Return the result as the stable ``--json`` fields."""
     damage: Damage | None = report.damage
     unknown = () if damage is None else damage.unknown
     return {
@@ -124,8 +131,9 @@ def _print_for_people(directory: Path, report: ScrubReport) -> None:
             print_line(f"  in doubt   slots {first} {end}")
     if report.compacted_through > max((name.through for name in report.snapshots), default=0):
         print_line(
-            f"  no snapshot of slots 1 to {report.compacted_through}, which have left the log:"
-            " a witness has none; another node fetches one from its peers when it starts"
+            f"  no snapshot of slots 1 to {report.compacted_through}, which have been "
+            "compacted: this is normal for a witness; any other node fetches one from its "
+            "peers at startup"
         )
     if report.sound:
-        print_line("sound: every byte is as it was written")
+        print_line("sound: no corruption found")

@@ -1,1 +1,1 @@
-"""``paxos demo``: its stage, its story, and the configuration that it imports."""
+"""``paxos demo``: the failover scenario, its output, and its sample configuration."""

@@ -1,7 +1,7 @@
-"""``paxos demo``: sets the stage for the story, and clears it whatever happens.
+"""``paxos demo``: setup and cleanup for the failover demo.
 
-Owns the temporary directory, the ports, the client and the verdict. The story itself, and what it
-proves, is in ``story``.
+Manages the temporary directory, ports and client, and prints the final result. The steps and their
+checks are in ``scenario``.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ from statemachines.edge_config.import_export import parse_document
 
 REPLICAS = 3
 STORY_TIMEOUT_S = 90.0
-"""Nothing in the story takes so long; it is here so that the demo always ends."""
+"""Overall timeout, far above the normal duration, so that the demo always terminates."""
 
 REQUEST_TIMEOUT_S = 20.0
-"""Longer than any pause, so that a write outlives the leader it was sent to."""
+"""Longer than a failover, so that a write survives the crash of the leader it was sent to."""
 
 EXAMPLES = [
-    ("the story, over TCP", "paxos demo"),
-    ("the same over WebSocket", "paxos demo --transport ws"),
+    ("run the demo over TCP", "paxos demo"),
+    ("run it over WebSocket", "paxos demo --transport ws"),
 ]
 
 
 class Interrupted(Exception):
-    """Somebody asked the demo to stop, with a signal."""
+    """The demo was stopped by a signal."""
 
     def __init__(self, number: int) -> None:
         super().__init__(signal.Signals(number).name)
@@ -61,33 +61,34 @@ class Interrupted(Exception):
     type=click.Choice(["tcp", "ws"]),
     default="tcp",
     show_default=True,
-    help="How the replicas and the client talk.",
+    help="Transport for the replicas and the client.",
 )
 def demo(transport: str) -> None:
-    """Watch three replicas survive the death of their leader.
+    """Run a demo: three replicas survive a leader crash.
 
-    Starts three processes on this machine, in a temporary directory, imports the configuration of
-    a fleet of edge sites, kills the leader with SIGKILL while clients write, brings it back, and
-    proves that all three hold the same state and that no acknowledged write is missing. Takes
-    well under a minute, leaves nothing behind, and ends with status 1 if anything does not hold.
+    Starts three replica processes in a temporary directory and imports a sample configuration. It
+    then kills the leader with SIGKILL while clients are writing, restarts it, and verifies that all
+    replicas have the same state and that no acknowledged write is missing.
+
+    Takes less than a minute and cleans up after itself. Exits with status 1 if a check fails.
     """
     if not perform(transport):
         raise SystemExit(Exit.REFUSED)
 
 
 def perform(transport: str, steps: Sequence[Step] = STEPS) -> bool:
-    """Tell the story on a stage of its own.
+    """Run the scenario on a temporary cluster.
 
     Args:
-        transport: The scheme of the replicas' URLs.
-        steps: What happens; tests break a promise between two of them.
+        transport: The URL scheme of the replicas.
+        steps: The steps to run. Tests insert a step that makes a check fail.
 
     Returns:
-        Whether everything held.
+        Whether all checks passed.
 
     Raises:
-        CommandError: It could not be told to its end.
-        SystemExit: It was interrupted.
+        CommandError: The scenario could not be completed.
+        SystemExit: The demo was interrupted.
     """
     narrator = Narrator()
     began = time.monotonic()
@@ -106,9 +107,9 @@ def perform(transport: str, steps: Sequence[Step] = STEPS) -> bool:
         raise SystemExit(128 + error.number) from None
     took = time.monotonic() - began
     if good:
-        narrator.end(f"All of it holds ({took:.0f} s). Next: paxos init --help", good=True)
+        narrator.end(f"All checks passed ({took:.0f} s). Next: paxos init --help", good=True)
     else:
-        narrator.end(f"NOT all of it holds ({took:.0f} s).", good=False)
+        narrator.end(f"Some checks FAILED ({took:.0f} s).", good=False)
     return good
 
 
@@ -122,7 +123,7 @@ async def _perform(
         transport=transport,
         base_port=free_base_port(REPLICAS),
     )
-    narrator.fact(f"a cluster of {REPLICAS} in {founded.path.parent}, gone when the story ends")
+    narrator.fact(f"temporary cluster of {REPLICAS} replicas in {founded.path.parent}")
     target = target_of(founded, REQUEST_TIMEOUT_S)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
@@ -131,7 +132,9 @@ async def _perform(
                 with trio.fail_after(STORY_TIMEOUT_S):
                     good = await _on_stage(narrator, target, founded.path, steps)
             except trio.TooSlowError:
-                raise StoryFailed(f"it did not end within {STORY_TIMEOUT_S:.0f} s") from None
+                raise StoryFailed(
+                    f"the demo did not finish within {STORY_TIMEOUT_S:.0f} s"
+                ) from None
             nursery.cancel_scope.cancel()
     return good
 
@@ -161,6 +164,6 @@ async def _stop_when_told(signals: AsyncIterator[int]) -> None:
 
 
 def fleet() -> list[Put]:
-    """Return the configuration that the demo imports; it comes with the package."""
+    """Return the sample configuration that ships with the package."""
     text = resources.files("paxos.cli.demo").joinpath("fleet.json").read_text(encoding="utf-8")
     return parse_document(text)

@@ -1,7 +1,6 @@
-"""Tells a story on standard output, chapter by chapter. Knows nothing of what it tells.
+"""Output of the demo, as numbered sections on standard output.
 
-On a terminal it draws with rich; anywhere else it prints the same facts as plain lines, so that a
-log of the demo reads like the demo.
+Uses rich on a terminal. Otherwise it prints the same text as plain lines, suitable for a log.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ if TYPE_CHECKING:
 
 BARS = " ▁▂▃▄▅▆▇█"
 PLAIN_BARS = " .:-=+*%#"
-"""For a standard output that cannot show the others."""
+"""ASCII fallback for an output encoding that cannot represent ``BARS``."""
 
 
 class Narrator:
-    """Tells the story, numbering its chapters."""
+    """Prints the demo's numbered sections and check results."""
 
     def __init__(self) -> None:
         self._chapter = 0
@@ -33,7 +32,7 @@ class Narrator:
 
     @contextmanager
     def chapter(self, title: str) -> Iterator[None]:
-        """Tell a chapter inside the context; on a terminal something moves meanwhile."""
+        """Print a section title. On a terminal, show a spinner until the context exits."""
         self._chapter += 1
         self._tell("")
         self._tell(title, f"{self._chapter}. ", "bold")
@@ -44,24 +43,24 @@ class Narrator:
                 yield
 
     def fact(self, text: str) -> None:
-        """Tell something that is so."""
+        """Print an informational line."""
         self._tell(text, "   ")
 
     def proved(self, text: str) -> None:
-        """Tell something that was checked and holds."""
+        """Print a check that passed."""
         self._tell(text, "   ok  ", "green")
 
     def failed(self, text: str) -> None:
-        """Tell something that was checked and does not hold."""
+        """Print a check that failed."""
         self._tell(text, "   FAILED  ", "bold red")
 
     def end(self, text: str, good: bool) -> None:
-        """End the story."""
+        """Print the final result."""
         self._tell("")
         self._tell(text, style="bold green" if good else "bold red")
 
     def draw(self, counts: Sequence[int]) -> str:
-        """Return counts as a row of bars that standard output can show."""
+        """Return a sparkline of ``counts`` that standard output can encode."""
         try:
             BARS.encode(sys.stdout.encoding)
         except UnicodeEncodeError:
@@ -69,7 +68,7 @@ class Narrator:
         return sparkline(counts)
 
     def _tell(self, text: str, mark: str = "", style: str = "") -> None:
-        """Print a line behind a mark; what a terminal has no room for goes on below the text."""
+        """Print ``text`` after ``mark``. On a terminal, wrap it with a hanging indent."""
         if self._console is None:
             print_line(f"{mark}{text}")
             return
@@ -84,7 +83,7 @@ class Narrator:
 
 
 def sparkline(counts: Sequence[int], bars: str = BARS) -> str:
-    """Draw counts as a row of bars, the highest count full; 0 is blank and only 0 is."""
+    """Return one bar per count, scaled to the highest. Only a count of 0 is blank."""
     highest = max(counts, default=0)
     if highest == 0:
         return bars[0] * len(counts)

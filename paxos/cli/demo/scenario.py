@@ -1,9 +1,8 @@
-"""The demo's story: what happens, in which order, and what is checked on the way.
+"""The demo's failover scenario: its steps and their checks.
 
-Owns the steps and the proof; knows nothing of how they are shown or how processes are started. A
-step that finds something that does not hold says so and the story ends badly, however well the
-rest went. The law: an acknowledged write is noted when its answer arrives, before anything else
-happens, and nothing is ever taken off that list.
+A failed check is reported immediately and fails the whole demo. Each write is recorded as
+acknowledged as soon as its response arrives, and is never removed from that record, so the final
+check detects any lost write.
 """
 
 from __future__ import annotations
@@ -40,30 +39,30 @@ SLICES = 30
 
 
 class StoryFailed(PaxosError):
-    """The story cannot go on; the text says why."""
+    """The scenario cannot continue. The message gives the reason."""
 
 
 @dataclass(slots=True)
 class Stage:
-    """What the steps of one story share.
+    """State shared by the steps of one run.
 
     Attributes:
-        narrator: Who tells it.
+        narrator: Prints the output.
         processes: The replica processes.
-        store: A client of the replicated configuration.
-        statuses: Asks every replica about itself.
-        fleet: The configuration that is imported.
-        nodes: Ids of all replicas.
-        acknowledged: Every write of the load that was answered "done".
-        acknowledged_at: When each of those answers came, monotonic seconds.
-        uncertain: Writes whose outcome is unknown: each may be there or not.
-        seen: What the watch told, in order: (revision, key, value).
-        failures: What did not hold.
-        killed: The node that was killed; 0 before.
-        killed_at: When, monotonic seconds.
-        writing: Whether the writers go on.
-        writers: How many of them have not ended.
-        background: Runs the writers and the watch; set when the story begins.
+        store: A client of the configuration store.
+        statuses: Fetches the status of every replica.
+        fleet: The configuration to import.
+        nodes: IDs of all replicas.
+        acknowledged: Every acknowledged write of the load.
+        acknowledged_at: The time of each acknowledgment, in monotonic seconds.
+        uncertain: Writes with an unknown outcome, which may or may not have been applied.
+        seen: The watch events in order, as (revision, key, value).
+        failures: The messages of failed checks.
+        killed: The node that was killed, or 0 before the kill.
+        killed_at: The time of the kill, in monotonic seconds.
+        writing: Whether the writers should continue.
+        writers: Number of writers still running.
+        background: The nursery for the writers and the watch; set when the scenario starts.
     """
 
     narrator: Narrator
@@ -84,7 +83,7 @@ class Stage:
     background: trio.Nursery | None = None
 
     def check(self, holds: bool, text: str, otherwise: str) -> None:
-        """Tell ``text`` if it holds; else tell ``otherwise`` and remember it."""
+        """Print ``text`` if the check passed; otherwise print and record ``otherwise``."""
         if holds:
             self.narrator.proved(text)
         else:
@@ -93,17 +92,17 @@ class Stage:
 
 
 Step = tuple[str, Callable[[Stage], Awaitable[None]]]
-"""A chapter's title, and what happens in it."""
+"""A section title and the function that runs the step."""
 
 
 async def elect(stage: Stage) -> None:
-    """Start all replicas and wait until one leads."""
+    """Start all replicas and wait for a leader."""
     began = time.monotonic()
     await stage.processes.start_all(stage.nodes)
     leader = await wait_for_leader(stage)
     stage.narrator.fact(
-        f"{len(stage.nodes)} processes answer after {time.monotonic() - began:.1f} s;"
-        f" node {leader} leads"
+        f"{len(stage.nodes)} processes are ready after {time.monotonic() - began:.1f} s; node "
+        f"{leader} is the leader"
     )
 
 
@@ -114,17 +113,19 @@ async def import_fleet(stage: Stage) -> None:
     took = time.monotonic() - began
     sites = {entry.key.partition("/")[0] for entry in stage.fleet if entry.key.startswith("site-")}
     stage.narrator.fact(
-        f"{written.entries} keys of {len(sites)} sites written in {took:.2f} s,"
-        f" in {written.transactions} transactions"
+        f"wrote {written.entries} keys for {len(sites)} sites in {took:.2f} s, in "
+        f"{written.transactions} transactions"
     )
     _check_fleet(
-        stage, await _read_all(stage, ""), "a linearizable read gives back every key with its value"
+        stage,
+        await _read_all(stage, ""),
+        "a linearizable read returns every key with the correct value",
     )
 
 
 async def kill_leader(stage: Stage) -> None:
     """Watch a prefix, write under it from several clients at once, and kill the leader."""
-    stage.narrator.fact(f"a watch on {LOAD_PREFIX} and {WRITERS} writers begin")
+    stage.narrator.fact(f"started {WRITERS} writers and a watch on {LOAD_PREFIX}")
     stage.writing = True
     await _start_load(stage)
     await trio.sleep(LOAD_BEFORE_S)
@@ -132,7 +133,7 @@ async def kill_leader(stage: Stage) -> None:
     before = len(stage.acknowledged)
     await stage.processes.kill(stage.killed)
     stage.killed_at = time.monotonic()
-    stage.narrator.fact(f"after {before} acknowledged writes node {stage.killed} gets SIGKILL")
+    stage.narrator.fact(f"sent SIGKILL to node {stage.killed} after {before} acknowledged writes")
     recovered = await _wait_until(_now(lambda: _resumed(stage)), RECOVERY_TIMEOUT_S)
     await trio.sleep(LOAD_AFTER_S)
     tell_pause(stage, recovered)
@@ -144,7 +145,7 @@ async def bring_back(stage: Stage) -> None:
     ready = await stage.processes.start(stage.killed)
     missed = len(stage.acknowledged)
     stage.narrator.fact(
-        f"node {stage.killed} read its log up to slot {ready['applied_through']} and answers"
+        f"node {stage.killed} replayed its log through slot {ready['applied_through']} and is ready"
     )
     target = max(decided for decided, _ in (await _progress(stage)).values())
 
@@ -156,14 +157,14 @@ async def bring_back(stage: Stage) -> None:
     took = time.monotonic() - began
     stage.check(
         reached,
-        f"it has caught up with slot {target} after {took:.1f} s, while {missed} writes became"
-        f" {len(stage.acknowledged)}",
+        f"it caught up to slot {target} in {took:.1f} s; acknowledged writes rose from "
+        f"{missed} to {len(stage.acknowledged)}",
         f"it did not reach slot {target} within {RECOVERY_TIMEOUT_S:.0f} s",
     )
 
 
 async def prove(stage: Stage) -> None:
-    """End the load and check everything that was promised."""
+    """Stop the load and run the final checks."""
     stage.writing = False
     await _wait_until(_now(lambda: stage.writers == 0), RECOVERY_TIMEOUT_S)
     await _prove_equal_states(stage)
@@ -187,7 +188,7 @@ async def _prove_equal_states(stage: Stage) -> None:
         documents = [one.document for one in await stage.statuses() if one.document is not None]
         digests.clear()
         digests.update((one["applied_through"], one["digest"]) for one in documents)
-        # A large state's digest comes only once its node has been at rest for a while.
+        # A node computes the digest of a large state only after it has been idle for a while.
         taken = all(digest for _, digest in digests)
         return taken and len(documents) == len(stage.nodes) and len(digests) == 1
 
@@ -195,8 +196,8 @@ async def _prove_equal_states(stage: Stage) -> None:
     shown = ", ".join(f"{digest[:16]} at slot {slot}" for slot, digest in sorted(digests))
     stage.check(
         holds,
-        f"all {len(stage.nodes)} replicas hold the same state: digest {shown}",
-        f"the replicas do not hold the same state: {shown or 'none answers'}",
+        f"all {len(stage.nodes)} replicas have the same state: digest {shown}",
+        f"the replicas do not have the same state: {shown or 'none responded'}",
     )
 
 
@@ -204,14 +205,14 @@ def _prove_writes_kept(stage: Stage, found: Mapping[str, bytes]) -> None:
     lost = sorted(key for key, value in stage.acknowledged.items() if found.get(key) != value)
     stage.check(
         not lost,
-        f"all {len(stage.acknowledged)} acknowledged writes are there",
+        f"all {len(stage.acknowledged)} acknowledged writes are present",
         f"{len(lost)} of {len(stage.acknowledged)} acknowledged writes are missing: {lost[:3]}",
     )
     strange = sorted(found.keys() - stage.acknowledged.keys() - stage.uncertain.keys())
     stage.check(
         not strange,
-        f"and nothing else ({len(stage.uncertain)} writes ended with an unknown outcome)",
-        f"{len(strange)} keys are there that nobody wrote: {strange[:3]}",
+        f"no unexpected keys ({len(stage.uncertain)} writes had an unknown outcome)",
+        f"found {len(strange)} keys that no client wrote: {strange[:3]}",
     )
 
 
@@ -224,29 +225,29 @@ async def _prove_watch(stage: Stage, found: Mapping[str, bytes]) -> None:
     others = "" if complete else ", with other keys or values"
     stage.check(
         in_order and complete and len(revisions) == len(found),
-        f"the watch told each of these {len(found)} changes once and in order",
-        f"the watch told {len(revisions)} changes of {len(found)}{disorder}{others}",
+        f"the watch delivered all {len(found)} changes exactly once and in order",
+        f"the watch delivered {len(revisions)} of {len(found)} changes{disorder}{others}",
     )
 
 
 STEPS: tuple[Step, ...] = (
-    ("Three replicas start and elect a leader", elect),
-    ("A fleet's configuration goes in, and comes back", import_fleet),
-    ("The leader is killed in the middle of writing", kill_leader),
-    ("The dead replica comes back", bring_back),
-    ("The proof", prove),
+    ("Start three replicas and elect a leader", elect),
+    ("Import a fleet's configuration and read it back", import_fleet),
+    ("Kill the leader while clients are writing", kill_leader),
+    ("Restart the killed replica", bring_back),
+    ("Verify the result", prove),
 )
 
 
 async def tell(stage: Stage, steps: Sequence[Step] = STEPS) -> bool:
-    """Tell the story.
+    """Run the scenario.
 
     Args:
-        stage: Fresh; no replica runs yet.
-        steps: What happens. Tests put something that breaks a promise between two of them.
+        stage: A new stage, with no replica running yet.
+        steps: The steps to run. Tests insert a step that makes a check fail.
 
     Returns:
-        Whether everything held.
+        Whether all checks passed.
     """
     async with trio.open_nursery() as nursery:
         stage.background = nursery
@@ -270,13 +271,13 @@ async def _start_load(stage: Stage) -> None:
 
 
 async def _watch(stage: Stage, after: int) -> None:
-    """Note every change under the prefix after a revision."""
+    """Record every change under ``LOAD_PREFIX`` after the revision ``after``."""
     async for batch in stage.store.watch_batches(LOAD_PREFIX, after=after):
         stage.seen += [(event.revision, event.key, event.value) for event in batch.events]
 
 
 async def write_until_told(stage: Stage, writer: int) -> None:
-    """Write one key after the other until told to stop, and note how each write ended."""
+    """Write new keys until ``stage.writing`` is cleared, and record each outcome."""
     number = 0
     while stage.writing:
         number += 1
@@ -287,7 +288,7 @@ async def write_until_told(stage: Stage, writer: int) -> None:
         except OutcomeUnknown:
             stage.uncertain[key] = value
         except RequestRefused:
-            pass  # it is certain that nothing was written, so there is nothing to look for
+            pass  # a refused write was definitely not applied
         else:
             stage.acknowledged[key] = value
             stage.acknowledged_at.append(time.monotonic())
@@ -299,13 +300,13 @@ async def _read_all(stage: Stage, prefix: str) -> dict[str, bytes]:
     return {item.key: item.value async for item in stage.store.items(prefix)}
 
 
-# --- waiting and looking ------------------------------------------------------------------------
+# --- polling ------------------------------------------------------------------------------------
 
 
 async def _wait_until(holds: Callable[[], Awaitable[bool]], timeout_s: float) -> bool:
-    """Wait until something holds; False if it does not in time."""
+    """Poll until the condition is true; return False on timeout."""
     with trio.move_on_after(timeout_s):
-        # What is waited for happens in other processes, which cannot set an event here.
+        # The condition depends on other processes, so there is no event to wait for.
         while not await holds():  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         return True
@@ -320,7 +321,7 @@ def _now(holds: Callable[[], bool]) -> Callable[[], Awaitable[bool]]:
 
 
 async def wait_for_leader(stage: Stage) -> int:
-    """Return the node that leads, as most nodes see it."""
+    """Wait for a leader and return its ID. If several claim the role, the highest ballot wins."""
     leader = 0
 
     async def known() -> bool:
@@ -334,7 +335,7 @@ async def wait_for_leader(stage: Stage) -> int:
         return leader > 0
 
     if not await _wait_until(known, RECOVERY_TIMEOUT_S):
-        raise StoryFailed(f"no replica leads after {RECOVERY_TIMEOUT_S:.0f} s")
+        raise StoryFailed(f"no leader was elected within {RECOVERY_TIMEOUT_S:.0f} s")
     return leader
 
 
@@ -344,7 +345,7 @@ def _ballot(document: dict[str, Any]) -> tuple[int, int]:
 
 
 async def _progress(stage: Stage) -> dict[int, tuple[int, int]]:
-    """Return (decided through, applied through) by node, of the nodes that answer."""
+    """Return (decided through, applied through) for each reachable node."""
     return {
         one.document["node"]: (one.document["decided_through"], one.document["applied_through"])
         for one in await stage.statuses()
@@ -353,22 +354,22 @@ async def _progress(stage: Stage) -> dict[int, tuple[int, int]]:
 
 
 def _resumed(stage: Stage) -> bool:
-    """Whether a write was acknowledged that cannot be an answer already under way at the kill."""
+    """Whether a write was acknowledged too long after the kill to have been in flight then."""
     return bool(stage.acknowledged_at) and stage.acknowledged_at[-1] > stage.killed_at + SLICE_S
 
 
 def tell_pause(stage: Stage, recovered: bool) -> None:
-    """Tell how long no write was acknowledged, and draw it."""
+    """Report the longest pause in acknowledged writes, and plot the write rate."""
     times = [stage.killed_at, *(at for at in stage.acknowledged_at if at > stage.killed_at)]
     pause = max((other - one for one, other in pairwise(times)), default=RECOVERY_TIMEOUT_S)
     stage.check(
         recovered,
-        f"the others go on without it: writing paused for {pause * 1000:.0f} ms",
+        f"failover succeeded: writes paused for {pause * 1000:.0f} ms",
         f"nothing was written for {RECOVERY_TIMEOUT_S:.0f} s",
     )
     first = stage.killed_at - SLICES_BEFORE * SLICE_S
     slices = Counter(int((at - first) / SLICE_S) for at in stage.acknowledged_at if at >= first)
     drawn = stage.narrator.draw([slices[number] for number in range(SLICES)])
-    label = "writes in each tenth of a second: |"
+    label = "writes per 100 ms: |"
     stage.narrator.fact(f"{label}{drawn}|")
     stage.narrator.fact(f"{'':{len(label) + SLICES_BEFORE}}^ SIGKILL")

@@ -1,1 +1,1 @@
-"""``paxos fleet``, ``paxos report`` and ``paxos rollout``: many sites, and one of them."""
+"""Fleet management commands: ``paxos fleet``, ``paxos report`` and ``paxos rollout``."""

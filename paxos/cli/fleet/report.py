@@ -1,4 +1,4 @@
-"""``paxos report``: a program on a site says how it is, and what it runs."""
+"""``paxos report``: health and active settings, reported by a program at a site."""
 
 from __future__ import annotations
 
@@ -17,14 +17,17 @@ from paxos.fleet.fleet import Fleet
 from paxos.fleet.reports import Health
 
 AGAIN_S = 5.0
-"""Between two tries of a report that comes too soon after the last."""
+"""Delay before retrying a report that was rate-limited."""
 
 
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("site 7 is well, and its camera runs at 25", "paxos report site-7 cam-3/fps=25"),
-        ("it is not", "paxos report site-7 --health bad --detail 'cam-3 does not answer'"),
+        (
+            "report that site 7 is healthy and its camera runs at 25 fps",
+            "paxos report site-7 cam-3/fps=25",
+        ),
+        ("report a failure", "paxos report site-7 --health bad --detail 'cam-3 does not answer'"),
     ],
 )
 @click.argument("site")
@@ -34,15 +37,17 @@ AGAIN_S = 5.0
     type=click.Choice(get_args(Health)),
     default="ok",
     show_default=True,
-    help="How the program is.",
+    help="The program's health.",
 )
-@click.option("--detail", default="", metavar="TEXT", help="More about that, for people.")
+@click.option(
+    "--detail", default="", metavar="TEXT", help="A human-readable explanation of the health."
+)
 @click.option(
     "--program",
     default="main",
     show_default=True,
     metavar="NAME",
-    help="Which program of the site this is about.",
+    help="Name of the program at the site.",
 )
 @store_options
 def report(
@@ -55,11 +60,14 @@ def report(
     detail: str,
     program: str,
 ) -> None:
-    """Say how a program on SITE is and what it runs, for `paxos fleet` and rollouts.
+    """Report a program's health and active settings at a site.
 
-    SETTING is a key without the site in front: site-7/cam-3/fps is cam-3/fps. Reports take the
-    place of the program's last one, and only a change is written. It waits up to a minute if the
-    last was less than that ago, except for a program that has fallen ill.
+    Reports are used by `paxos fleet` and by rollouts. SETTING is a key relative to SITE: for
+    site-7/cam-3/fps, use cam-3/fps.
+
+    A report replaces the program's previous one, and is written only if it differs. Reports are
+    rate-limited to one per minute, so the command may wait up to a minute. A report that the
+    program has become unhealthy is sent immediately.
     """
     for each in runs:
         if "=" not in each.removeprefix("="):

@@ -1,6 +1,6 @@
-"""``paxos rollout``: a change goes to a few sites first, and to the others once those are well.
+"""``paxos rollout``: staged (canary) rollouts of settings, gated on site health.
 
-Only translates arguments to ``paxos.fleet.rollouts``, and what it tells to lines.
+The commands are thin wrappers around ``paxos.fleet.rollouts``.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from paxos.input.text import InputInvalid
 T = TypeVar("T")
 
 NAMED_MAX: Final = 10
-"""Sites or keys that are named in a list for people."""
+"""Maximum number of sites or keys to list in human-readable output."""
 
 FASTER: Final = "paxos rollout start faster cam-3/fps=30 --canary site-7"
 
@@ -37,39 +37,43 @@ FASTER: Final = "paxos rollout start faster cam-3/fps=30 --canary site-7"
 @click.group(
     cls=GroupWithExamples,
     examples=[
-        ("to site 7, then to 1 %, 10 % and all, if those before are well", FASTER),
-        ("how far is it?", "paxos rollout status faster"),
-        ("give every site back what it had", "paxos rollout rollback faster"),
+        ("roll out to site 7, then to 1%, 10% and 100% of sites while healthy", FASTER),
+        ("show the progress", "paxos rollout status faster"),
+        ("restore the previous values at every site", "paxos rollout rollback faster"),
     ],
 )
 def rollout() -> None:
-    """Change settings at a few sites first, and at the others once those are well.
+    """Roll out settings in stages, with health checks.
 
-    A rollout lives in the cluster, and moves on while `start`, `resume` or `rollback` runs
-    somewhere. If that ends, `resume` goes on where it was; several at once do no harm. Bad health
-    that a site reports (`paxos report`) after it got the change stops it.
+    A rollout's state is stored in the cluster, but it advances only while a `start`, `resume` or
+    `rollback` command is running. If that command is interrupted, `resume` continues the rollout.
+    It is safe to run several at once.
+
+    A rollout stops if a site reports bad health (`paxos report`) after receiving the change.
     """
 
 
 def _shares(_ctx: click.Context, _param: click.Parameter, text: str) -> list[float]:
     split = re.search(r"(?<![\d.])(\d+),(\d+)\s*%", text)
-    # In 1,10,50% the one sign stands for all shares.
+    # In 1,10,50% the single sign applies to every number.
     if split and (text.count("%") > 1 or text.count(",") == 1):
         raise click.BadParameter(
-            f"is {split[0]!r} one share or two? Write {split[1]}.{split[2]}% or"
-            f" {split[1]}%,{split[2]}%"
+            f"is {split[0]!r} one percentage or two? Write {split[1]}.{split[2]}% or "
+            f"{split[1]}%,{split[2]}%"
         )
     try:
         return [float(each.strip().removesuffix("%")) for each in text.split(",") if each.strip()]
     except ValueError:
-        raise click.BadParameter(f"{text!r} is no list of shares; write it like 1%,10%") from None
+        raise click.BadParameter(
+            f"{text!r} is not a list of percentages; write it like 1%,10%"
+        ) from None
 
 
 def _share(_ctx: click.Context, _param: click.Parameter, text: str) -> float:
     try:
         return float(text.strip().removesuffix("%")) / 100
     except ValueError:
-        raise click.BadParameter(f"{text!r} is no share; write it like 5%") from None
+        raise click.BadParameter(f"{text!r} is not a percentage; write it like 5%") from None
 
 
 def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]:
@@ -79,22 +83,26 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
 @rollout.command(
     cls=CommandWithExamples,
     examples=[
-        ("to site 7, then to 1 %, 10 % and all sites", FASTER),
+        ("roll out to site 7, then to 1%, 10% and 100% of sites", FASTER),
         (
-            "a person begins each stage, with `paxos rollout resume`",
+            "start each stage manually, with `paxos rollout resume`",
             "paxos rollout start av1 defaults/codec=av1 --by-hand --stages 50%,100%",
         ),
     ],
 )
 @click.argument("name")
 @click.argument("settings", nargs=-1, metavar="SETTING=VALUE...")
+@click.option("--delete", multiple=True, metavar="SETTING", help="Delete this setting. Repeatable.")
+@click.option("--as-json", "is_json", is_flag=True, help="Parse and store the values as JSON.")
 @click.option(
-    "--delete", multiple=True, metavar="SETTING", help="Delete this setting; may be repeated."
+    "--sites", callback=_names, default="", metavar="SITE,...", help="Roll out only to these sites."
 )
-@click.option("--as-json", "is_json", is_flag=True, help="Values are JSON, and stored as that.")
-@click.option("--sites", callback=_names, default="", metavar="SITE,...", help="Only to these.")
 @click.option(
-    "--canary", callback=_names, default="", metavar="SITE,...", help="Sites that have it first."
+    "--canary",
+    callback=_names,
+    default="",
+    metavar="SITE,...",
+    help="Sites that get the change first.",
 )
 @click.option(
     "--stages",
@@ -102,7 +110,7 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
     default="1%,10%,100%",
     show_default=True,
     metavar="SHARE,...",
-    help="Then to which shares of all sites.",
+    help="Cumulative percentage of sites in each stage after the canaries.",
 )
 @click.option("--by-hand", is_flag=True, help="Pause after each stage, until `resume`.")
 @click.option(
@@ -111,7 +119,7 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
     default="10m",
     show_default=True,
     metavar="DURATION",
-    help="How long a stage must have gone well before the next begins.",
+    help="How long a stage must stay healthy before the next one starts.",
 )
 @click.option(
     "--tolerate",
@@ -119,7 +127,7 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
     default="0%",
     show_default=True,
     metavar="SHARE",
-    help="How many of the sites may be ill, or lack the change.",
+    help="Percentage of sites that may be unhealthy or may not have applied the change.",
 )
 @store_options
 def start(
@@ -137,10 +145,11 @@ def start(
     soak: float,
     tolerate: float,
 ) -> None:
-    """Begin the rollout NAME, and move it on until it is done or something holds it up.
+    """Start the rollout NAME.
 
-    SETTING is a key without the site in front: cam-3/fps changes site-7/cam-3/fps, and so on at all
-    sites that have reported (see `paxos fleet`).
+    Runs until the rollout completes, pauses or stops. SETTING is a key relative to each site:
+    cam-3/fps changes site-7/cam-3/fps, and the same key at every other site that has reported (see
+    `paxos fleet`).
     """
     put = _settings(settings, is_json=is_json)
 
@@ -179,14 +188,14 @@ def _settings(texts: Sequence[str], *, is_json: bool) -> dict[str, Any]:
 @rollout.command(
     cls=CommandWithExamples,
     examples=[
-        ("all of them", "paxos rollout status"),
-        ("one, and what holds it up", "paxos rollout status faster"),
+        ("list all rollouts", "paxos rollout status"),
+        ("show one rollout and the sites that block it", "paxos rollout status faster"),
     ],
 )
 @click.argument("name", required=False)
 @store_options
 def status(target: Target, *, machine: str, name: str | None) -> None:
-    """Show how far the rollout NAME has come, or all there are."""
+    """Show the progress of one rollout, or of all rollouts."""
     if name is None:
         found = _run(target, machine, lambda rollouts: rollouts.list())
         if target.json:
@@ -219,29 +228,29 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
 
 
 @rollout.command(
-    cls=CommandWithExamples, examples=[("hold it for now", "paxos rollout pause faster")]
+    cls=CommandWithExamples, examples=[("pause a rollout", "paxos rollout pause faster")]
 )
 @click.argument("name")
 @store_options
 def pause(target: Target, *, machine: str, name: str) -> None:
-    """Let the rollout NAME go no further until `resume`."""
+    """Pause the rollout NAME until `paxos rollout resume`."""
     _tell(target, _run(target, machine, lambda rollouts: rollouts.pause(name)))
 
 
 @rollout.command(
     cls=CommandWithExamples,
     examples=[
-        ("go on, although a site was ill", "paxos rollout resume faster"),
+        ("continue after a site reported bad health", "paxos rollout resume faster"),
         ("do not wait for sites that are offline", "paxos rollout resume faster --skip"),
     ],
 )
 @click.argument("name")
-@click.option("--skip", is_flag=True, help="Begin the next stage now, whatever sites report.")
+@click.option("--skip", is_flag=True, help="Start the next stage now, regardless of site reports.")
 @store_options
 def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
-    """Go on with the rollout NAME: one that is paused or stopped, or that nobody moves on.
+    """Resume a paused, stopped or interrupted rollout.
 
-    Bad health that was reported before this counts no more.
+    Bad health that was reported before this command is ignored.
     """
 
     async def act(rollouts: Rollouts) -> Rollout:
@@ -253,15 +262,15 @@ def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
 
 @rollout.command(
     cls=CommandWithExamples,
-    examples=[("give every site back what it had", "paxos rollout rollback faster")],
+    examples=[("restore the previous values at every site", "paxos rollout rollback faster")],
 )
 @click.argument("name")
 @store_options
 def rollback(target: Target, *, machine: str, name: str) -> None:
-    """Give each key that the rollout NAME has changed the value that it had before.
+    """Restore the keys that the rollout NAME changed.
 
-    Keys that were absent are deleted. A key that somebody else has changed since stays as it is,
-    and is named.
+    Keys that did not exist before the rollout are deleted. Keys that another client has modified
+    since are listed and left unchanged.
     """
 
     async def act(rollouts: Rollouts) -> tuple[Rollout, Sequence[Kept]]:
@@ -278,20 +287,24 @@ def rollback(target: Target, *, machine: str, name: str) -> None:
 
 
 @rollout.command(
-    cls=CommandWithExamples, examples=[("once it has proved itself", "paxos rollout forget faster")]
+    cls=CommandWithExamples,
+    examples=[("delete the record of a finished rollout", "paxos rollout forget faster")],
 )
 @click.argument("name")
 @store_options
 def forget(target: Target, *, machine: str, name: str) -> None:
-    """Delete what is kept of the rollout NAME. It cannot be rolled back after that."""
+    """Delete the record of the rollout NAME.
+
+    The settings are not changed, but the rollout can no longer be rolled back.
+    """
     _run(target, machine, lambda rollouts: rollouts.forget(name))
     if target.json:
         print_json({"outcome": "done", "rollout": name})
     else:
-        print_line(f"{name} is forgotten; the settings stay as they are")
+        print_line(f"deleted the record of {name}; the settings are unchanged")
 
 
-# --- what is told ---------------------------------------------------------------------------------
+# --- output --------------------------------------------------------------------------------------
 
 
 def _run(target: Target, machine: str, act: Callable[[Rollouts], Awaitable[T]]) -> T:
@@ -303,7 +316,7 @@ def _run(target: Target, machine: str, act: Callable[[Rollouts], Awaitable[T]]) 
 
 
 class _Teller:
-    """Tells of a rollout that moves, once for each stage and phase."""
+    """A progress callback that prints a rollout once per stage and phase."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
@@ -323,19 +336,19 @@ def _tell(target: Target, rollout: Rollout) -> None:
     elif rollout.phase == "running":
         if rollout.reached >= rollout.stage.sites:
             print_line(f"{rollout.stage.name}: {rollout.reached} of {len(rollout.sites)} sites")
-    elif rollout.phase != "stopped":  # an error tells that
+    elif rollout.phase != "stopped":  # reported as an error instead
         why = f": {rollout.why}" if rollout.why else ""
         print_line(f"{rollout.name} is {rollout.phase}{why}")
 
 
 def _tell_end(target: Target, rollout: Rollout) -> None:
-    """End with status 1 if sites are ill, or a value does not fit."""
+    """Exit with status 1 if the rollout stopped on unhealthy sites or a schema violation."""
     if rollout.phase == "stopped":
         raise CommandError(
             Exit.REFUSED,
             f"{rollout.name} has stopped: {rollout.why}",
-            f"`paxos rollout rollback {rollout.name}` gives sites back what they had; `resume` goes"
-            " on all the same.",
+            f"Undo it with `paxos rollout rollback {rollout.name}`, or continue anyway with "
+            "`resume`.",
         )
 
 
@@ -384,7 +397,7 @@ def _warn_kept(kept: Sequence[Kept]) -> None:
         was = "absent" if each.was is None else _text(each.was)
         warn(f"{each.key} was changed since: it stays {now}, and was {was} before the rollout")
     if len(kept) > NAMED_MAX:
-        warn(f"{len(kept) - NAMED_MAX} more were changed since; status --json names them all")
+        warn(f"{len(kept) - NAMED_MAX} more were changed since; status --json lists them all")
 
 
 def _json(value: Any) -> Any:

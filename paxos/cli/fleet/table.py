@@ -1,6 +1,6 @@
-"""``paxos fleet``: the sites as rows, those with trouble first.
+"""``paxos fleet``: a table of sites, with problems first.
 
-What trouble is decides ``paxos.fleet.sites``.
+``paxos.fleet.sites`` determines each site's state.
 """
 
 from __future__ import annotations
@@ -32,16 +32,19 @@ COLUMNS: Final = ("site", "state", "revision", "for", "what")
 SPARE: Final = ("for",)
 
 CALM_MAX: Final = 20
-"""Sites without trouble that a terminal lists: more would push the others off the screen."""
+"""Maximum number of healthy sites to list on a terminal, so that problems stay on screen."""
 
 LOOK_S: Final = 2.0
-"""Between two looks of a live table."""
+"""Refresh interval of the live table."""
 
 EXAMPLES = [
-    ("which sites need a look?", "paxos fleet"),
-    ("those below a path, as it changes, until Ctrl-C", "paxos fleet eu/ --live --refreshes 1"),
-    ("all of them, for a script", "paxos fleet --json"),
-    ("a site that is gone", "paxos fleet --forget site-9"),
+    ("find the sites that need attention", "paxos fleet"),
+    (
+        "show a live table of eu/ (omit --refreshes to run until Ctrl-C)",
+        "paxos fleet eu/ --live --refreshes 1",
+    ),
+    ("print all sites as JSON", "paxos fleet --json"),
+    ("remove a decommissioned site", "paxos fleet --forget site-9"),
 ]
 
 
@@ -49,9 +52,9 @@ EXAMPLES = [
 @click.argument("prefix", default="")
 @live_options
 @click.option(
-    "--all", "everything", is_flag=True, help="List also sites that are well, however many."
+    "--all", "everything", is_flag=True, help="List every healthy site, even on a terminal."
 )
-@click.option("--forget", metavar="SITE", help="Delete what this site has reported: it is gone.")
+@click.option("--forget", metavar="SITE", help="Delete the reports of a decommissioned site.")
 @store_options
 def fleet(
     target: Target,
@@ -63,19 +66,22 @@ def fleet(
     everything: bool,
     forget: str | None,
 ) -> None:
-    """Show which site runs what, and which need a look.
+    """Show the health and sync status of every site.
 
-    Trouble comes first. "bad": a program there says that it is not well. "lags": the site lacks a
-    change that is minutes old. "drifts": a program runs something else than the configuration says.
-    "changing": it lacks a change that is new. A site is here once its `paxos edge` or a `paxos
-    report` has told of it; PREFIX is what its path begins with.
+    A site appears after its `paxos edge` or a `paxos report` has reported. PREFIX filters sites by
+    path. Sites with problems are listed first. The states are:
+
+    \b
+      bad       a program at the site reports bad health
+      lags      the site has not applied a change that is minutes old
+      drifts    a program's active settings differ from the configuration
+      changing  the site has not yet applied a recent change
+      fine      the site is healthy and up to date
     """
     if live and target.json:
-        raise click.UsageError(
-            "a live table is for people; `paxos config watch --json` tells changes"
-        )
+        raise click.UsageError("--live cannot be used with --json; use `paxos config watch --json`")
     if refreshes is not None and not live:
-        raise click.UsageError("--refreshes is for --live")
+        raise click.UsageError("--refreshes requires --live")
     if forget is not None:
         _forget(target, machine, forget)
         return
@@ -125,11 +131,11 @@ def _forget(target: Target, machine: str, site: str) -> None:
     if not count:
         raise CommandError(Exit.REFUSED, f"{site} has reported nothing; nothing was changed")
     if not target.json:
-        print_line(f"{site} is forgotten")
+        print_line(f"deleted the reports of {site}")
 
 
 def _shown(sites: Sequence[Site], *, everything: bool) -> tuple[list[list[str]], str]:
-    """Return the rows to show, and how many sites are in which state."""
+    """Return the table rows, and a caption with the number of sites in each state."""
     counts = Counter(site.state for site in sites)
     text = ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state])
     caption = f"{len(sites)} site{'s' * (len(sites) != 1)}: {text}" if sites else "no site"

@@ -1,1 +1,1 @@
-"""``paxos member``: who takes part in the cluster, and changes of it."""
+"""``paxos member``: listing and changing cluster membership."""

@@ -1,7 +1,7 @@
-"""The ``paxos member`` commands that change something. Each returns when the change is settled.
+"""The ``paxos member`` commands that reconfigure the cluster.
 
-They translate options to ``paxos.operations.changes`` and its end to lines; how far a change is, is
-told by ``progress``.
+Each command returns when its change is complete. The procedures are in ``paxos.operations``, and
+the progress output is in ``progress``.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ URLS = click.option(
     multiple=True,
     required=True,
     metavar="URL",
-    help="Where the new node will listen, like tcp://10.0.0.4:7001. Repeat it for several.",
+    help="Listen address of the new node, such as tcp://10.0.0.4:7001. Repeat for each DIR.",
 )
 DIRECTORIES = click.argument(
     "directories", metavar="DIR...", nargs=-1, required=True, type=click.Path(path_type=Path)
@@ -54,7 +54,7 @@ DIRECTORIES = click.argument(
 def change(
     target: Target, wait_s: float, done: str, task: Callable[[Changes], Awaitable[Configuration]]
 ) -> None:
-    """Carry out a change, telling how far it is, and say what is so then."""
+    """Run a membership change with progress output, then print the new configuration."""
     teller = Teller(target.json)
 
     async def work(cluster: LiveCluster) -> Configuration:
@@ -72,7 +72,7 @@ def change(
 
 
 def configuration_text(configuration: Configuration) -> str:
-    """Return in one line who is there and what suffices."""
+    """Format the members and quorums as one line."""
     names = {part: [str(m.node) for m in configuration.members if m.part is part] for part in Part}
     told = [f"voters {', '.join(names[Part.VOTER])}"]
     told += [f"witnesses {', '.join(names[Part.WITNESS])}"] if names[Part.WITNESS] else []
@@ -88,13 +88,13 @@ def _names(nodes: tuple[int, ...]) -> str:
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("join, catch up, vote", "paxos member add --url tcp://127.0.0.1:7004 ./node-4"),
+        ("add a voter", "paxos member add --url tcp://127.0.0.1:7004 ./node-4"),
         (
-            "from 3 to 5 in one command",
+            "grow from 3 to 5 nodes in one command",
             f"paxos member add ./node-4 ./node-5 {TWO_URLS}",
         ),
         (
-            "only join; `paxos member promote` does the rest later",
+            "add a learner, to promote later with `paxos member promote`",
             "paxos member add --as learner --url tcp://127.0.0.1:7004 ./node-4",
         ),
     ],
@@ -116,15 +116,17 @@ def add(
     quorums: QuorumChoice,
     wait_s: float,
 ) -> None:
-    """Add nodes: each joins as a learner, catches up, and votes then.
+    """Add nodes to the cluster.
 
-    Makes DIR with the new node's own cluster.toml and data directory, and prints the line that
-    runs it. Run that line on the new machine: move DIR there first, or give the whole command
-    there, with a copy of any member's cluster.toml. The command waits for the node to answer and to
-    catch up, and returns when it votes and the change is settled. With --as learner it returns when
-    the node has joined. A witness keeps no state, and stays one.
+    A new node joins as a learner, catches up, and is then promoted to voter. The command creates
+    DIR with the node's cluster.toml and data directory, and prints the command that starts the
+    node. Move DIR to the new machine and start the node there. Alternatively, run `paxos member
+    add` on that machine, with a copy of any member's cluster.toml.
 
-    Cut short, give the same command again: it goes on with the DIR it made.
+    The command returns when the node has caught up and is a voter, or with --as learner, when it
+    has joined. A witness stores no state and cannot be promoted.
+
+    If the command is interrupted, run it again to resume with the same DIR.
     """
     file = the_file(target)
     joinings = [
@@ -143,8 +145,8 @@ def add(
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("a learner that has joined is to vote", "paxos member promote 4"),
-        ("two at once", "paxos member promote 4 5"),
+        ("promote a learner", "paxos member promote 4"),
+        ("promote two learners at once", "paxos member promote 4 5"),
     ],
 )
 @NODES
@@ -160,10 +162,10 @@ def promote(
     quorums: QuorumChoice,
     wait_s: float,
 ) -> None:
-    """Let learners vote, once they have caught up.
+    """Promote learners to voters.
 
-    The second half of `paxos member add`. Waits for the nodes to answer and to have what the others
-    have; until then nothing is changed.
+    This is the second half of `paxos member add`. Nothing changes until the nodes are reachable and
+    have caught up.
     """
     parts = dict.fromkeys(nodes, (Part.VOTER, priority))
     change(
@@ -179,23 +181,24 @@ def promote(
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("shrink by one", "paxos member remove 4"),
-        ("from 5 to 3 at once", "paxos member remove 4 5"),
+        ("remove one node", "paxos member remove 4"),
+        ("shrink from 5 to 3 nodes at once", "paxos member remove 4 5"),
     ],
 )
 @NODES
 @quorum_options
 @operator_options
 def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> None:
-    """Remove members; when it returns, their machines may be wiped.
+    """Remove members from the cluster.
 
-    They first lose their votes, then their membership. A leader among them hands over. It makes no
-    difference whether they run, as long as the rest of the cluster does.
+    The nodes first lose their votes, then their membership. If one is the leader, it transfers
+    leadership. They do not need to be running, as long as the rest of the cluster is. Their data
+    can be deleted when the command returns.
     """
     change(
         target,
         NO_LIMIT_S,
-        f"done: {_names(nodes)} removed; what is left of it may be wiped",
+        f"done: {_names(nodes)} removed; the old data can be deleted",
         lambda changes: changes.remove(nodes, quorums),
     )
 
@@ -204,11 +207,11 @@ def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> 
     cls=CommandWithExamples,
     examples=[
         (
-            "node 3 is dead, wiped, or to be moved to new hardware",
+            "replace node 3 after a failure or data loss, or to change hardware",
             "paxos member replace 3 --url tcp://127.0.0.1:7004 ./node-4",
         ),
         (
-            "two at once",
+            "replace two nodes at once",
             f"paxos member replace 2,3 ./node-4 ./node-5 {TWO_URLS}",
         ),
     ],
@@ -226,22 +229,26 @@ def replace(
     urls: tuple[str, ...],
     wait_s: float,
 ) -> None:
-    """Put new nodes in the place of members, dead or alive.
+    """Replace running or failed members with new nodes.
 
-    As `paxos member add`, but the new node takes part, priority and place in the quorums of the old
-    one, which is removed in the same command: no vote is missing in between. The old machine
-    may be wiped when it returns. A node whose data was lost is replaced like this, at the same URL
-    if you like; it can never come back under its old id.
+    Works like `paxos member add`, but each new node inherits the old node's role, priority and
+    place in the quorums. The old node is removed by the same command, and the number of voters
+    never drops. Its data can be deleted when the command returns.
+
+    Use this for a node that has lost its data. The new node can reuse the URL, but never the old
+    node ID.
     """
     file = the_file(target)
     new = pairs(member_urls(target, urls), directories)
     if len(olds) != len(new):
-        raise click.UsageError(f"{len(olds)} nodes are to be replaced by {len(new)}")
+        raise click.UsageError(
+            f"cannot replace {len(olds)} nodes with {len(new)}: give one DIR and --url for each"
+        )
     joinings = {old: Joining(*each) for old, each in zip(olds, new, strict=True)}
     change(
         target,
         wait_s,
-        f"done: {_names(olds)} replaced; what is left of it may be wiped",
+        f"done: {_names(olds)} replaced; the old data can be deleted",
         lambda changes: changes.replace(file, joinings),
     )
 
@@ -250,18 +257,18 @@ def replace(
     cls=CommandWithExamples,
     examples=[
         (
-            "node 1 shall lead while it can",
+            "prefer node 1 as the leader",
             "paxos member update 1 --priority 10",
         ),
         (
-            "it moved: its directory went to another machine",
+            "update the address after moving a node to another machine",
             "paxos member update 3 --url tcp://127.0.0.1:7003",
         ),
-        ("it shall keep the state, and vote no more", "paxos member update 4 --as learner"),
+        ("demote a voter to a learner", "paxos member update 4 --as learner"),
     ],
 )
 @NODES
-@click.option("--url", metavar="URL", callback=one_endpoint, help="Where it listens from now on.")
+@click.option("--url", metavar="URL", callback=one_endpoint, help="The node's new address.")
 @PRIORITY
 @part_option("learner", default=None)
 @quorum_options
@@ -275,15 +282,15 @@ def update(
     part: str | None,
     quorums: QuorumChoice,
 ) -> None:
-    """Change a member's address or priority, or take its vote away.
+    """Change a member's address or priority, or demote it.
 
-    To move a node, stop it, move its directory, give this command, and start it again with
-    `paxos serve --url URL`.
+    To move a node, stop it, move its data directory, run this command with --url, and restart the
+    node with `paxos serve --url URL`.
     """
     if url is None and priority is None and part is None:
-        raise click.UsageError("say what is to change: --url, --priority or --as learner")
+        raise click.UsageError("nothing to change: give --url, --priority or --as learner")
     if url is not None and len(nodes) > 1:
-        raise click.UsageError("--url is of one node")
+        raise click.UsageError("--url can be used with only one node")
     if url is not None:
         (url,) = member_urls(target, [url])
 
@@ -304,13 +311,13 @@ def update(
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("any majority, as at first", "paxos member quorums --majority"),
+        ("use majority quorums (the default)", "paxos member quorums --majority"),
         (
-            "fast writes: all of three elect, any one decides",
+            "fast writes: an election needs all three voters, a write only one",
             "paxos member quorums --phase1 3 --phase2 1",
         ),
         (
-            "by name: whoever elects meets whoever decides",
+            "list the quorums explicitly, by node ID",
             "paxos member quorums --phase1-set 1,2 --phase1-set 1,3 --phase2-set 1",
         ),
     ],
@@ -318,14 +325,14 @@ def update(
 @quorum_options
 @operator_options
 def quorums(target: Target, *, quorums: QuorumChoice) -> None:
-    """Say which sets of voters elect a leader (phase 1) and decide (phase 2).
+    """Set the election (phase 1) and write (phase 2) quorums.
 
-    Every set that elects must have a voter in common with every set that decides; anything else is
-    refused. A small phase-2 quorum decides faster, and a larger phase-1 quorum must then be up for
-    a new leader.
+    Every phase-1 quorum must intersect every phase-2 quorum; otherwise the change is refused. A
+    smaller phase-2 quorum makes writes faster, but more voters must then be available to elect a
+    leader.
     """
     if quorums == plans.AS_BEFORE:
-        raise click.UsageError("say what a quorum is: --majority, sizes or sets")
+        raise click.UsageError("specify the quorums: --majority, sizes or sets")
     change(
         target,
         NO_LIMIT_S,

@@ -1,7 +1,6 @@
-"""``paxos member``: who takes part in the cluster, one command per thing one can do about it.
+"""The ``paxos member`` command group.
 
-Only the group stands here. What a change does, in which order, is in ``paxos.operations``; what is
-safe is decided by the leader.
+``paxos.operations`` implements the steps of each change, and the leader checks that they are safe.
 """
 
 from __future__ import annotations
@@ -10,21 +9,21 @@ from paxos.cli.help_examples import GroupWithExamples
 from paxos.cli.member import changes, listing
 
 EXAMPLES = [
-    ("who is there?", "paxos member list"),
+    ("list the members", "paxos member list"),
     (
-        "another voter, on this machine or another",
+        "add a voter, on this machine or another",
         "paxos member add --url tcp://127.0.0.1:7004 ./node-4",
     ),
     (
-        "a machine is gone: put another in its place",
+        "replace a failed node",
         "paxos member replace 3 --url tcp://127.0.0.1:7005 ./node-5",
     ),
-    ("one too many", "paxos member remove 4"),
+    ("remove a node", "paxos member remove 4"),
 ]
 
 EPILOG = """\b
-A change returns when it is settled: what it removed may be wiped then. One
-that was cut short is asked for again, and goes on where it was.
+Each command returns when its change is complete; the data of removed nodes
+can then be deleted. If a command is interrupted, run it again to resume.
 """
 
 
@@ -32,11 +31,11 @@ member = GroupWithExamples(
     "member",
     examples=EXAMPLES,
     epilog=EPILOG,
-    help="""Show and change who takes part in the cluster.
+    help="""List, add, remove and replace cluster members.
 
-    Voters vote and keep the state, witnesses only vote, learners only keep the state. Changes go
-    through the log, one at a time; the cluster goes on working meanwhile. A node's id is never used
-    again.
+    Voters vote and store the state, witnesses only vote, and learners only store the state.
+    Membership changes go through the log, one at a time, while the cluster keeps serving. Node IDs
+    are never reused.
     """,
 )
 for _command in (

@@ -1,4 +1,4 @@
-"""``paxos member list``: the latest configuration, and how each of its members is."""
+"""``paxos member list``: the latest membership configuration, and each member's status."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import quorums_text
 
 FIELDS = ("role", "decided_through", "applied_through", "version", "feature_known")
-"""What is shown of a member that answers."""
+"""Status fields shown for a reachable member."""
 
 EXAMPLES = [
-    ("who is there, and how far is each?", "paxos member list"),
-    ("for a script", "paxos member list --json"),
+    ("list the members and their replication lag", "paxos member list"),
+    ("print JSON", "paxos member list --json"),
 ]
 
 
 @click.command("list", cls=CommandWithExamples, examples=EXAMPLES)
 @client_options
 def list_(target: Target) -> None:
-    """Show the members of the latest configuration, and how each is.
+    """List the current members and their status.
 
-    All members are asked, also those that joined after the cluster.toml at hand was written.
-    "lag" is how many decided slots a member has yet to learn.
+    Includes members that joined after the cluster file was written. "part" is voter, witness or
+    learner. "lag" is the number of decided slots that a member has yet to learn.
     """
 
     async def work(cluster: LiveCluster) -> Survey:
@@ -54,18 +54,18 @@ def list_(target: Target) -> None:
     )
     for member in configuration.members:
         if found.of(member) is None:
-            warn(f"node {member.node} did not answer: {_reason(found, member)}", TROUBLE)
+            warn(f"node {member.node} did not respond: {_reason(found, member)}", TROUBLE)
 
 
 def _reason(found: Survey, member: Member) -> str:
     if member.url in found.documents:
         return f"node {found.documents[member.url]['node']} answers at {member.url}"
-    why = found.reasons.get(member.url, "nobody knows its URL")
+    why = found.reasons.get(member.url, "its URL is unknown")
     return why.removeprefix(f"{member.url}: ")
 
 
 def member_fields(found: Survey, member: Member) -> dict[str, Any]:
-    """Return a member with the fields that scripts rely on; null where it did not answer."""
+    """Return a member's stable ``--json`` fields. Status fields are None if it is unreachable."""
     document: Mapping[str, Any] | None = found.of(member)
     known = {name: None if document is None else document.get(name) for name in FIELDS}
     lag = None if document is None else found.decided_through - document["decided_through"]

@@ -1,4 +1,4 @@
-"""The options that commands about members share: parts, quorums, new nodes, patience."""
+"""Options shared by the ``paxos member`` commands: roles, quorums, new nodes and timeouts."""
 
 from __future__ import annotations
 
@@ -38,49 +38,64 @@ PRIORITY = click.option(
     "--priority",
     type=click.IntRange(min=0),
     metavar="P",
-    help="Of the voters that could lead, those with the highest priority are preferred.",
+    help="Leader priority. Eligible voters with the highest priority are preferred.",
 )
 
 
 def part_option(*parts: str, default: str | None) -> Callable[[Any], Any]:
-    """``--as``."""
+    """Return the ``--as`` option, which selects the member role."""
     return click.option(
         "--as",
         "part",
         type=click.Choice(parts),
         default=default,
         show_default=default is not None,
-        help="Voters vote and keep the state; witnesses vote; learners keep the state.",
+        help="Member role. Voters vote and store the state, witnesses only vote, and learners "
+        "only store the state.",
     )
 
 
 def wait_option(command: Any) -> Any:
-    """``--wait``."""
+    """Add ``--wait`` to a command."""
     return click.option(
         "--wait",
         "wait_s",
         type=Seconds(min=0, min_open=True),
         default=math.inf,
         metavar="DURATION",
-        help="How long to wait for a node to answer and catch up. Default: until it has.",
+        help="How long to wait for a node to start and catch up. Default: no limit.",
     )(command)
 
 
 def quorum_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command ``quorums``: ``--majority``, sizes or sets; nothing means as they are."""
+    """Add the quorum options, passed to the command as ``quorums``. The default is no change."""
 
     @click.option("--majority", is_flag=True, help="Any majority of the voters is a quorum.")
     @click.option(
-        "--phase1", type=click.IntRange(min=1), metavar="N", help="Voters needed to elect."
+        "--phase1",
+        type=click.IntRange(min=1),
+        metavar="N",
+        help="Number of voters needed to elect a leader.",
     )
     @click.option(
-        "--phase2", type=click.IntRange(min=1), metavar="N", help="Voters needed to decide."
+        "--phase2",
+        type=click.IntRange(min=1),
+        metavar="N",
+        help="Number of voters needed to decide a write.",
     )
     @click.option(
-        "--phase1-set", "phase1_sets", multiple=True, metavar="1,2,...", help="A set that elects."
+        "--phase1-set",
+        "phase1_sets",
+        multiple=True,
+        metavar="1,2,...",
+        help="Node IDs of one election quorum. Repeatable.",
     )
     @click.option(
-        "--phase2-set", "phase2_sets", multiple=True, metavar="1,2,...", help="A set that decides."
+        "--phase2-set",
+        "phase2_sets",
+        multiple=True,
+        metavar="1,2,...",
+        help="Node IDs of one write quorum. Repeatable.",
     )
     @wraps(command)
     def with_quorums(
@@ -99,7 +114,7 @@ def quorum_options(command: Callable[..., Any]) -> Callable[..., Any]:
         if bool(phase1_sets) != bool(phase2_sets):
             raise click.UsageError("--phase1-set and --phase2-set go together")
         if majority + (phase1 is not None) + bool(phase1_sets) > 1:
-            raise click.UsageError("say what a quorum is in one way: majority, sizes or sets")
+            raise click.UsageError("specify the quorums in only one way: majority, sizes or sets")
         choice = QuorumChoice(
             majority=majority,
             sizes=None if phase1 is None or phase2 is None else (phase1, phase2),
@@ -112,10 +127,10 @@ def quorum_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def node_ids(text: str) -> tuple[int, ...]:
-    """Return the node ids of a list like 1,2,3.
+    """Parse a list of node IDs such as 1,2,3.
 
     Raises:
-        click.BadParameter: It is none, or names one twice.
+        click.BadParameter: The list is malformed or contains a duplicate.
     """
     parts = [part.strip() for part in text.split(",")]
     if not all(part.isdecimal() for part in parts):
@@ -124,7 +139,7 @@ def node_ids(text: str) -> tuple[int, ...]:
 
 
 def the_file(target: Target) -> ClusterFile:
-    """Return the cluster file, which a new node's own is made from.
+    """Return the cluster file, which is the template for a new node's file.
 
     Raises:
         click.UsageError: Only URLs were given.
@@ -167,6 +182,6 @@ def pairs(urls: Sequence[str], directories: Sequence[Path]) -> list[tuple[str, P
             raise CommandError(
                 Exit.USAGE,
                 f"two new nodes have the same {what}",
-                f"Give each a {what} of its own.",
+                f"Give each node a different {what}.",
             )
     return list(zip(urls, directories, strict=True))

@@ -1,7 +1,8 @@
-"""Shows how far a change of members is: results as lines, a moving bar on standard error.
+"""Progress output for membership changes.
 
-Owns the words. A bar is drawn only for a person at a terminal, and goes away before a line is
-printed; under ``--json`` there is one object per event on standard output, and nothing moves.
+Results are printed as lines. If standard error is a terminal, it shows a progress bar, which is
+cleared before each line. With ``--json``, each event is one object on standard output, and there is
+no bar.
 """
 
 from __future__ import annotations
@@ -19,32 +20,32 @@ if TYPE_CHECKING:
 
 
 class Teller:
-    """Tells of one change.
+    """Reports the progress of one membership change.
 
     Args:
-        as_json: Whether to print objects.
+        as_json: Whether to print JSON objects.
     """
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
         self._said: set[str] = set()
-        self._shares: dict[int, float] = {}  # by node that catches up: how far it is, up to 1
+        self._shares: dict[int, float] = {}  # catch-up progress by node, from 0 to 1
         self._drawn = ExitStack()
-        self._move: Callable[[float], None] | None = None  # the bar that is drawn now
+        self._move: Callable[[float], None] | None = None  # updates the current bar
 
     @contextmanager
     def showing(self) -> Iterator[None]:
-        """Tell inside the context; no bar outlives it."""
+        """Return a context that clears the progress bar on exit."""
         with self._drawn:
             yield
 
     def _clear(self) -> None:
-        """Make room for a line."""
+        """Clear the progress bar before a line is printed."""
         self._drawn.close()
         self._move = None
 
     def joined(self, node: NewNode) -> None:
-        """Say that a node is a learner now, and how to run it."""
+        """Report that a node has joined, and print the command that starts it."""
         self._clear()
         entry = node.entry
         line = serve_line(node.file.path, node.entry.id)
@@ -60,7 +61,7 @@ class Teller:
         print_line(f"  {line}    # run this on its machine: {entry.url}")
 
     def waiting(self, member: Member, reason: str) -> None:
-        """Say, once for each reason, that a node does not answer yet."""
+        """Report that a node is not reachable yet, once per distinct reason."""
         why = reason.removeprefix(f"{member.url}: ")
         text = f"waiting for node {member.node} at {member.url}: {why}"
         if text not in self._said:
@@ -69,7 +70,7 @@ class Teller:
             warn(text)
 
     def catching_up(self, member: Member, done: int, total: int) -> None:
-        """Move the bar."""
+        """Update the progress bar."""
         self._shares[member.node] = 1.0 if total == 0 else done / total
         if self._as_json:
             return
@@ -78,7 +79,7 @@ class Teller:
         self._move(sum(self._shares.values()) / len(self._shares))
 
     def changed(self, configuration: Configuration, text: str) -> None:
-        """Say that a change is settled."""
+        """Report that a configuration change is complete."""
         self._clear()
         if self._as_json:
             print_json({"event": "settled", "version": configuration.version, "text": text})

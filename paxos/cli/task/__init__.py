@@ -1,1 +1,1 @@
-"""``paxos task`` and ``paxos node``: tasks, and the nodes that run them."""
+"""``paxos task`` and ``paxos node``: commands for tasks and worker nodes."""

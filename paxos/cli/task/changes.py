@@ -1,7 +1,6 @@
-"""The ``paxos task`` commands that change something: each ends with an outcome.
+"""The ``paxos task`` write commands: submit, cancel and retry.
 
-Translates options and documents to tasks. Whether a task may be submitted, cancelled or tried again
-is decided by the task log; how an outcome is told, by ``outcomes``.
+The task log validates each change, and ``paxos.cli.outcomes`` reports the result.
 """
 
 from __future__ import annotations
@@ -45,35 +44,38 @@ TWO_TASKS = (
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("any free node may run it", "paxos task submit t-1 'hello' --kind echo"),
+        ("submit a task that any node can run", "paxos task submit t-1 'hello' --kind echo"),
         (
-            "on an edge node with a GPU, within five minutes",
+            "require an edge node with a GPU, and completion within five minutes",
             "paxos task submit t-2 --kind detect --on edge --label gpu=yes --deadline +5m",
         ),
         (
-            "after another, where its input is; twice the usual work",
+            "run after t-1, with input data on edge-1 and twice the default work",
             "paxos task submit t-3 --kind report --after t-1 --data-on edge-1 --size 2",
         ),
-        ("any bytes, from a file", "paxos task submit t-4 --kind detect --file logo.png"),
-        ("several, all or none", TWO_TASKS),
+        (
+            "read a binary payload from a file",
+            "paxos task submit t-4 --kind detect --file logo.png",
+        ),
+        ("submit several tasks atomically", TWO_TASKS),
     ],
     any_text=2,
 )
 @click.argument("task_id", metavar="[ID]", required=False)
 @click.argument("payload", required=False)
-@click.option("--kind", metavar="KIND", help="Which handler runs it.")
+@click.option("--kind", metavar="KIND", help="Task kind, which selects the handler.")
 @click.option(
     "--file",
     "file",
     type=click.File("rb"),
     metavar="FILE",
-    help="Take the payload from a file; - is standard input.",
+    help="Read the payload from a file (- for standard input).",
 )
 @click.option(
     "--batch",
     type=click.File("rb"),
     metavar="FILE",
-    help="Submit every task of a JSON document instead; - is standard input.",
+    help="Submit all tasks in a JSON file instead (- for standard input).",
 )
 @click.option(
     "--priority",
@@ -81,22 +83,27 @@ TWO_TASKS = (
     default=0,
     show_default=True,
     metavar="N",
-    help="From -100 to 100; higher goes first.",
+    help="Tasks with a higher priority run first.",
 )
 @click.option(
     "--not-before",
     callback=MOMENT,
     metavar="TIME",
-    help="Not to be begun before this: +5m, or 2026-11-21T18:00:00Z.",
+    help="Earliest start time, such as +5m or 2026-11-21T18:00:00Z.",
 )
-@click.option("--deadline", callback=MOMENT, metavar="TIME", help="Dead if not done by then.")
+@click.option(
+    "--deadline",
+    callback=MOMENT,
+    metavar="TIME",
+    help="Mark the task dead if it is not done by this time.",
+)
 @click.option(
     "--attempts",
     type=click.IntRange(1, 100),
     default=3,
     show_default=True,
     metavar="N",
-    help="How often it may be claimed.",
+    help="Maximum number of attempts.",
 )
 @click.option(
     "--backoff",
@@ -104,9 +111,11 @@ TWO_TASKS = (
     default="1s",
     show_default=True,
     metavar="DURATION",
-    help="Wait after the first failure; doubles with each, up to 1h.",
+    help="Delay after the first failure. Doubles after each failure, up to 1h.",
 )
-@click.option("--after", multiple=True, metavar="ID", help="Only once this task is done.")
+@click.option(
+    "--after", multiple=True, metavar="ID", help="Run only after this task is done. Repeatable."
+)
 @click.option(
     "--on",
     "node_kind",
@@ -121,7 +130,7 @@ TWO_TASKS = (
     multiple=True,
     callback=labels,
     metavar="NAME=VALUE",
-    help="A label that its node must have; may be repeated.",
+    help="A label that the node must have. Repeatable.",
 )
 @click.option(
     "--demand",
@@ -129,7 +138,7 @@ TWO_TASKS = (
     default="1",
     show_default=True,
     metavar="AMOUNT",
-    help="How much of a node's capacity it takes while it runs.",
+    help="Node capacity that the task uses while it runs.",
 )
 @click.option(
     "--size",
@@ -137,25 +146,31 @@ TWO_TASKS = (
     default="1",
     show_default=True,
     metavar="AMOUNT",
-    help="Its work: seconds on a node of speed 1.",
+    help="Estimated work, in seconds on a node of speed 1.",
 )
-@click.option("--data-on", "data_node", default="", metavar="NODE", help="Where its input is.")
+@click.option(
+    "--data-on",
+    "data_node",
+    default="",
+    metavar="NODE",
+    help="The node that has the task's input data.",
+)
 @click.option(
     "--data-size",
     "data_bytes",
     callback=SIZE,
     default="0",
     metavar="SIZE",
-    help="What any other node must be sent: 10MB, 64KiB.",
+    help="Size of the input to transfer if another node runs the task, such as 10MB or 64KiB.",
 )
 @click.option(
     "--policy",
     type=click.Choice(list(POLICIES.values())),
     default="balanced",
     show_default=True,
-    help="What it is placed for.",
+    help="Placement policy: what to optimize when choosing a node.",
 )
-@click.option("--wait", is_flag=True, help="Wait until it is finished, and print its result.")
+@click.option("--wait", is_flag=True, help="Wait for the task to finish, and print its result.")
 @log_options
 def submit(
     target: Target,
@@ -169,23 +184,23 @@ def submit(
     wait: bool,
     **fields: Any,
 ) -> None:
-    """Submit the task ID, with PAYLOAD as what its handler is given.
+    """Submit a task, with PAYLOAD as its input.
 
-    To submit the same task again changes nothing, so a submission whose outcome is unknown may be
-    repeated. The same id with other content is refused. A time like +5m is counted from the first
-    submission, whatever this machine's clock shows.
+    ID is an idempotency key: submitting the same task again has no effect, so it is safe to retry
+    after an unknown outcome. Reusing an ID with different content is refused. A relative time such
+    as +5m is measured from the first submission, and does not depend on this machine's clock.
 
-    --batch takes a JSON list of objects, or one object per line, with "id", "kind", and perhaps
-    "payload" (text, or any JSON) or "payload_base64", "priority", "not_before", "deadline",
-    "attempts", "backoff", "after" (a list), "on", "labels" (an object), "demand", "size",
-    "data_on", "data_size" and "policy". A task stands behind those it depends on. Each 64 of them
-    are submitted all or none, in order.
+    --batch reads a JSON list of objects, or one object per line. "id" and "kind" are required. The
+    optional fields are "payload" (text or any JSON) or "payload_base64", "priority", "not_before",
+    "deadline", "attempts", "backoff", "after" (a list), "on", "labels" (an object), "demand",
+    "size", "data_on", "data_size" and "policy". List each task after its dependencies. Tasks are
+    submitted in order, in atomic groups of 64.
 
-    With --wait the exit status is 1 unless all of them are done.
+    With --wait, the exit status is 1 unless every task succeeds.
     """
     if batch is not None:
         if task_id is not None or kind is not None or file is not None:
-            raise click.UsageError("--batch takes the tasks from its document alone")
+            raise click.UsageError("--batch cannot be combined with ID, --kind or --file")
         specs = read_document(batch, parse_tasks)
     else:
         specs = [_one_task(task_id, payload, kind, file, fields)]
@@ -216,7 +231,7 @@ def _one_task(
         raise click.UsageError("a task needs an ID and --kind; or give --batch")
     if payload is not None and file is not None:
         raise click.UsageError("give a PAYLOAD or --file, not both")
-    # Bytes that are not UTF-8 arrive as lone surrogates; this gives them back as they were typed.
+    # Python decodes non-UTF-8 argument bytes as lone surrogates; restore the original bytes.
     data = (payload or "").encode("utf-8", "surrogateescape")
     if file is not None:
         data = read_value(file, DEFAULT_LIMITS.payload_bytes_max, "the payload is")
@@ -229,21 +244,21 @@ def _one_task(
 
 
 def _checked_pieces(specs: Sequence[TaskSpec]) -> list[Sequence[TaskSpec]]:
-    """Cut tasks into submissions; all of them are checked before the first is sent.
+    """Split tasks into submissions, and validate all of them before any is sent.
 
     Raises:
-        RequestInvalid: One is twice there, or depends on a later one.
+        RequestInvalid: A task ID is a duplicate, or a task depends on one in a later submission.
     """
     most = DEFAULT_LIMITS.submit_tasks_max
     pieces = [specs[start : start + most] for start in range(0, len(specs), most)]
     places: dict[str, int] = {}
     for place, spec in enumerate(specs):
         if places.setdefault(spec.id, place) != place:
-            raise RequestInvalid(f"task {spec.id} is there twice")
+            raise RequestInvalid(f"task {spec.id} is listed twice")
     for place, spec in enumerate(specs):
         for name in spec.depends_on:
             if places.get(name, -1) // most > place // most:
-                raise RequestInvalid(f"task {spec.id} must stand behind {name}, its dependency")
+                raise RequestInvalid(f"task {spec.id} must be listed after its dependency {name}")
     for piece in pieces:
         submit_command(piece)
     return pieces
@@ -258,7 +273,7 @@ def _tell_submitted(target: Target, result: Submitted, specs: Sequence[TaskSpec]
 
 
 async def _wait(target: Target, machine: str, names: Sequence[str]) -> None:
-    """Tell what comes of each task, in their order; end with status 1 unless all are done."""
+    """Wait for each task in order and print its result. Exit with 1 unless all succeed."""
     all_done = True
     async with open_log(target, machine) as log:
         for name in names:
@@ -278,7 +293,7 @@ def _tell_finished(target: Target, task: Task, alone: bool) -> None:
     elif task.result is not None and alone:
         print_value(task.result)
     elif task.result is not None:
-        # Most programs end their last line, and this line has an end of its own.
+        # Strip the result's trailing newline, because print_line adds one.
         print_line(f"{name}: {value_text(task.result).removesuffix(chr(10))}")
 
 
@@ -288,17 +303,18 @@ def _tell_finished(target: Target, task: Task, alone: bool) -> None:
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("it is not needed any more", "paxos task cancel t-1"),
-        ("several", "paxos task cancel t-1 t-2 t-3"),
+        ("cancel a task", "paxos task cancel t-1"),
+        ("cancel several tasks", "paxos task cancel t-1 t-2 t-3"),
     ],
 )
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True)
 @log_options
 def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
-    """Cancel tasks that are not finished. Whoever runs one loses it.
+    """Cancel unfinished tasks.
 
-    An ID of - reads ids from standard input, one per line. What depends on a cancelled
-    task is dead. A task that is finished stays as it is, and the exit status is 1.
+    A worker that is running the task loses its claim, and dependent tasks become dead. A finished
+    task is left unchanged, and the exit status is 1. Pass - to read IDs from standard input, one
+    per line.
     """
 
     async def change(log: TaskLogClient, name: str) -> Changed:
@@ -310,9 +326,9 @@ def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("after what made it fail was mended", "paxos task retry t-1"),
+        ("retry a task after fixing the cause of its failure", "paxos task retry t-1"),
         (
-            "all that are dead",
+            "retry all dead tasks",
             "paxos task list --state dead --ids | paxos task retry -",
         ),
     ],
@@ -320,16 +336,16 @@ def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True)
 @log_options
 def retry(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
-    """Begin anew with tasks that are dead or cancelled, with all their attempts before them.
+    """Retry dead or cancelled tasks.
 
-    An ID of - reads ids from standard input, one per line. A task in another state
-    stays as it is, and the exit status is 1.
+    The attempt count is reset. A task in any other state is left unchanged, and the exit status is
+    1. Pass - to read IDs from standard input, one per line.
     """
 
     async def change(log: TaskLogClient, name: str) -> Changed:
         return await log.retry(name)
 
-    _change_each(target, machine, task_ids, change, "begun anew:")
+    _change_each(target, machine, task_ids, change, "retrying")
 
 
 def _change_each(
@@ -339,7 +355,7 @@ def _change_each(
     change: Callable[[TaskLogClient, str], Awaitable[Changed]],
     done: str,
 ) -> None:
-    """Change tasks one by one; one that is refused does not keep the others from it."""
+    """Apply a change to each task in turn, continuing after a refusal."""
     if "-" in task_ids:
         read = read_document(sys.stdin.buffer, lambda text: text.split())
         task_ids = [name for each in task_ids for name in (read if each == "-" else (each,))]

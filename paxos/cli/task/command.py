@@ -1,7 +1,7 @@
-"""``paxos task``: the replicated task log, one command per thing one can do with it.
+"""The ``paxos task`` command group.
 
-Only the group stands here. The commands translate arguments to requests of ``TaskLogClient`` and
-answers to lines; how a request that failed is told is decided in ``connect``.
+Its subcommands are thin wrappers around ``TaskLogClient``. ``paxos.cli.connect`` maps failed
+requests to messages and exit statuses.
 """
 
 from __future__ import annotations
@@ -12,18 +12,19 @@ from paxos.cli.help_examples import GroupWithExamples
 from paxos.cli.task import changes, explain, reads, watch
 
 EXAMPLES = [
-    ("hand in a task, to be run once wherever it is cheapest", "paxos task submit t-1 --kind echo"),
-    ("what is there to do, and where?", "paxos task list"),
-    ("why did it go there?", "paxos task explain t-1"),
+    ("submit a task, to run on the node with the lowest cost", "paxos task submit t-1 --kind echo"),
+    ("list tasks and their nodes", "paxos task list"),
+    ("explain a task's placement", "paxos task explain t-1"),
 ]
 
 
 @click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def task() -> None:
-    """Submit tasks to the replicated task log, and see what becomes of them.
+    """Submit and track tasks in the replicated task log.
 
-    A task has an id, a kind, and a payload of any bytes. It is placed on a node, claimed by the
-    worker there, and has exactly one result, whatever fails meanwhile. `paxos worker` runs tasks.
+    A task has an ID, a kind and a binary payload. The cluster places it on a node, whose worker
+    (`paxos worker`) claims and runs it. After a failure, a task may run again, but only one result
+    is recorded.
     """
 
 

@@ -1,4 +1,4 @@
-"""What the ``paxos task`` and ``paxos node`` commands share: their client, and how they wait."""
+"""The client and wait helpers shared by the ``paxos task`` and ``paxos node`` commands."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ from statemachines.task_log.format import DONE, Task
 from statemachines.task_log.responses import ChangesCompacted, TaskUnknown
 
 REDRAW_S: Final = 1.0
-"""A live table is read again at the latest after so many seconds, for the times that it shows."""
+"""Maximum wait for a change before a live table is refreshed to update its ages."""
 
 SETTLE_S: Final = 0.2
-"""Between two readings of a live table: changes come in crowds."""
+"""Minimum delay between refreshes of a live table, to coalesce bursts of changes."""
 
 
 @asynccontextmanager
 async def open_log(
     target: Target, machine: str, silence_s: float | None = None
 ) -> AsyncIterator[TaskLogClient]:
-    """Run a client of the task log inside the context."""
+    """Open a task log client for the duration of the context."""
     async with open_client(target, silence_s=silence_s) as client:
         yield TaskLogClient(client, machine, now_us=now_us)
 
 
 def is_finished(task: Task) -> bool:
-    """Return whether nothing more happens to a task by itself."""
+    """Return whether the task is done, dead or cancelled."""
     return task.state >= DONE
 
 
@@ -40,7 +40,7 @@ async def wait_finished(log: TaskLogClient, task_id: str) -> Task:
     """Wait until a task is done, dead or cancelled, and return it.
 
     Raises:
-        TaskUnknown: There is none, or it was finished and forgotten.
+        TaskUnknown: The task does not exist, or has finished and been discarded.
     """
     while True:
         found = await log.get(task_id)
@@ -51,14 +51,14 @@ async def wait_finished(log: TaskLogClient, task_id: str) -> Task:
         try:
             await log.watch_once("task", task_id, found.revision)
         except ChangesCompacted:
-            pass  # read it again: only its present state matters
+            pass  # only the current state matters, so read it again
 
 
 async def wait_changed(log: TaskLogClient, revision: int) -> None:
-    """Wait until something has changed after ``revision``, or a table is worth redrawing."""
+    """Wait for a change after ``revision``, or until a live table is due for a refresh."""
     with trio.move_on_after(REDRAW_S):
         try:
             await log.watch_once("everything", "", revision)
         except ChangesCompacted:
-            pass  # a great deal has changed
+            pass  # compaction implies that something changed
     await trio.sleep(SETTLE_S)

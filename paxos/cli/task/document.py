@@ -1,8 +1,7 @@
-"""Tasks as people write them: a JSON document with a task per object.
+"""Parser for the JSON format of ``paxos task submit --batch``, with one object per task.
 
-Owns that format and nothing else. Whatever is wrong with a document is said with the place in it,
-before anything is sent; numbers with a point are read as they are written, never as floats. Whether
-a task is allowed, and what it is where nobody says otherwise, is left to ``task_spec``.
+Errors give their location in the document. Decimal numbers are parsed exactly, without float
+rounding. ``task_spec`` validates each task and supplies the defaults.
 """
 
 from __future__ import annotations
@@ -27,17 +26,17 @@ from statemachines.task_log.format import TaskSpec
 from statemachines.task_log.requests import RequestInvalid, task_spec
 
 EXPONENT_MAX = 30
-"""Above it a number is no quantity that could be meant."""
+"""Numbers with an exponent this large are not plausible quantities, and are not expanded."""
 
 
 def parse_tasks(text: str | bytes) -> list[TaskSpec]:
-    """Read a list of tasks: a JSON list of objects, or one object per line.
+    """Parse tasks from a JSON list of objects, or from one object per line.
 
     Args:
         text: The document.
 
     Raises:
-        RequestInvalid: It is none; the text names the place.
+        RequestInvalid: The document is invalid. The message gives the location.
     """
     tasks: list[TaskSpec] = []
     text, entries = _entries(text)
@@ -55,7 +54,7 @@ def parse_tasks(text: str | bytes) -> list[TaskSpec]:
 
 
 def _entries(text: str | bytes) -> tuple[str, list[tuple[int | None, Any]]]:
-    """Return the text, and the tasks, each with its line unless they stand in a list."""
+    """Return the decoded text and its (line, entry) pairs. The line is None for list items."""
     try:
         text = decode_text(text) if isinstance(text, bytes) else text
         documents = list(parse_json_lines(text))
@@ -67,15 +66,15 @@ def _entries(text: str | bytes) -> tuple[str, list[tuple[int | None, Any]]]:
 
 
 def read_task(entry: Mapping[str, Any]) -> TaskSpec:
-    """Read one task.
+    """Parse one task.
 
     Raises:
-        RequestInvalid, QuantityInvalid: A member is unknown, missing or not of its form.
+        RequestInvalid, QuantityInvalid: A field is unknown, missing or malformed.
     """
     fields: dict[str, Any] = {}
     for name, value in entry.items():
         if name not in _READERS:
-            raise RequestInvalid(f'unknown member "{name}": there are {", ".join(_READERS)}')
+            raise RequestInvalid(f'unknown member "{name}": expected one of {", ".join(_READERS)}')
         field, read = _READERS[name]
         if field in fields:
             raise RequestInvalid('give "payload" or "payload_base64", not both')
@@ -87,7 +86,7 @@ def read_task(entry: Mapping[str, Any]) -> TaskSpec:
 
 
 def with_durations(fields: dict[str, Any]) -> dict[str, Any]:
-    """Return arguments of ``task_spec`` for what ``parse_moment`` made of times."""
+    """Convert relative times, which ``parse_moment`` makes negative, to ``*_in`` arguments."""
     for name in ("not_before", "deadline"):
         if fields.get(name, 0) < 0:
             fields[f"{name}_in"] = -fields.pop(name)
@@ -111,7 +110,7 @@ def _whole(name: str, value: object) -> int:
 
 
 def _payload(name: str, value: object) -> bytes:
-    """Return text as it is, and any other value as JSON: equal values as equal bytes."""
+    """Encode a string as UTF-8, and any other value as canonical JSON."""
     try:
         return (value if isinstance(value, str) else json_text(value)).encode()
     except UnicodeEncodeError:
@@ -128,12 +127,12 @@ def _base64(name: str, value: object) -> bytes:
 
 
 def _written(name: str, value: object) -> str:
-    """Return a quantity as it was typed: text, or a number."""
+    """Return a quantity, given as a string or a number, as a string."""
     if isinstance(value, str):
         return value
     if isinstance(value, int | float) and not isinstance(value, bool):
         number = Decimal(json_text(value))
-        # Programs write some numbers with an exponent: 2.5e3 is 2500. A huge one has no such text.
+        # Expand an exponent (2.5e3 becomes 2500), unless the result would be huge.
         return f"{number:f}" if abs(number.adjusted()) < EXPONENT_MAX else str(number)
     raise RequestInvalid(f'"{name}" is neither a number nor text')
 
@@ -156,13 +155,13 @@ def _moment(name: str, value: object) -> int:
 
 def _names(name: str, value: object) -> tuple[str, ...]:
     if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
-        raise RequestInvalid(f'"{name}" is not a list of texts')
+        raise RequestInvalid(f'"{name}" is not a list of strings')
     return tuple(value)
 
 
 def _labels(name: str, value: object) -> dict[str, str]:
     if not isinstance(value, dict) or not all(isinstance(each, str) for each in value.values()):
-        raise RequestInvalid(f'"{name}" is not an object whose members are texts')
+        raise RequestInvalid(f'"{name}" is not an object with string values')
     return value
 
 
@@ -185,4 +184,4 @@ _READERS: Mapping[str, tuple[str, Callable[[str, object], Any]]] = {
     "data_size": ("data_bytes", _size),
     "policy": ("policy", _text),
 }
-"""By member of an object: the argument of ``task_spec``, and what reads it."""
+"""Maps each JSON field to its ``task_spec`` argument and its parser."""

@@ -1,7 +1,7 @@
-"""``paxos task explain``: why a task went where it went, and where it would go now.
+"""``paxos task explain``: a task's placement decision, and its current cost on each node.
 
-Translates what the task log tells to a table. What a node costs, and which one is taken, is decided
-by ``placement`` on the replicas.
+This module only formats the result. The replicas compute costs and choose the node in
+``placement``.
 """
 
 from __future__ import annotations
@@ -32,19 +32,20 @@ COST_COLUMNS = (
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("why is it where it is, and what would it cost elsewhere?", "paxos task explain t-1"),
-        ("for a script", "paxos task explain t-1 --json"),
+        ("show why a task is on its node, and its cost on other nodes", "paxos task explain t-1"),
+        ("print JSON", "paxos task explain t-1 --json"),
     ],
 )
 @level_option
 @click.argument("task_id", metavar="ID")
 @log_options
 def explain(target: Target, *, machine: str, level: Level, task_id: str) -> None:
-    """Say why a task went where it went, and where it would go now.
+    """Explain a task's placement and its cost on each node.
 
-    "wait" is until there is room, "transfer" is for its input, "compute" for the task itself.
-    "cost" is what the task's policy wants little of; equal costs go to the first name. Nodes that
-    cannot take it are told with the reason. If there is no such task the exit status is 1.
+    "wait" is the time until the node has capacity, "transfer" the time to send the input, and
+    "compute" the run time. "cost" is the value that the task's policy minimizes; ties are broken by
+    node name. Ineligible nodes are listed with the reason. Exits with status 1 if the task does not
+    exist.
     """
 
     async def act() -> TaskExplanation:
@@ -73,13 +74,13 @@ def _placement_text(told: TaskExplanation) -> str:
     if task.state >= DONE:
         return text
     if told.chosen is None:
-        return f"{text}; no node takes it now"
+        return f"{text}; no node can run it now"
     again = "again" if told.chosen == task.node else "now"
     return f"{text}; it would go to {told.chosen} {again}"
 
 
 class _Placed(NamedTuple):
-    """What is kept of the decision that put a task on its node: ``Task.why``."""
+    """The recorded placement decision, from ``Task.why``."""
 
     time: int
     wait: int
@@ -90,7 +91,7 @@ class _Placed(NamedTuple):
     cost: int
 
     def text(self) -> str:
-        """Return it as a line."""
+        """Format the decision as one line."""
         terms = (
             f"wait {duration_text(self.wait)}, transfer {duration_text(self.delay)},"
             f" compute {duration_text(self.compute)}, price {amount_text(self.price)},"
@@ -100,7 +101,7 @@ class _Placed(NamedTuple):
         return f"placed there at {when} for a cost of {cost}: {terms}"
 
     def fields(self) -> dict[str, Any]:
-        """Return it as ``--json`` tells it."""
+        """Return the decision as ``--json`` fields."""
         return {"time": moment_text(self.time), "cost": amount_number(self.cost)} | _term_fields(
             self
         )

@@ -1,7 +1,7 @@
-"""What ``--json`` and tables show of tasks and nodes.
+"""JSON fields and table rows for tasks and worker nodes.
 
-Owns the names of the fields that scripts rely on, and how their values are spelled: times in UTC,
-amounts as decimal numbers, durations ("..._s") as seconds. It asks nobody anything.
+The field names are a stable interface for scripts. Times are in UTC, amounts are decimal numbers,
+and durations (fields ending in ``_s``) are in seconds.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ NODE_COLUMNS = (
 
 
 def amount_number(micro: int) -> int | float:
-    """Return an amount as a JSON number; below 10**9 with all its digits as they were typed."""
+    """Convert millionths to a JSON number. Amounts below 10**9 keep all their digits."""
     whole, rest = divmod(micro, MICRO)
-    # A quotient of integers is the nearest float; JSON writes the fewest digits that name it.
+    # Division gives the nearest float, and JSON prints its shortest round-trip form.
     return micro / MICRO if rest else whole
 
 
@@ -48,7 +48,7 @@ def _moment(micros: int) -> str | None:
 
 
 def task_fields(task: Task) -> dict[str, Any]:
-    """Return a task with its payload and result, as ``task show`` tells it."""
+    """Return the fields for ``task show``, including the payload and result."""
     fields = summary_fields(task)
     del fields["payload_bytes"], fields["result_bytes"]
     fields |= _bytes_fields("payload", task.spec.payload)
@@ -56,7 +56,7 @@ def task_fields(task: Task) -> dict[str, Any]:
 
 
 def summary_fields(task: Task) -> dict[str, Any]:
-    """Return a task with the lengths of its payload and result, as ``task list`` tells it."""
+    """Return the fields for ``task list``, with only the lengths of the payload and result."""
     spec = task.spec
     return {
         "id": spec.id,
@@ -92,7 +92,7 @@ def summary_fields(task: Task) -> dict[str, Any]:
 
 
 def length(data: bytes | int) -> int:
-    """Return the length of bytes of which a page may say only that."""
+    """Return the length of a payload or result, which a page may give as just a number."""
     return data if isinstance(data, int) else len(data)
 
 
@@ -101,7 +101,7 @@ def _bytes_fields(name: str, data: bytes | None) -> dict[str, str | None]:
 
 
 def task_row(task: Task, now: int) -> tuple[str, ...]:
-    """Return a task's row under TASK_COLUMNS; ages are counted to ``now``."""
+    """Return a task's row for ``TASK_COLUMNS``, with ages relative to ``now``."""
     spec = task.spec
     return (
         spec.id,
@@ -116,7 +116,7 @@ def task_row(task: Task, now: int) -> tuple[str, ...]:
 
 
 def task_note(task: Task, now: int) -> str:
-    """Return what a person wants to know of a task in its state, in a few words."""
+    """Return a short note about a task's current state."""
     if task.state == DONE:
         size = None if task.result is None else length(task.result)
         return f"{bytes_text(size)} in {duration_text(max(0, task.changed - task.submitted))}"
@@ -130,12 +130,12 @@ def task_note(task: Task, now: int) -> str:
         again = f" ({task.reason})" if task.reason else ""
         return f"in {duration_text(max(0, task.until - now))}{again}"
     if task.state == READY and not task.node:
-        return "no node takes it now"
+        return "no node can run it now"
     return task.reason
 
 
 def task_lines(task: Task, now: int) -> list[tuple[str, str]]:
-    """Return (label, text) of everything a person may ask about one task, result left out."""
+    """Return (label, text) pairs that describe a task, without its result."""
     spec = task.spec
     wanted = [NODE_KINDS[spec.node_kind], *("=".join(label) for label in spec.labels)]
     lines = [
@@ -163,7 +163,7 @@ def task_lines(task: Task, now: int) -> list[tuple[str, str]]:
 
 
 def stats_text(stats: Stats) -> str:
-    """Return the task log in one line."""
+    """Format the task log's statistics as one line."""
     counts = zip(STATES.values(), stats.states, strict=True)
     told = [f"{count} {state}" for state, count in counts if count] or ["no task"]
     nodes = f"{stats.live_nodes} live nodes" if stats.live_nodes != 1 else "1 live node"
@@ -175,7 +175,7 @@ def stats_text(stats: Stats) -> str:
 
 
 def change_fields(change: TaskChange | NodeChange) -> dict[str, Any]:
-    """Return a change with the fields that scripts rely on; "type" says of what."""
+    """Return a change's stable ``--json`` fields. "type" is "task" or "node"."""
     when = {"revision": change.revision, "time": moment_text(change.time)}
     if isinstance(change, NodeChange):
         return when | {
@@ -199,7 +199,7 @@ def change_fields(change: TaskChange | NodeChange) -> dict[str, Any]:
 
 
 def change_text(change: TaskChange | NodeChange) -> str:
-    """Return a change as a line."""
+    """Format a change as one line."""
     if isinstance(change, NodeChange):
         draining = ", draining" if change.drained else ""
         return f"{change.revision}  node {change.name}  {NODE_STATES[change.state]}{draining}"
@@ -219,7 +219,7 @@ def change_text(change: TaskChange | NodeChange) -> str:
 
 
 def node_fields(node: Node) -> dict[str, Any]:
-    """Return a node with the fields that scripts rely on."""
+    """Return a node's stable ``--json`` fields."""
     spec = node.spec
     return {
         "node": spec.name,
@@ -244,7 +244,7 @@ def node_fields(node: Node) -> dict[str, Any]:
 
 
 def node_row(node: Node, now: int) -> tuple[str, ...]:
-    """Return a node's row under NODE_COLUMNS."""
+    """Return a node's row for ``NODE_COLUMNS``."""
     spec = node.spec
     live = node.state == LIVE
     state = "draining" if live and node.drained else NODE_STATES[node.state]

@@ -1,4 +1,4 @@
-"""``paxos node``: the nodes that run tasks. Replicas of the log are ``paxos member``."""
+"""``paxos node``: commands for worker nodes. For replicas, see ``paxos member``."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.responses import Changed, NodeList
 
 SPARE = ("load", "speed", "price", "lease")
-"""What a terminal of 80 columns does without, the first of them first."""
+"""Columns to drop on a narrow terminal, in this order."""
 
 EXAMPLES = [
-    ("which nodes run tasks, and how busy are they?", "paxos node list"),
-    ("let a node finish what it has, and get nothing new", "paxos node drain edge-1"),
+    ("list worker nodes and their load", "paxos node list"),
+    ("stop placing new tasks on a node", "paxos node drain edge-1"),
 ]
 
 
 @click.group(cls=GroupWithExamples, examples=EXAMPLES)
 def node() -> None:
-    """Show the nodes that run tasks, and keep new work from one.
+    """List and drain worker nodes.
 
-    A node is what a `paxos worker` registers: cloud or edge, with a capacity, a speed, a price and
-    labels. Do not confuse it with a replica of the log, which `paxos member` is about.
+    Each `paxos worker` registers a cloud or edge node with a capacity, a speed, a price and labels.
+    Worker nodes are not replicas; to manage replicas, use `paxos member`.
     """
 
 
@@ -43,19 +43,22 @@ def node() -> None:
     "list",
     cls=CommandWithExamples,
     examples=[
-        ("every node at a glance", "paxos node list"),
-        ("as it changes, until Ctrl-C", "paxos node list --live --refreshes 1"),
-        ("for a script", "paxos node list --json"),
+        ("list all worker nodes", "paxos node list"),
+        (
+            "show a live table (omit --refreshes to run until Ctrl-C)",
+            "paxos node list --live --refreshes 1",
+        ),
+        ("print JSON", "paxos node list --json"),
     ],
 )
 @level_option
 @live_options
 @log_options
 def list_(target: Target, *, machine: str, level: Level, live: bool, refreshes: int | None) -> None:
-    """List all known nodes in the order of their names.
+    """List worker nodes, sorted by name.
 
-    "used" is the demand of the tasks that it has claimed, of its capacity; "queued" are those that
-    wait for it. "lease" is how long it stays registered without a further report.
+    "used" is the capacity taken by the node's claimed tasks. "queued" is the number of tasks
+    waiting for the node. "lease" is the time until its registration expires, unless renewed.
     """
     check_live(target, live, refreshes)
 
@@ -91,18 +94,18 @@ async def _show_live(log: TaskLogClient, level: Level, refreshes: int | None) ->
 @node.command(
     cls=CommandWithExamples,
     examples=[
-        ("before its machine is serviced", "paxos node drain edge-1"),
-        ("and afterwards", "paxos node drain edge-1 --undo"),
+        ("drain a node before maintenance", "paxos node drain edge-1"),
+        ("put it back into service", "paxos node drain edge-1 --undo"),
     ],
 )
 @click.argument("name", metavar="NODE")
-@click.option("--undo", is_flag=True, help="Let new work in again.")
+@click.option("--undo", is_flag=True, help="Accept new tasks again.")
 @log_options
 def drain(target: Target, *, machine: str, name: str, undo: bool) -> None:
-    """Keep new work from a node. What it has claimed it finishes.
+    """Stop placing new tasks on a node.
 
-    What waits for it goes to others. It stays drained until --undo, also if its worker is started
-    again. If there is no such node the exit status is 1.
+    The node finishes its claimed tasks, and its queued tasks move to other nodes. It stays drained
+    until --undo, even if its worker restarts. Exits with status 1 if the node does not exist.
     """
 
     async def act() -> Changed:

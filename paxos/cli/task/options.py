@@ -1,7 +1,7 @@
-"""Options of ``paxos task``, ``paxos node`` and ``paxos worker`` that hold quantities and labels.
+"""Options shared by ``paxos task``, ``paxos node`` and ``paxos worker``.
 
-Owns how a quantity on the command line becomes its integer, and how what is none is refused: with
-the name of the option and how to write it.
+Includes the callbacks that parse labels and convert quantities to integers. Their errors name the
+option and show the expected format.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from paxos.input.quantities import (
 )
 
 MACHINE = "tasks"
-"""The name under which clusters host the task log."""
+"""The default state machine name of the task log."""
 
 
 OptionCallback = Callable[[click.Context, click.Parameter, Any], Any]
 
 
 def quantity(parse: Callable[[str], int]) -> OptionCallback:
-    """Return the callback of an option whose text ``parse`` reads; one left out stays None."""
+    """Return an option callback that applies ``parse``. An omitted option stays None."""
 
     def callback(_ctx: click.Context, _param: click.Parameter, text: str | None) -> int | None:
         if text is None:
@@ -64,45 +64,44 @@ MOMENT = quantity(parse_moment)
 
 
 def now_us() -> int:
-    """Return this machine's time of day, in microseconds since 1970."""
+    """Return the wall-clock time in microseconds since the Unix epoch."""
     return time.time_ns() // 1000
 
 
 def log_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command its ``Target`` and the name of the state machine."""
+    """Add the client options and ``--machine`` to a command."""
     machine = click.option(
         "--machine",
         default=MACHINE,
         show_default=True,
         metavar="NAME",
-        help="Which of the cluster's task logs.",
+        help="Name of the task log.",
     )
     return machine(client_options(command))
 
 
 def live_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--live`` and ``--refreshes``, for a table that is shown again when it has changed."""
+    """Add ``--live`` and ``--refreshes`` to a command that prints a table."""
     live = click.option(
-        "--live", is_flag=True, help="Show the table again whenever it changes, until Ctrl-C."
+        "--live", is_flag=True, help="Refresh the table on every change, until Ctrl-C."
     )
     refreshes = click.option(
         "--refreshes",
         type=click.IntRange(min=1),
         metavar="N",
-        help="With --live: end once the table was shown N times.",
+        help="With --live, exit after showing the table N times.",
     )
     return live(refreshes(command))
 
 
 def check_live(target: Target, live: bool, refreshes: int | None) -> None:
-    """Refuse combinations of ``--live`` that mean nothing.
+    """Validate the use of ``--live``.
 
     Raises:
-        click.UsageError: With ``--json``, or ``--refreshes`` without it.
+        click.UsageError: ``--live`` is combined with ``--json``, or ``--refreshes`` lacks
+            ``--live``.
     """
     if live and target.json:
-        raise click.UsageError(
-            "a live table is for people; `paxos task watch --json` tells each change"
-        )
+        raise click.UsageError("--live cannot be used with --json; use `paxos task watch --json`")
     if refreshes is not None and not live:
-        raise click.UsageError("--refreshes is for --live")
+        raise click.UsageError("--refreshes requires --live")

@@ -1,4 +1,4 @@
-"""The ``paxos task`` commands that only look: answers become lines, tables and objects."""
+"""The ``paxos task`` read commands: list and show."""
 
 from __future__ import annotations
 
@@ -40,36 +40,38 @@ from statemachines.task_log.format import DEAD, DONE, STATES, Task
 from statemachines.task_log.responses import TaskRead
 
 SPARE = ("priority", "age", "attempt")
-"""What a terminal of 80 columns does without, the first of them first."""
+"""Columns to drop on a narrow terminal, in this order."""
 
 LIVE_ROWS = 40
-"""Tasks of a live table, unless --limit says otherwise: about what a screen holds."""
+"""Default number of rows in a live table, about one screen."""
 
 
 @click.command(
     "list",
     cls=CommandWithExamples,
     examples=[
-        ("all of them, in the order of submission", "paxos task list"),
-        ("what a node has on its hands", "paxos task list --node edge-1 --state claimed"),
+        ("list all tasks", "paxos task list"),
+        ("list the tasks that a node is running", "paxos task list --node edge-1 --state claimed"),
         (
-            "as it changes, until Ctrl-C",
+            "show a live table (omit --refreshes to run until Ctrl-C)",
             "paxos task list --live --state ready --refreshes 1",
         ),
-        ("ids alone, for a script", "paxos task list --kind detect --state dead --ids"),
+        ("print only the IDs", "paxos task list --kind detect --state dead --ids"),
     ],
 )
 @level_option
-@click.option("--state", type=click.Choice(list(STATES.values())), help="Only in this state.")
-@click.option("--kind", default="", metavar="KIND", help="Only of this kind.")
-@click.option("--node", default="", metavar="NODE", help="Only those on this node.")
+@click.option(
+    "--state", type=click.Choice(list(STATES.values())), help="List only tasks in this state."
+)
+@click.option("--kind", default="", metavar="KIND", help="List only tasks of this kind.")
+@click.option("--node", default="", metavar="NODE", help="List only tasks on this node.")
 @click.option(
     "--limit",
     type=click.IntRange(min=1),
     metavar="N",
-    help=f"At most N tasks. Default: all of them; {LIVE_ROWS} with --live.",
+    help=f"List at most N tasks. Default: all, or {LIVE_ROWS} with --live.",
 )
-@click.option("--ids", is_flag=True, help="Print ids, one per line, and nothing else.")
+@click.option("--ids", is_flag=True, help="Print only the IDs, one per line.")
 @live_options
 @log_options
 def list_(
@@ -85,14 +87,14 @@ def list_(
     live: bool,
     refreshes: int | None,
 ) -> None:
-    """List tasks in the order of submission.
+    """List tasks in submission order.
 
-    "attempt" is how often a task was claimed, of how often it may be. The line below the table
-    counts all tasks, also those that are not listed.
+    "attempt" shows the attempts used and the maximum. The summary below the table counts all tasks,
+    including those that are not listed.
     """
     check_live(target, live, refreshes)
     if ids and (live or target.json):
-        raise click.UsageError("--ids is neither --live nor --json")
+        raise click.UsageError("--ids cannot be used with --live or --json")
     asked: dict[str, Any] = {"state": state or "", "kind": kind, "node": node, "level": level}
 
     async def act() -> None:
@@ -153,17 +155,20 @@ async def _show_live(
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("everything about a task", "paxos task show t-1"),
-        ("exactly the bytes of its result", "paxos task show t-1 --raw > result"),
-        ("for a script", "paxos task show t-1 --json"),
+        ("show a task's details", "paxos task show t-1"),
+        ("write the exact result bytes to a file", "paxos task show t-1 --raw > result"),
+        ("print JSON", "paxos task show t-1 --json"),
     ],
 )
 @level_option
 @click.argument("task_id", metavar="ID")
-@click.option("--raw", is_flag=True, help="Print the bytes of its result and nothing else.")
+@click.option("--raw", is_flag=True, help="Print only the raw bytes of the result.")
 @log_options
 def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool) -> None:
-    """Show one task. If there is none of that ID, or with --raw no result, the status is 1."""
+    """Show one task.
+
+    Exits with status 1 if the task does not exist, or if --raw is given and it has no result.
+    """
     if raw and target.json:
         raise click.UsageError("give --raw or --json, not both")
 

@@ -1,4 +1,4 @@
-"""``paxos task watch``: changes of tasks and nodes, in order, as they happen."""
+"""``paxos task watch``: an ordered stream of task and worker node changes."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from statemachines.task_log.requests import Scope
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        ("everything, from now on", "paxos task watch"),
-        ("one task, until it is finished", "paxos task watch t-1"),
-        ("a node, and what is placed on it", "paxos task watch --node edge-1"),
+        ("watch all changes from now on", "paxos task watch"),
+        ("watch one task until it finishes", "paxos task watch t-1"),
+        ("watch a node and the tasks placed on it", "paxos task watch --node edge-1"),
         (
-            "all that happened from the beginning, for a script",
+            "print the whole history as JSON, then keep watching",
             "paxos task watch --from-revision 1 --json",
         ),
     ],
@@ -38,9 +38,7 @@ from statemachines.task_log.requests import Scope
     metavar="REVISION",
     help="The first revision to show. Default: the next one.",
 )
-@click.option(
-    "--events", type=click.IntRange(min=1), metavar="N", help="End once N changes were shown."
-)
+@click.option("--events", type=click.IntRange(min=1), metavar="N", help="Exit after N changes.")
 @silence_option
 @log_options
 def watch(
@@ -53,11 +51,14 @@ def watch(
     events: int | None,
     silence_s: float | None,
 ) -> None:
-    """Show every change of tasks and nodes, in order, as it happens.
+    """Stream changes to tasks and worker nodes.
 
-    Goes on until it is interrupted, over the loss of any replica, without a gap or a repeat. With
-    an ID it ends when that task is finished: with status 0 if it is done, else with 1. --timeout
-    is for the first answer. Revisions that are no longer kept are refused with status 1.
+    Runs until interrupted. If a replica fails, the watch continues on another without missing or
+    repeating a change. With an ID, it exits when that task finishes: with status 0 if the task
+    succeeded, and 1 otherwise.
+
+    --timeout applies only to the first response. Exits with status 1 if the requested revision has
+    been compacted.
     """
     if task_id is not None and node is not None:
         raise click.UsageError("give an ID or --node, not both")
@@ -77,7 +78,7 @@ def watch(
 
 
 class _Watching:
-    """Shows changes, and knows when it has shown enough of them."""
+    """Prints changes until the event limit is reached or the watched task finishes."""
 
     def __init__(self, target: Target, events: int | None) -> None:
         self._target = target
@@ -96,7 +97,7 @@ class _Watching:
         async for change in log.watch("task", task_id, after=after):
             if not self._show(change):
                 return
-            # A task that was begun anew had been finished before, and that is told too.
+            # A retried task's history includes earlier final states, which must not end the watch.
             present = change.revision >= found.task.revision
             if present and isinstance(change, TaskChange) and change.state >= DONE:
                 self._finished = change
@@ -105,8 +106,8 @@ class _Watching:
     async def scope(
         self, log: TaskLogClient, scope: Scope, name: str, from_revision: int | None
     ) -> None:
-        """Show changes until there are enough of them."""
-        # Also finds out, within the timeout, whether there is anybody to ask.
+        """Print changes until the event limit is reached."""
+        # This read also checks, within the timeout, that a replica is reachable.
         after = (await log.stats()).revision
         if from_revision is not None:
             after = from_revision - 1
@@ -124,10 +125,10 @@ class _Watching:
         return self._left != 0 and is_heard()
 
     def end(self) -> None:
-        """End with status 1 if the task that was watched was finished without a result.
+        """Exit with status 1 if the watched task finished without a result.
 
         Raises:
-            CommandError: It is dead or cancelled.
+            CommandError: The task is dead or cancelled.
         """
         task = self._finished
         if task is None or task.state == DONE:

@@ -1,1 +1,1 @@
-"""``paxos worker``: runs a program for each task."""
+"""``paxos worker``: a worker that runs a program for each task."""

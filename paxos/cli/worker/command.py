@@ -1,8 +1,8 @@
-"""``paxos worker``: runs a program per task, as the whole purpose of a process.
+"""``paxos worker``: a process that runs a program for each task.
 
-Owns what a program is told, the signals, and what the end of a worker means to whoever started it.
-What a program may take and what its end means stands in ``program``; claims, leases and
-results are the business of ``TaskWorker``.
+This module sets up the program's environment, handles signals, and maps worker failures to exit
+statuses. ``program`` enforces the limits and interprets the program's exit status. ``TaskWorker``
+manages claims, leases and results.
 """
 
 from __future__ import annotations
@@ -55,11 +55,11 @@ extended after each third of it, so at least two thirds are left when the worker
 
 EXAMPLES = [
     (
-        "the task's payload in, its result out",
+        "read each payload on standard input, and write the result to standard output",
         "paxos worker --node cloud-1 --exec 'tr a-z A-Z'",
     ),
     (
-        "a shell, and what it may take",
+        "run a shell pipeline with a time limit",
         """paxos worker --node cloud-1 --exec 'sh -c "sort | uniq -c"' --time-limit 30s""",
     ),
     (
@@ -86,21 +86,21 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
         raise click.BadParameter(f"{text!r} cannot be read: {error}") from error
     if not command:
         raise click.BadParameter("it names no program")
-    # Found now: without it every task would fail here, and use up its attempts.
+    # Check now, because a missing program would fail every task and use up its attempts.
     if shutil.which(command[0]) is None:
         raise click.BadParameter(f"there is no program {command[0]!r} here")
     return command
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@click.option("--node", required=True, metavar="NODE", help="Its name among those that run tasks.")
+@click.option("--node", required=True, metavar="NODE", help="Name of this worker node.")
 @click.option(
     "--exec",
     "command",
     required=True,
     callback=_program,
     metavar="COMMAND",
-    help="The program and its arguments, quoted as for a shell; no shell is involved.",
+    help="The program and its arguments, with shell-style quoting. It is not run in a shell.",
 )
 @click.option(
     "--time-limit",
@@ -108,7 +108,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="1h",
     show_default=True,
     metavar="DURATION",
-    help="A program that takes longer is ended; the attempt has failed.",
+    help="Terminate a program that runs longer, and fail the attempt.",
 )
 @click.option(
     "--output-limit",
@@ -116,20 +116,20 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="64KiB",
     show_default=True,
     metavar="SIZE",
-    help="A program that writes more is ended; the task is dead.",
+    help="Terminate a program that writes more, and mark the task dead.",
 )
 @click.option(
     "--outbox",
     type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Keep results here until the cluster has them. Default: in memory.",
+    help="Store results here until they are uploaded. Default: in memory.",
 )
 @click.option(
     "--kind",
     type=click.Choice(["cloud", "edge"]),
     default="cloud",
     show_default=True,
-    help="Which kind of node it is.",
+    help="The kind of node.",
 )
 @click.option(
     "--capacity",
@@ -137,7 +137,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="1",
     show_default=True,
     metavar="AMOUNT",
-    help="The demand of the tasks that it runs at a time.",
+    help="Maximum total --demand of the tasks that run at once.",
 )
 @click.option(
     "--label",
@@ -145,7 +145,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     multiple=True,
     callback=labels,
     metavar="NAME=VALUE",
-    help="What tasks may ask for; may be repeated.",
+    help="A label that tasks can require. Repeatable.",
 )
 @click.option(
     "--speed",
@@ -153,7 +153,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="1",
     show_default=True,
     metavar="AMOUNT",
-    help="Work per second.",
+    help="Units of task --size completed per second.",
 )
 @click.option(
     "--price",
@@ -161,7 +161,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="0",
     show_default=True,
     metavar="AMOUNT",
-    help="Per second of compute.",
+    help="Price per second of compute.",
 )
 @click.option(
     "--energy",
@@ -169,7 +169,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="0,0,0",
     show_default=True,
     metavar="A,B,C",
-    help="At load l it takes A*l^2 + B*l + C.",
+    help="Energy model: at load l, the node uses A*l^2 + B*l + C.",
 )
 @click.option(
     "--delay",
@@ -177,7 +177,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="0",
     show_default=True,
     metavar="DURATION",
-    help="One way over its link.",
+    help="One-way network latency to this node.",
 )
 @click.option(
     "--bandwidth",
@@ -185,7 +185,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="125MB",
     show_default=True,
     metavar="SIZE",
-    help="Of its link, per second.",
+    help="Network bandwidth, per second.",
 )
 @click.option(
     "--lease",
@@ -193,7 +193,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="15s",
     show_default=True,
     metavar="DURATION",
-    help="How long after its death its tasks go to others.",
+    help="Lease duration: how long after a crash this worker's tasks are reassigned.",
 )
 @log_options
 def worker(
@@ -207,25 +207,29 @@ def worker(
     outbox: Path | None,
     **fields: Any,
 ) -> None:
-    """Run tasks that are placed on a node, a program for each, until it is told to stop.
+    """Run a worker that executes a program for each task.
 
-    The program gets the task's payload on standard input, and PAXOS_TASK_ID, PAXOS_TASK_KIND,
-    PAXOS_TASK_ATTEMPT, PAXOS_TASK_TOKEN and PAXOS_TASK_NODE in its environment. If it exits with 0,
-    its standard output is the result. With 65 the task is dead; with any other status, or when it
-    takes too long, the attempt has failed, and its last line on standard error is the reason. The
-    results of the tasks that it comes after are files 1, 2 and so on in the directory
-    PAXOS_TASK_INPUTS. Lines that it writes to the file PAXOS_TASK_PROGRESS are shown to whoever
-    watches the task.
+    The program receives the task's payload on standard input. If it exits with status 0, its
+    standard output is the result. Status 65 marks the task dead, without a retry. Any other status,
+    or a timeout, fails the attempt; the last line of standard error is recorded as the reason.
 
-    The token only rises from claim to claim of a task: give it to whatever the program changes
-    elsewhere, and let that refuse a lower one. A program whose claim is lost is ended, and so is
-    one whose worker is killed or stopped.
+    \b
+    The program's environment contains:
+      PAXOS_TASK_ID, PAXOS_TASK_KIND, PAXOS_TASK_ATTEMPT, PAXOS_TASK_NODE
+      PAXOS_TASK_TOKEN     the fencing token
+      PAXOS_TASK_INPUTS    a directory of dependency results, named 1, 2, ...
+      PAXOS_TASK_PROGRESS  a file for progress lines, which watchers see
 
-    SIGTERM and SIGINT let what runs end, and then the worker with status 0; a second one ends it
-    at once with 130. While no replica answers it goes on, and reports results later.
+    The fencing token increases with each claim of a task. Pass it to external systems, and have
+    them reject a lower token. A program is terminated if its claim is lost, or if its worker is
+    killed or suspended.
+
+    On SIGTERM or SIGINT, the worker waits for running programs and exits with status 0. A second
+    signal makes it exit immediately, with status 130. While no replica is reachable, the worker
+    keeps running and reports results later.
     """
     if time_limit == 0:
-        raise click.UsageError("--time-limit is 0: no program could ever end in time")
+        raise click.UsageError("--time-limit must be greater than 0")
     limits = ProgramLimits(time_limit / MICRO, output_limit)
     if output_limit > DEFAULT_LIMITS.payload_bytes_max:
         raise click.UsageError(
@@ -252,7 +256,7 @@ def _lost_output(as_json: bool) -> TellLost:
 def program_handler(
     command: Sequence[str], limits: ProgramLimits, unattended_s: float = math.inf
 ) -> Handler:
-    """Return what runs a program per task; see ``run_program``."""
+    """Return a handler that runs a program for each task; see ``run_program``."""
 
     async def handle(work: Work) -> bytes:
         job = work.job
@@ -288,11 +292,11 @@ def _scratch_directory() -> Iterator[Path]:
 
 def _no_room(error: OSError) -> NodeUnable:
     where = tempfile.gettempdir()
-    return NodeUnable(f"{where} takes no files for a program: {error.strerror}")
+    return NodeUnable(f"cannot create the program's temporary files in {where}: {error.strerror}")
 
 
 def job_environment(job: Job, inputs: Path, progress: Path) -> dict[str, str]:
-    """Return what a program is told of its task beside the payload."""
+    """Return the environment variables that describe a task to its program."""
     return {
         "PAXOS_TASK_ID": job.id,
         "PAXOS_TASK_KIND": job.kind,
@@ -306,7 +310,7 @@ def job_environment(job: Job, inputs: Path, progress: Path) -> dict[str, str]:
 
 def _write_inputs(directory: Path, inputs: Mapping[str, bytes]) -> None:
     directory.mkdir()
-    # By number: an id may be any text, "../x" among them.
+    # Files are numbered because a task ID can be any string, including "../x".
     for number, data in enumerate(inputs.values(), 1):
         (directory / str(number)).write_bytes(data)
 
@@ -334,8 +338,8 @@ async def _work_until_told(
 
 
 async def _cluster_of(client: Client, signals: AsyncIterator[int]) -> str | None:
-    """Wait until somebody says whose tasks these are; return None if a signal comes first."""
-    from paxos.edge.follower import life_at  # a worker that has a cluster's file needs none of it
+    """Fetch the cluster ID from an edge or a replica; return None if a signal arrives first."""
+    from paxos.edge.follower import life_at  # not needed with a cluster file
 
     found: str | None = None
 
@@ -361,7 +365,7 @@ async def _stop_when_told(signals: Any, made: TaskWorker) -> None:
         told += 1
         made.stop()
         if told == 2:
-            # Programs are ended on the way out; their tasks go to others when the leases lapse.
+            # Exiting terminates the programs. Their tasks are reassigned when the leases expire.
             raise SystemExit(INTERRUPTED)
 
 
@@ -383,7 +387,7 @@ def _tell(target: Target, node: str, event: WorkerEvent) -> None:
 
 @contextmanager
 def _worker_statuses() -> Iterator[None]:
-    """Say what ended the worker, and what to do about it."""
+    """Translate a fatal worker error into a message and an exit status."""
     try:
         with exit_statuses(), plain_errors():
             yield
@@ -395,7 +399,7 @@ def _worker_statuses() -> Iterator[None]:
         raise CommandError(
             Exit.REFUSED,
             f"the worker stopped because its outbox failed: {error}",
-            "Start it again once the disk is well.",
+            "Fix the disk, then restart the worker.",
         ) from error
     except StorageError as error:
         raise CommandError(Exit.USAGE, str(error)) from error

@@ -1,8 +1,7 @@
-"""Runs one program for one task: payload on standard input, result from standard output.
+"""Execution of one program for one task, with time and output limits.
 
-Owns what the end of a program means and what it may take: time, output, and the processes it leaves
-behind. It guards that nothing of a program outlives its task: a program that is too slow, says too
-much or is no longer wanted is ended with all its children. It knows no worker, no log and no lease.
+The payload goes to standard input, and the result comes from standard output. A program that
+exceeds a limit or is cancelled is terminated together with its child processes.
 """
 
 from __future__ import annotations
@@ -18,29 +17,29 @@ import trio
 from paxos.cli.supervised import StartFailed, Supervised, supervised
 
 FATAL_STATUS = os.EX_DATAERR
-"""Exit status 65, EX_DATAERR in <sysexits.h>: the payload is bad, and will be bad next time."""
+"""Exit status 65 (EX_DATAERR in <sysexits.h>): the payload is invalid, so a retry is useless."""
 
 GRACE_S = 2.0
-"""From SIGTERM to SIGKILL. What is ended has no result to save: another attempt makes one."""
+"""Time from SIGTERM to SIGKILL. It is short because a terminated program's result is discarded."""
 
 DRAIN_S = 1.0
-"""How long the pipes of a program that has ended are read on: a stray child may hold them open."""
+"""How long to keep reading after the program exits, since a child may hold its pipes open."""
 
 ERROR_TAIL_BYTES = 4096
-"""Of standard error, what is kept to say why a program failed."""
+"""Number of trailing bytes of standard error kept for the failure reason."""
 
 _PIECE_BYTES = 64 * 1024
 
 
 class ProgramMissing(Exception):
-    """A program cannot be started here, whatever its task is."""
+    """The program cannot be started on this machine, regardless of the task."""
 
 
 class ProgramFailed(Exception):
-    """A program did not give a result.
+    """The program did not produce a result.
 
     Attributes:
-        again: Whether another attempt may end otherwise.
+        again: Whether a retry might succeed.
     """
 
     def __init__(self, reason: str, again: bool) -> None:
@@ -50,11 +49,11 @@ class ProgramFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ProgramLimits:
-    """What a program may take.
+    """Resource limits for a program.
 
     Attributes:
-        seconds: Its time from start to end; infinite for no bound.
-        output_bytes_max: Its standard output, which is the result of the task.
+        seconds: Maximum wall-clock time; infinite for no limit.
+        output_bytes_max: Maximum size of standard output, which is the task's result.
     """
 
     seconds: float = math.inf
@@ -68,21 +67,21 @@ async def run_program(
     environment: Mapping[str, str],
     unattended_s: float = math.inf,
 ) -> bytes:
-    """Run a program to its end and return what it wrote to standard output.
+    """Run a program to completion and return its standard output.
 
-    Cancelled, it ends the program and all its children first.
+    On cancellation, the program and all its children are terminated first.
 
     Args:
-        command: The program and its arguments; no shell is involved.
-        payload: Its standard input. A program need not read it.
-        limits: What it may take.
-        environment: Its whole environment.
-        unattended_s: How long it may run on while this process is stopped. If this process dies,
-            the program is killed at once.
+        command: The program and its arguments. No shell is used.
+        payload: Data for standard input. The program does not have to read it.
+        limits: The time and output limits.
+        environment: The program's complete environment.
+        unattended_s: How long the program may keep running while this process is suspended. If this
+            process dies, the program is killed immediately.
 
     Raises:
-        ProgramMissing: It could not be started.
-        ProgramFailed: It ended with another status than 0, or took more than it may.
+        ProgramMissing: The program could not be started.
+        ProgramFailed: The program exited with a nonzero status or exceeded a limit.
     """
     try:
         async with supervised(
@@ -100,7 +99,7 @@ async def run_program(
 
 
 class _Running:
-    """One process: what it has said so far, and how it ended."""
+    """A running program, with its output so far and its exit status."""
 
     def __init__(self, program: Supervised, output_bytes_max: int) -> None:
         self._program = program
@@ -108,10 +107,10 @@ class _Running:
         self._output_bytes_max = output_bytes_max
         self._output = bytearray()
         self._errors = bytearray()
-        self._status: int | None = None  # as it ended by itself
+        self._status: int | None = None  # set only if the program exits on its own
 
     async def converse(self, payload: bytes) -> None:
-        """Feed and read the program until it ends, or says too much."""
+        """Write the payload and read the output until the program exits or exceeds the limit."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._feed, payload)
             nursery.start_soon(self._read_output, nursery.cancel_scope)
@@ -125,7 +124,7 @@ class _Running:
             try:
                 await pipe.send_all(payload)
             except trio.BrokenResourceError:
-                pass  # it does not want its input, which is its own affair
+                pass  # the program does not have to read its input
 
     async def _read_output(self, conversation: trio.CancelScope) -> None:
         assert self._process.stdout is not None
@@ -148,10 +147,10 @@ class _Running:
                 await self._program.wait()
 
     def result(self, seconds: float) -> bytes:
-        """Return the output of a program that ended well.
+        """Return the output of a successful program.
 
         Raises:
-            ProgramFailed: It did not.
+            ProgramFailed: The program failed.
         """
         if len(self._output) > self._output_bytes_max:
             raise ProgramFailed(

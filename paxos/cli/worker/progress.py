@@ -1,8 +1,7 @@
-"""Lets a program tell how far it is: lines that it writes to a named pipe.
+"""Progress reporting from a task's program through a named pipe.
 
-Owns the pipe, and how much of what is written gets through: a line that is outrun by the next one
-is left out, so that a talkative program costs the cluster little more than a quiet one. It knows no
-worker and no task log.
+Reports are rate-limited, and only the latest line is sent, so a verbose program adds little load to
+the cluster.
 """
 
 from __future__ import annotations
@@ -16,10 +15,10 @@ from typing import Final
 import trio
 
 PAUSE_S: Final = 0.2
-"""Between two lines that are told."""
+"""Minimum interval between progress reports."""
 
 LINE_BYTES_MAX: Final = 1024
-"""Of a line, what is told: as much as the task log takes."""
+"""Lines are truncated to this length, the task log's limit."""
 
 _PIECE_BYTES = 4096
 
@@ -28,14 +27,14 @@ _PIECE_BYTES = 4096
 async def progress_pipe(
     path: Path, tell: Callable[[bytes], Awaitable[object]]
 ) -> AsyncIterator[None]:
-    """Tell the latest of the lines that are written to a named pipe inside the context.
+    """Create a named pipe, and report the latest line written to it until the context exits.
 
     Args:
-        path: Where the pipe is made.
-        tell: Called with one line at a time, without its end.
+        path: Where to create the pipe.
+        tell: Called with one line at a time, without the newline.
     """
     os.mkfifo(path, 0o600)
-    # Open for both: then a writer never waits for a reader, and one that ends does not end it.
+    # O_RDWR means that a writer never blocks on open, and closing it does not cause EOF.
     async with trio.lowlevel.FdStream(os.open(path, os.O_RDWR | os.O_NONBLOCK)) as pipe:
         latest = _Latest()
         async with trio.open_nursery() as nursery:
@@ -46,7 +45,7 @@ async def progress_pipe(
 
 
 class _Latest:
-    """The last line that was written and not told yet."""
+    """The most recent line that has not been reported yet."""
 
     def __init__(self) -> None:
         self._line = b""
