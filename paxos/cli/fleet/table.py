@@ -77,7 +77,7 @@ def fleet(
       drifts    a program's active settings differ from the configuration
       changing  the site has not yet applied a recent change
       fine      the site is healthy and up to date
-    """
+    """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
     if live and target.json:
         raise click.UsageError("--live cannot be used with --json; use `paxos config watch --json`")
     if refreshes is not None and not live:

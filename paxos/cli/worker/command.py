@@ -227,7 +227,7 @@ def worker(
     On SIGTERM or SIGINT, the worker waits for running programs and exits with status 0. A second
     signal makes it exit immediately, with status 130. While no replica is reachable, the worker
     keeps running and reports results later.
-    """
+    """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
     if time_limit == 0:
         raise click.UsageError("--time-limit must be greater than 0")
     limits = ProgramLimits(time_limit / MICRO, output_limit)
