@@ -110,7 +110,7 @@ def lock(
     if command and target.json:
         raise click.UsageError("--json cannot be used with COMMAND, which writes its own output")
     if command and shutil.which(command[0]) is None:
-        raise click.UsageError(f"there is no program {command[0]!r} here")
+        raise click.UsageError(f"program {command[0]!r} not found")
     wanted = Wanted(name, shared, lease_s, wait_s, command)
     try:
         status = run(_hold, target, wanted)

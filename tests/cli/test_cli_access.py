@@ -27,7 +27,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
         assert too_early.exit_code == 1
         assert "paxos access grant admin administer" in too_early.output
         begun = cluster("access", "grant", "admin", "administer")
-        assert "everyone may still do all but administer" in begun.output
+        assert "everyone still has every permission except administer" in begun.output
         assert cluster("config", "put", "site-7/fps", "25").exit_code == 0
         assert cluster("access", "revoke", "everyone").exit_code == 0
         yield cluster
@@ -63,7 +63,7 @@ def test_grant_that_would_allow_nothing_of_what_was_meant_is_refused(secure: Rep
     for words, why in [
         (("bob", "read", "site-7/*"), "no wildcards"),
         (("bob,eve", "read"), "WHO is one name"),
-        (("bob", "read", "--machine", "confg"), "no state machine 'confg': there are config"),
+        (("bob", "read", "--machine", "confg"), "no state machine 'confg': choose from config"),
     ]:
         refused = secure("access", "grant", *words)
         assert (refused.exit_code, why in refused.output) == (2, True), refused.output
@@ -77,7 +77,7 @@ def test_revoked_right_is_gone_at_once(secure: Replicas, tmp_path: Path) -> None
     assert secure("access", "revoke", "eve").exit_code == 0
     assert paxos("config", "get", "site-7/fps", env=eve).exit_code == 1
     again = secure("access", "revoke", "eve")
-    assert "eve was granted nothing" in again.output
+    assert "eve has no grants" in again.output
 
 
 def test_rights_are_listed_explained_and_have_authors(secure: Replicas, tmp_path: Path) -> None:
@@ -125,7 +125,7 @@ def test_restored_cluster_lists_its_rights_and_is_its_first_administrators(
     assert secure("backup", backup).exit_code == 0
     more = ("--replicas", "1", "--base-port", str(free_base_port(1)))
     restored = paxos("restore", backup, str(tmp_path / "new"), *more)
-    assert "these rights came back" in restored.output
+    assert "restored these grants" in restored.output
     assert "    admin administer" in restored.output
 
 
@@ -145,5 +145,5 @@ def test_plain_cluster_says_what_rights_need(tmp_path: Path) -> None:
         cluster.start(1)
         refused = cluster("access", "list")
         assert refused.exit_code == 1
-        assert "cannot tell who asks" in refused.output
+        assert "cannot identify this client" in refused.output
         assert "paxos init --secure" in refused.output

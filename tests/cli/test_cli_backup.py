@@ -149,7 +149,7 @@ def test_upgrade_asks_every_member_and_refuses_while_one_is_silent(tmp_path: Pat
         cluster.leader()
         told = cluster("upgrade")
         assert told.exit_code == 1
-        assert "node 3 did not answer" in told.stderr
+        assert "node 3 did not respond" in told.stderr
         (shown,) = objects(cluster("upgrade", "--show", "--json"))
         assert [row["feature_known"] for row in shown["members"]] == [FEATURE, FEATURE, None]
         assert shown["feature"] == shown["feature_before"] == FEATURE
@@ -167,8 +167,8 @@ def test_upgrade_that_a_member_of_an_earlier_release_prevents_names_the_member(
     survey = Survey(Governing(1, before), told, {})
     monkeypatch.setattr("paxos.cli.cluster.upgrade.operate", lambda target, work: (survey, before))
     done = paxos("upgrade", "--endpoints", "tcp://h:1")
-    assert "the cluster uses feature version 1; nothing was changed" in done.stdout
-    assert "once node 2 runs the later release" in done.stdout
+    assert "the cluster is at feature level 1; nothing was changed" in done.stdout
+    assert "to raise it further, upgrade node 2 first" in done.stdout
 
 
 def test_snapshot_that_a_node_refuses_names_the_node_and_the_reason(tmp_path: Path) -> None:

@@ -48,12 +48,12 @@ def test_demo_in_an_empty_directory_proves_everything_and_leaves_nothing(tmp_pat
     told, _ = process.communicate(timeout=LIMIT_S)
     assert process.returncode == 0, told
     for promise in (
-        "a linearizable read gives back every key",
-        "writing paused for",
-        "it has caught up",
-        "replicas hold the same state",
-        "acknowledged writes are there",
-        "each of these",
+        "a linearizable read returns every key",
+        "writes paused for",
+        "it caught up",
+        "replicas have the same state",
+        "acknowledged writes are present",
+        "the watch delivered all",
     ):
         assert any("ok  " in line and promise in line for line in told.splitlines()), promise
     assert "FAILED" not in told
@@ -65,7 +65,7 @@ def test_demo_that_is_interrupted_cleans_up_and_does_not_exit_0(tmp_path: Path) 
     process = start_demo(tmp_path)
     assert process.stdout is not None
     for line in process.stdout:
-        if "writers begin" in line:
+        if "writers and a watch" in line:
             break
     assert len(processes_that_name(str(tmp_path))) == 3
     process.send_signal(signal.SIGINT)
@@ -108,7 +108,7 @@ def test_demo_over_websocket_with_a_lost_write_fails_and_says_so(
     failed = [line for line in told.splitlines() if "FAILED" in line]
     assert any("acknowledged writes are missing" in line for line in failed), told
     assert "same state" not in " ".join(failed)
-    assert "NOT all of it holds" in told
+    assert "Some checks FAILED" in told
 
 
 def test_demo_that_fails_exits_1(monkeypatch: pytest.MonkeyPatch) -> None:

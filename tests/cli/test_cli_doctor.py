@@ -15,7 +15,7 @@ def test_doctor_before_the_first_start_looks_at_this_machine(tmp_path: Path) -> 
     looked_at = [check["what"] for check in objects(seen)[0]["checks"]]
     assert looked_at[0] == "addresses"
     assert {"open files", "disk of node 3", "certificate of node 2"} <= set(looked_at)
-    assert "no replica answers" in seen.stderr
+    assert "no replica responded" in seen.stderr
 
 
 @pytest.mark.processes

@@ -163,7 +163,7 @@ def test_config_put_without_an_answer_ends_unknown_with_status_3() -> None:
     assert ended.exit_code == 3, ended.output
     (told,) = objects(ended)
     assert told["outcome"] == "unknown"
-    assert "before you repeat it" in " ".join(ended.stderr.split())
+    assert "before you retry" in " ".join(ended.stderr.split())
 
 
 def test_config_get_without_an_answer_is_refused_because_a_read_has_no_effect() -> None:

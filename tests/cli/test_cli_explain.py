@@ -42,7 +42,7 @@ def test_write_that_is_nowhere_is_explained_by_the_state_of_the_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     idle = explained(monkeypatch, [answer(1, 7, 7, "leader")])
-    assert "node 1 leads, and all that it was asked is decided" in idle.stdout
+    assert "node 1 is the leader, and all its proposals are decided" in idle.stdout
     leaderless = explained(monkeypatch, [answer(1, 7, 7), silent(2)])
     assert "no replica leads" in leaderless.stdout
     assert "node 2 does not answer" in leaderless.stdout

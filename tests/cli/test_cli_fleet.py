@@ -97,8 +97,8 @@ def test_rollout_is_stopped_by_bad_health_and_rolled_back(fleet: Replicas) -> No
         (["rollout", "start", "x", "a=1", "--stages", "few"], "write it like 1%,10%"),
         (["rollout", "start", "x", "a=1", "--tolerate", "few"], "write it like 5%"),
         (["rollout", "start", "x", "a=1", "--sites", "s", "--stages", "9,1"], "stages rise"),
-        (["fleet", "--live", "--json"], "a live table is for people"),
-        (["fleet", "--refreshes", "2"], "--refreshes is for --live"),
+        (["fleet", "--live", "--json"], "--live cannot be used with --json"),
+        (["fleet", "--refreshes", "2"], "--refreshes requires --live"),
     ],
 )
 def test_what_makes_no_sense_is_refused_by_name(

@@ -99,7 +99,7 @@ def test_keys_of_etcd_that_all_begin_with_a_slash_lose_it() -> None:
     rows = [{"key": "L2EvYg==", "value": "MQ=="}, {"key": "L2M=", "value": "Mg=="}]
     found = read_entries(json.dumps({"header": {}, "kvs": rows}), "")
     assert [entry.key for entry in found.entries] == ["a/b", "c"]
-    assert "begins with a slash there" in found.remark
+    assert "removed the leading slash" in found.remark
 
 
 def test_export_that_is_asked_for_as_a_document_is_one() -> None:
@@ -109,7 +109,7 @@ def test_export_that_is_asked_for_as_a_document_is_one() -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        (CHANGE, "changes"),
+        (CHANGE, "output of `paxos config watch`"),
         ('{"key":"a","size":2,"content_type":"text/plain","revision":1}', "--keys-only"),
         ('{"apiVersion":"v1","kind":"Pod"}', "a Pod of Kubernetes"),
         (json.dumps([{"key": "a", "flags": 0, "value": "!"}]), "a: not base64"),
@@ -168,7 +168,7 @@ def test_yaml_whose_aliases_grow_without_end_is_refused_soon(monkeypatch) -> Non
     monkeypatch.setattr(import_yaml, "VALUES_MAX", 10_000)
     levels = [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]" for n in range(1, 12)]
     assert "aliases" in refusal("\n".join(["a0: &a0 [x]", *levels]), "a.yaml")
-    assert "inside of what it names" in refusal("a: &a [*a]", "a.yaml")
+    assert "refers to a node that contains it" in refusal("a: &a [*a]", "a.yaml")
 
 
 def test_toml_ini_env_and_csv_give_the_keys_that_they_show() -> None:
@@ -196,17 +196,17 @@ def test_toml_ini_env_and_csv_give_the_keys_that_they_show() -> None:
 @pytest.mark.parametrize(
     ("name", "text", "said"),
     [
-        ("a.yaml", "a: 1\nb: 2\na: 3\n", "line 3, column 1: a stands twice"),
+        ("a.yaml", "a: 1\nb: 2\na: 3\n", "line 3, column 1: duplicate key a"),
         ("a.yaml", "a: [1\nb: 2\n", "line 2, column 2: not YAML"),
         ("a.toml", "a = 1\na = 2\n", "not TOML"),
-        ("a.ini", "[s]\na = 1\na = 2\n", "line 3: a stands twice"),
+        ("a.ini", "[s]\na = 1\na = 2\n", "line 3: duplicate name a"),
         ("a.ini", "a = 1\n", "--format env"),
         (".env", "A=1\n\nB\n", "line 3: not NAME=VALUE: B"),
-        (".env", "A=1\nA=2\n", "line 2: A stands twice"),
-        ("a.csv", "key,value\na,1\n\na,2\n", "line 4: a stands twice"),
+        (".env", "A=1\nA=2\n", "line 2: duplicate key A"),
+        ("a.csv", "key,value\na,1\n\na,2\n", "line 4: duplicate key a"),
         ("a.csv", "key,value\ngain,1,5\n", "line 2: 3 columns instead of 2; put a value"),
         ("a.csv", "a,1\nkey,value\nb,2\n", "Line 2 names the columns"),
-        ("a.csv", "a,1\n a ,2\n", "line 2: a stands twice"),
+        ("a.csv", "a,1\n a ,2\n", "line 2: duplicate key a"),
         ("a.csv", "\n", "it is empty"),
         ("a.csv", "a,b,c\n1,2,3\n", "3 columns"),
         ("a.csv", "a,b\nc\n", "line 2: 1 columns instead of 2"),

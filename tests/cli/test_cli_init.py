@@ -128,7 +128,7 @@ def test_init_takes_machines_as_people_name_them_and_no_urls(tmp_path: Path) -> 
     ]
     for host in ("a.example:7001", "tcp://a.example:7001", "a b"):
         refused = paxos("init", str(tmp_path / "d"), "--host", host)
-        assert (refused.exit_code, "is no name or address" in refused.stderr) == (2, True)
+        assert (refused.exit_code, "is not a host name or address" in refused.stderr) == (2, True)
 
 
 def test_init_prints_commands_that_a_shell_takes_whatever_the_directory(tmp_path: Path) -> None:

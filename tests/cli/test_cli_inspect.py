@@ -45,7 +45,7 @@ def test_inspect_of_a_sound_log_exits_0_and_says_what_is_in_it(
     assert after == before
     for_people = paxos("inspect", str(cluster.data(1)))
     assert for_people.exit_code == 0
-    assert for_people.stdout.endswith("sound: nothing that was durable is lost\n")
+    assert for_people.stdout.endswith("sound: no durable write is lost\n")
 
 
 def test_inspect_of_a_directory_in_use_says_by_which_process(tcp_cluster: Replicas) -> None:
@@ -66,7 +66,7 @@ def test_inspect_of_a_damaged_log_exits_5_and_says_where(tmp_path: Path) -> None
     assert for_people.exit_code == 5
     assert "in doubt" in for_people.stdout
     assert segment.name in for_people.stdout
-    assert "mended from its peers" in for_people.stderr
+    assert "repairs the affected slots from its peers" in for_people.stderr
 
 
 def test_inspect_of_a_log_without_segments_exits_5(tmp_path: Path) -> None:

@@ -73,7 +73,7 @@ def test_second_one_waits_or_ends_with_status_1(cluster: Replicas, begin: Begin)
     assert (held["event"], held["name"]) == ("held", "turns")
     status, output, errors = ended(begin(cluster, "turns", "--wait", "0", "--", "echo", "no"))
     assert (status, output) == (1, "")
-    assert "another has it" in errors
+    assert "held by another client" in errors
     second = begin(cluster, "turns", "--", "echo", "mine")
     wait_until(lambda: cluster("config", "list", "lock/turns/").stdout.count("\n") == 2, "it waits")
     first.send_signal(signal.SIGTERM)
@@ -92,8 +92,8 @@ def test_signal_is_handed_on_to_the_command(cluster: Replicas, begin: Begin) -> 
 
 def test_wrong_usage_is_told_before_anything_is_locked(cluster: Replicas) -> None:
     for arguments, text in [
-        (("it", "--", "no-such-program"), "no program 'no-such-program'"),
-        (("it", "--json", "--", "true"), "whose output is its own"),
+        (("it", "--", "no-such-program"), "program 'no-such-program' not found"),
+        (("it", "--json", "--", "true"), "which writes its own output"),
         (("/it", "--", "true"), "the name of a lock"),
     ]:
         found = cluster("lock", *arguments)

@@ -113,7 +113,7 @@ def test_member_remove_then_wiping_the_removed_nodes_loses_nothing(tmp_path: Pat
         for node in (leader, other):
             shutil.rmtree(cluster.data(node))
         assert removed.exit_code == 0, removed.output
-        assert "may be wiped" in removed.stdout
+        assert "the old data can be deleted" in removed.stdout
         assert set(parts(cluster)) == set(cluster.nodes) - {leader, other}
         assert len(objects(cluster("config", "list", "k", "--json"))) == 20
         assert cluster("config", "put", "after", "v").exit_code == 0
@@ -167,7 +167,7 @@ def test_added_node_that_never_appears_ends_with_4_and_is_removed_again(
     told = three("member", "add", "--url", url, str(tmp_path / "new"), "--wait", "1")
     assert told.exit_code == 4
     assert "has not answered" in told.stderr
-    assert "Ask again to go on" in told.stderr
+    assert "Run the command again to resume" in told.stderr
     assert parts(three)[4] == "learner"
     assert three("member", "remove", "4").exit_code == 0
     assert sorted(parts(three)) == [1, 2, 3]

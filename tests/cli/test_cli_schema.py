@@ -17,7 +17,7 @@ def test_schema_is_set_shown_kept_to_and_removed(tcp_cluster: Replicas) -> None:
     paxos = tcp_cluster
     paxos("config", "put", "hall/cam-1/fps", "fast")
     told = paxos("config", "schema", "set", "hall/*/fps", "-", "--dry-run", stdin=WHOLE)
-    assert told.stdout == "values that would not fit: 1; nothing was changed\n"
+    assert told.stdout == "values that would violate the schema: 1; nothing was changed\n"
     assert paxos("config", "schema", "show", "hall/*/fps").exit_code == 1
     told = paxos("config", "schema", "set", "hall/*/fps", "-", "--json", stdin=WHOLE)
     misfit, done = map(json.loads, told.stdout.splitlines())

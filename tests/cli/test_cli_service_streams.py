@@ -73,7 +73,7 @@ def test_reader_that_reads_no_more_holds_nobody_up(monkeypatch):
     while not read.endswith(b"last\n"):
         read += os.read(reading, 65536)
     lines = read.splitlines()
-    told = [each for each in lines if each.endswith(b" lost: nobody reads them")]
+    told = [each for each in lines if each.endswith(b" lost: the reader is not keeping up")]
     assert told
     assert len(lines) - len(told) + sum(int(each.split()[0]) for each in told) == 1001
     os.close(reading)

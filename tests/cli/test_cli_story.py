@@ -156,7 +156,7 @@ def test_proof_of_a_story_that_went_well_finds_no_fault(
 ) -> None:
     assert prove(change).failures == []
     told = capsys.readouterr().out
-    assert "all 10 acknowledged writes are there" in told
+    assert "all 10 acknowledged writes are present" in told
     assert "FAILED" not in told
 
 
@@ -165,10 +165,10 @@ def test_proof_of_a_story_that_went_well_finds_no_fault(
     [
         (lose_a_write, "1 of 10 acknowledged writes are missing"),
         (change_a_write, "1 of 10 acknowledged writes are missing"),
-        (write_what_nobody_wrote, "1 keys are there that nobody wrote"),
+        (write_what_nobody_wrote, "found 1 keys that no client wrote"),
         (change_the_fleet, "1 imported keys are wrong or missing"),
-        (miss_an_event, "the watch told 9 changes of 10"),
-        (repeat_an_event, "the watch told 11 changes of 10"),
+        (miss_an_event, "the watch delivered 9 of 10 changes"),
+        (repeat_an_event, "the watch delivered 11 of 10 changes"),
         (swap_two_events, "not in order"),
         (falsify_an_event, "with other keys or values"),
     ],
@@ -194,7 +194,7 @@ def test_proof_of_a_broken_promise_finds_it_and_says_which(
 )
 def test_proof_of_states_that_differ_fails(rows: Sequence[NodeAnswer]) -> None:
     failures = prove(nothing, rows).failures
-    assert any("do not hold the same state" in failure for failure in failures)
+    assert any("do not have the same state" in failure for failure in failures)
 
 
 def test_import_that_does_not_come_back_fails(capsys: pytest.CaptureFixture[str]) -> None:
@@ -212,7 +212,7 @@ def test_import_that_does_not_come_back_fails(capsys: pytest.CaptureFixture[str]
 
 def test_story_without_a_leader_cannot_go_on() -> None:
     stage = staged(Here(), (row(1), row(2), silent(3)))
-    with pytest.raises(StoryFailed, match="no replica leads"):
+    with pytest.raises(StoryFailed, match="no leader was elected"):
         trio.run(
             scenario.wait_for_leader, stage, clock=trio.testing.MockClock(autojump_threshold=0)
         )
@@ -261,7 +261,7 @@ def test_pause_is_the_longest_gap_after_the_kill(
     stage.killed_at = 1.0
     stage.acknowledged_at = answers
     scenario.tell_pause(stage, recovered=True)
-    assert f"writing paused for {pause}" in capsys.readouterr().out
+    assert f"writes paused for {pause}" in capsys.readouterr().out
 
 
 def test_pause_that_never_ended_is_a_failure() -> None:

@@ -33,7 +33,7 @@ def test_command_that_there_is_not_is_answered_with_the_one_that_was_meant(typed
 def test_command_that_is_like_none_is_answered_with_those_there_are():
     ended = paxos("config", "xyzzy")
     assert ended.exit_code == 2
-    assert "there are put, get, delete" in ended.stderr
+    assert "choose from put, get, delete" in ended.stderr
 
 
 @pytest.mark.parametrize("command", ["serve --node 1", "recover d --from x --replicas 3", "status"])

@@ -144,7 +144,7 @@ def test_task_with_every_option_is_submitted_as_it_was_asked_for(
         (["submit"], b"", "an ID and --kind"),
         (["submit", "t"], b"", "an ID and --kind"),
         (["submit", "t", "p", "--kind", "k", "--file", "-"], b"", "not both"),
-        (["submit", "t", "--batch", "-"], b"", "--batch takes"),
+        (["submit", "t", "--batch", "-"], b"", "--batch cannot be combined"),
         (["submit", "a b", "--kind", "k"], b"", "without spaces"),
         (["submit", "t", "--kind", "k", "--file", "-"], b"x" * 65_537, "the limit is 65536"),
         (["submit", "t", "--kind", "k", "--deadline", "soon"], b"", "'soon' is not a time"),
@@ -193,9 +193,9 @@ def test_batch_with_a_mistake_behind_the_first_64_submits_nothing(
         assert why in done.stderr
         assert task_cluster("task", "list", "--kind", name, "--ids").stdout == ""
 
-    refused([*tasks, tasks[0]], f"task {name}-0 is there twice")
+    refused([*tasks, tasks[0]], f"task {name}-0 is listed twice")
     early = [tasks[0] | {"after": [f"{name}-129"]}, *tasks[1:]]
-    refused(early, f"task {name}-0 must stand behind {name}-129")
+    refused(early, f"task {name}-0 must be listed after its dependency {name}-129")
     refused([*tasks[:-1], tasks[-1] | {"attempts": 0}], "task 130: ")
 
 
@@ -235,7 +235,7 @@ def test_task_that_fails_for_good_is_dead_until_it_is_begun_anew(
     (tmp_path / "mended").touch()
     begun = task_cluster("task", "retry", "-", stdin=f"{name}\n".encode())
     assert begun.exit_code == 0, begun.output
-    assert begun.stdout.startswith(f"begun anew: {name} (revision ")
+    assert begun.stdout.startswith(f"retrying {name} (revision ")
     assert wait_state(task_cluster, name, "done")["result"] == "fine\n"
     refused = task_cluster("task", "retry", name, "--json")
     assert refused.exit_code == 1

@@ -135,7 +135,7 @@ def test_task_in_a_list_has_lengths_in_place_of_bytes() -> None:
 @pytest.mark.parametrize(
     ("task", "note"),
     [
-        (BEFORE, "no node takes it now"),
+        (BEFORE, "no node can run it now"),
         (BEFORE._replace(node="edge-1"), ""),
         (BEFORE._replace(state=BLOCKED, missing=("a",)), "after a"),
         (BEFORE._replace(state=BLOCKED, missing=("a", "b", "c")), "after a and 2 more"),

@@ -114,5 +114,5 @@ def test_cluster_with_certificates_needs_none_found(tmp_path: Path) -> None:
     assert paxos("cert", "found", *config).exit_code == 0
     again = paxos("cert", "found", *config)
     assert again.exit_code == 2
-    assert "its [tls] names certificates already" in again.output
+    assert "already has a [tls] table" in again.output
     assert load(tmp_path / "cluster.toml").tls is not None

@@ -249,11 +249,14 @@ def submit_anywhere(cluster: Replicas, script: str) -> str:
         (["--node", "n"], "--exec"),
         (["--node", "n", "--exec", ""], "names no program"),
         (["--node", "n", "--exec", "'"], "cannot be read"),
-        (["--node", "n", "--exec", "/no/such/program x"], "no program '/no/such/program' here"),
+        (["--node", "n", "--exec", "/no/such/program x"], "program '/no/such/program' not found"),
         (["--node", "a b", "--exec", "sh"], "without spaces"),
         (["--node", "n", "--exec", "sh", "--lease", "-1s"], "'-1s' is not a duration"),
         (["--node", "n", "--exec", "sh", "--lease", "0"], "the lease"),
-        (["--node", "n", "--exec", "sh", "--time-limit", "0"], "--time-limit is 0"),
+        (
+            ["--node", "n", "--exec", "sh", "--time-limit", "0"],
+            "--time-limit must be greater than 0",
+        ),
         (["--node", "n", "--exec", "sh", "--capacity", "0"], "the capacity"),
         (["--node", "n", "--exec", "sh", "--speed", "0"], "the speed"),
         (["--node", "n", "--exec", "sh", "--energy", "1,2"], "'1,2' is not A,B,C"),
@@ -339,7 +342,7 @@ def test_node_that_is_drained_gets_nothing_new_until_that_is_undone(
         explained = objects(task_cluster("task", "explain", name, "--json"))[0]
         reasons = {each["node"]: each["reason"] for each in explained["refused"]}
         assert "drain" in reasons[node]
-        assert "no node takes it now" in task_cluster("task", "explain", name).stdout
+        assert "no node can run it now" in task_cluster("task", "explain", name).stdout
         undone = task_cluster("node", "drain", node, "--undo")
         assert undone.stdout.startswith(f"{node} takes new work again (revision ")
         assert finished(task_cluster, name)["result"] == "at last\n"

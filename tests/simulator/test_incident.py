@@ -127,7 +127,7 @@ def test_replay_command_tells_the_incident_and_saves_its_run(tmp_path: Path) -> 
     told = paxos("replay", *directories, "--save", str(tmp_path / "case.json"))
     assert told.exit_code == 0, told.output
     assert "node 6 stood still for 4.0 s" in told.stdout
-    assert "led: node 6, then 1" in told.stdout
+    assert "leaders: node 6, then 1" in told.stdout
     assert replay.load(tmp_path / "case.json").schedule.spells
     (document,) = objects(paxos("replay", *directories, "--json"))
     assert (document["leaders"], document["found"], document["needed"]) == ([6, 1], True, 1)

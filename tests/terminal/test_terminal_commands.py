@@ -21,7 +21,7 @@ KINDS = {"colours": {}, "no colours": COLOURLESS, "dumb": PLAIN}
 DRAWING = {
     "status": ("url", "leader"),
     "member list": ("url", "leader", "majority: any 2 of 3"),
-    "upgrade --show": ("understands", "feature version"),
+    "upgrade --show": ("understands", "feature level"),
     "config list": (r"show/b = one\nshow/z = forged", r"show/c\u202egnp = 25"),
     "config get show/a": (r"\x1b[31mred\x1b[0m\x1b]0;title\x07 \u202egnp\u202c \u009b1m",),
     "config get show/a --raw": (r"\x1b[31mred",),
@@ -73,7 +73,7 @@ def test_status_with_a_replica_down_is_read_at_a_glance(show, cluster, kind):
 def test_backup_and_scrub_draw_a_bar_and_end_with_their_result(show, tmp_path):
     assert "backed up" in show(f"backup {tmp_path / 'file'}").unwrapped
     assert "sound" in show(f"backup --verify {tmp_path / 'file'}").unwrapped
-    assert "sound: every byte" in show("scrub --node 1").unwrapped
+    assert "sound: no corruption found" in show("scrub --node 1").unwrapped
 
 
 def test_inspect_shows_the_segments(show, cluster):

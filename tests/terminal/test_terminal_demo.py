@@ -31,9 +31,9 @@ narrator.end("The end.", good=True)
 def test_demo_on_a_terminal_tells_the_story_to_its_end():
     terminal = shown("demo")
     assert terminal.process.returncode == 0, terminal.text
-    assert "All of it holds" in terminal.lines[-1]
+    assert "All checks passed" in terminal.lines[-1]
     assert "FAILED" not in terminal.text
-    assert "writes in each tenth of a second: |" in terminal.text
+    assert "writes per 100 ms: |" in terminal.text
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -98,10 +98,10 @@ def _refuse_slips(target: Target, who: str, path: str, machine: str) -> None:
         ("allow submitting tasks of one kind", "paxos access grant alice submit resize"),
         ("allow a worker to claim tasks", "paxos access grant press-7 claim"),
         (
-            "grant to a group, then add a member to it",
+            "grant to a group",
             "paxos access grant group:cameras write cameras",
         ),
-        ("", "paxos access grant cam-3 member cameras"),
+        ("add a member to that group", "paxos access grant cam-3 member cameras"),
         ("grant to every client with a certificate", "paxos access grant everyone read public"),
     ],
 )

@@ -70,7 +70,7 @@ def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_j
     if not as_json:
         for fault in happened.faults:
             print_line(str(fault))
-        print_line(f"led: node {', then '.join(map(str, happened.leaders))}")
+        print_line(f"leaders: node {', then '.join(map(str, happened.leaders))}")
     with bar("simulating", as_json) as progress:
         found = incident.find(happened, progress)
     if found is not None and save is not None:
@@ -95,4 +95,4 @@ def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_j
         count = f"{found.spells} of {len(happened.faults)} faults"
         print_line(f"simulated: the same elections with seed {found.case.seed} and {count}")
         if save is not None:
-            print_line(f"again: python -m jepsen_like simulate --replay {save}")
+            print_line(f"to repeat it: python -m jepsen_like simulate --replay {save}")

@@ -221,9 +221,9 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
     _print_rollouts([there])
     if there.phase != "rolled back":
         _print_sites(
-            "ill", [f"{site} ({why})" if why else site for site, why in health.ill.items()]
+            "unhealthy", [f"{site} ({why})" if why else site for site, why in health.ill.items()]
         )
-        _print_sites("without the change so far", health.lacking)
+        _print_sites("not yet applied", health.lacking)
     _warn_kept(kept)
 
 

@@ -55,7 +55,7 @@ extended after each third of it, so at least two thirds are left when the worker
 
 EXAMPLES = [
     (
-        "read each payload on standard input, and write the result to standard output",
+        "convert each task's payload to upper case",
         "paxos worker --node cloud-1 --exec 'tr a-z A-Z'",
     ),
     (
@@ -88,7 +88,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
         raise click.BadParameter("it names no program")
     # Check now, because a missing program would fail every task and use up its attempts.
     if shutil.which(command[0]) is None:
-        raise click.BadParameter(f"there is no program {command[0]!r} here")
+        raise click.BadParameter(f"program {command[0]!r} not found")
     return command
 
 
@@ -137,7 +137,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="1",
     show_default=True,
     metavar="AMOUNT",
-    help="Maximum total --demand of the tasks that run at once.",
+    help="Maximum total demand of the tasks that run at once.",
 )
 @click.option(
     "--label",
@@ -153,7 +153,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="1",
     show_default=True,
     metavar="AMOUNT",
-    help="Units of task --size completed per second.",
+    help="Relative speed: a task of size N takes N/speed seconds.",
 )
 @click.option(
     "--price",
