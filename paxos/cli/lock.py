@@ -142,13 +142,13 @@ async def _hold(target: Target, wanted: Wanted) -> int:
                     if wanted.command:
                         await running.run(wanted.command, held, GRACE * wanted.lease_s)
                     else:
-                        _tell(target, wanted.name, held.token)
+                        _report(target, wanted.name, held.token)
                         await trio.sleep_forever()
             nursery.cancel_scope.cancel()
     return running.status
 
 
-def _tell(target: Target, name: str, token: int) -> None:
+def _report(target: Target, name: str, token: int) -> None:
     if target.json:
         print_json({"event": "held", "name": name, "token": token})
     else:

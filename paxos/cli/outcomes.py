@@ -47,7 +47,7 @@ def changes(target: Target, **more: Any) -> Iterator[None]:
         raise
 
 
-def tell_change(
+def report_change(
     target: Target, outcome: Outcome, revision: int, slot: int, text: str, **more: Any
 ) -> None:
     """Print a write's outcome, and exit with status 1 unless it is "done"."""

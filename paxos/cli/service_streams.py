@@ -29,11 +29,11 @@ RETRY_S: Final = 10.0
 FINISH_TIMEOUT_S: Final = 1.0
 """How long to wait at exit for buffered lines to be written."""
 
-TellLost = Callable[[int, str], str]
+FormatLost = Callable[[int, str], str]
 """Formats the notice for lost lines, given their number and the reason."""
 
 
-def serve_streams(output: TellLost, errors: TellLost) -> None:
+def serve_streams(output: FormatLost, errors: FormatLost) -> None:
     """Make standard output and standard error non-blocking for the rest of the process.
 
     Args:
@@ -51,13 +51,13 @@ class ServiceOutput(io.RawIOBase):
 
     Args:
         descriptor: The file descriptor.
-        tell_lost: Formats the lost-lines notice.
+        format_lost: Formats the lost-lines notice.
     """
 
-    def __init__(self, descriptor: int, tell_lost: TellLost) -> None:
+    def __init__(self, descriptor: int, format_lost: FormatLost) -> None:
         super().__init__()
         self._descriptor = descriptor
-        self._tell_lost = tell_lost
+        self._format_lost = format_lost
         self._changed = threading.Condition()  # guards the attributes down to the blank line
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
@@ -121,7 +121,7 @@ class ServiceOutput(io.RawIOBase):
                 lost, why = self._lost, self._why
                 line = self._take() if self._waiting else b""
                 self._is_writing = True
-            trouble = self._put(self._tell_lost(lost, why).encode() + b"\n") if lost else ""
+            trouble = self._put(self._format_lost(lost, why).encode() + b"\n") if lost else ""
             if not trouble:
                 trouble = self._put(line)
                 with self._changed:

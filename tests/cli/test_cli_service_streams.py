@@ -15,7 +15,7 @@ from tests.cli.replicas import replicas, wait_until
 FULL = "/dev/full"
 
 
-def tell_lost(lines, why):
+def format_lost(lines, why):
     return f"{lines} lost: {why}"
 
 
@@ -37,7 +37,7 @@ def spot(tmp_path):
 
 
 def test_lines_that_a_full_disk_has_lost_are_counted_and_told_once_there_is_room(spot):
-    output = ServiceOutput(spot.descriptor, tell_lost)
+    output = ServiceOutput(spot.descriptor, format_lost)
     output.write(b"one\n")
     output.finish()
     spot.fill()
@@ -52,7 +52,7 @@ def test_lines_that_a_full_disk_has_lost_are_counted_and_told_once_there_is_room
 
 def test_loss_is_told_although_no_further_line_comes(spot, monkeypatch):
     monkeypatch.setattr(service_streams, "RETRY_S", 0.01)
-    output = ServiceOutput(spot.descriptor, tell_lost)
+    output = ServiceOutput(spot.descriptor, format_lost)
     spot.fill()
     output.write(b"one\n")
     output.finish()
@@ -64,7 +64,7 @@ def test_loss_is_told_although_no_further_line_comes(spot, monkeypatch):
 def test_reader_that_reads_no_more_holds_nobody_up(monkeypatch):
     monkeypatch.setattr(service_streams, "WAITING_BYTES_MAX", 100_000)
     reading, writing = os.pipe()
-    output = ServiceOutput(writing, tell_lost)
+    output = ServiceOutput(writing, format_lost)
     line = b"x" * 999 + b"\n"
     for _ in range(1000):
         output.write(line)

@@ -260,7 +260,7 @@ def test_pause_is_the_longest_gap_after_the_kill(
     stage = staged(Here())
     stage.killed_at = 1.0
     stage.acknowledged_at = answers
-    scenario.tell_pause(stage, recovered=True)
+    scenario.report_pause(stage, recovered=True)
     assert f"writes paused for {pause}" in capsys.readouterr().out
 
 
@@ -268,5 +268,5 @@ def test_pause_that_never_ended_is_a_failure() -> None:
     stage = staged(Here())
     stage.killed_at = 1.0
     stage.acknowledged_at = [0.5]
-    scenario.tell_pause(stage, recovered=False)
+    scenario.report_pause(stage, recovered=False)
     assert stage.failures

@@ -139,7 +139,7 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
         return kept
 
     kept = _ask(target, change)
-    _tell(target, "granted", [*grants, *kept])
+    _report(target, "granted", [*grants, *kept])
     if kept:
         warn(
             "everyone still has every permission except administer; remove them with `paxos "
@@ -181,7 +181,7 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str) ->
         await rights.revoke(*gone)
         return gone
 
-    _tell(target, "revoked", _ask(target, change))
+    _report(target, "revoked", _ask(target, change))
 
 
 @access.command(
@@ -356,7 +356,7 @@ def _fields(grant: Grant) -> dict[str, str]:
     return grant._asdict()
 
 
-def _tell(target: Target, done: str, grants: Iterable[Grant]) -> None:
+def _report(target: Target, done: str, grants: Iterable[Grant]) -> None:
     for each in grants:
         if target.json:
             print_json(_fields(each) | {"outcome": done})

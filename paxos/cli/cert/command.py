@@ -139,7 +139,7 @@ def issue(
         if not (directory / FILE_NAME).exists():
             _hand_over(cluster, authority, directory, Role(role), name)
         made = authority.issue(Role(role), name, days, directory)
-    _tell(made, authority.path(made.role, name, directory), as_json)
+    _report(made, authority.path(made.role, name, directory), as_json)
 
 
 def _hand_over(
@@ -193,7 +193,7 @@ def renew(*, directory: Path | None, days: int, config_file: Path, as_json: bool
             )
         for role, name in present:
             made = authority.issue(role, name, days, directory)
-            _tell(made, authority.path(role, name, directory), as_json)
+            _report(made, authority.path(role, name, directory), as_json)
 
 
 @cert.command(
@@ -277,7 +277,7 @@ def _fields(each: Issued) -> dict[str, Any]:
     return named | {"ends": ends, "state": _state(each)}
 
 
-def _tell(made: Issued, path: Path, as_json: bool) -> None:
+def _report(made: Issued, path: Path, as_json: bool) -> None:
     if as_json:
         print_json(_fields(made) | {"file": str(path)})
     else:

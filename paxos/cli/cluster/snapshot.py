@@ -55,14 +55,14 @@ def snapshot(target: Target, node: int | None) -> None:
 
     taken = operate(target, work)
     for member, name in taken:
-        _tell(target, member, name)
+        _report(target, member, name)
     if not any(isinstance(name, SnapshotName) for _, name in taken):
         raise CommandError(
             Exit.REFUSED, "no node took a snapshot", "Check the nodes with `paxos status`."
         )
 
 
-def _tell(target: Target, member: Member, name: SnapshotName | str) -> None:
+def _report(target: Target, member: Member, name: SnapshotName | str) -> None:
     if isinstance(name, str):
         if target.json:
             print_json({"node": member.node, "snapshot": None, "reason": name})

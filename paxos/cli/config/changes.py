@@ -22,7 +22,7 @@ from paxos.cli.connect import run
 from paxos.cli.document_file import read_document, read_value
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
-from paxos.cli.outcomes import Outcome, changes, tell_change
+from paxos.cli.outcomes import Outcome, changes, report_change
 from paxos.cli.output import print_json, print_line, warn
 from paxos.core.errors import PaxosError
 from statemachines.edge_config.client import (
@@ -131,8 +131,8 @@ def put(
     if isinstance(result, CompareAndSetResult) and not result.succeeded:
         now = difference(key, result.current, typed)
         text = f"the condition is false: {now}; nothing was changed"
-        tell_change(target, "condition_false", result.revision, result.slot, text)
-    tell_change(target, "done", result.revision, result.slot, f"put {key}")
+        report_change(target, "condition_false", result.revision, result.slot, text)
+    report_change(target, "done", result.revision, result.slot, f"put {key}")
 
 
 @click.command(
@@ -156,8 +156,8 @@ def delete(target: Target, *, machine: str, key: str) -> None:
         result = run(act)
     if not result.deleted:
         text = f"there is no key {key}; nothing was changed"
-        tell_change(target, "absent", result.revision, result.slot, text)
-    tell_change(target, "done", result.revision, result.slot, f"deleted {key}")
+        report_change(target, "absent", result.revision, result.slot, text)
+    report_change(target, "done", result.revision, result.slot, f"deleted {key}")
 
 
 @click.command(
@@ -207,7 +207,7 @@ def txn(target: Target, *, machine: str, file: BinaryIO) -> None:
         for one in results:
             print_line(json.dumps(one, ensure_ascii=False))
     text = "the transaction is done" if result.succeeded else 'a condition is false: "else" ran'
-    tell_change(target, outcome, result.revision, result.slot, text, results=results)
+    report_change(target, outcome, result.revision, result.slot, text, results=results)
 
 
 def _transaction_result(result: KeyValue | bool | None) -> Any:

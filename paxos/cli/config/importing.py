@@ -21,7 +21,7 @@ from paxos.cli.document_file import read_document
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
-from paxos.cli.outcomes import changes, tell_change
+from paxos.cli.outcomes import changes, report_change
 from paxos.cli.output import print_json, print_line, value_text, warn
 from statemachines.edge_config.client import ImportResult, KeyValue, Put, import_commands
 
@@ -99,7 +99,7 @@ def import_(
 
     with changes(target):
         result = run(act)
-    tell_change(
+    report_change(
         target,
         "done",
         result.revision,

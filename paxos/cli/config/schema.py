@@ -81,7 +81,7 @@ def set_(target: Target, *, machine: str, prefix: str, file: BinaryIO, dry_run: 
             return done.revision, done.misfits
 
     revision, misfits = run(act)
-    _tell_misfits(target, misfits)
+    _report_violations(target, misfits)
     if target.json:
         outcome = "dry_run" if revision is None else "done"
         print_json({"outcome": outcome, "revision": revision, "misfits": len(misfits)})
@@ -126,7 +126,7 @@ def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> 
             "`paxos config schema show` lists the prefixes that have one.",
         )
     if misfits:
-        _tell_misfits(target, found)
+        _report_violations(target, found)
         if found:
             raise CommandError(
                 Exit.REFUSED, f"values that violate the schema of {prefix}: {len(found)}"
@@ -174,7 +174,7 @@ def remove(target: Target, *, machine: str, prefix: str) -> None:
         print_line(f"removed the schema of {prefix}")
 
 
-def _tell_misfits(target: Target, misfits: Sequence[SchemaViolation]) -> None:
+def _report_violations(target: Target, misfits: Sequence[SchemaViolation]) -> None:
     for misfit in misfits:
         if target.json:
             faults = [{"place": fault.place, "text": fault.text} for fault in misfit.faults]

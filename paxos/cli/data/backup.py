@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from paxos.cli.admin_common import operate, operator_errors
-from paxos.cli.data.bootstrap_options import Wanted, founding_options, tell_founded
+from paxos.cli.data.bootstrap_options import Wanted, founding_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import OPERATOR_TIMEOUT_S, Asked, asked_options, json_option, read_cluster
@@ -71,16 +71,16 @@ def backup(asked: Asked, *, file: Path, verify: bool, node: int | None) -> None:
                 cluster, file, node=node, cluster_file=text, version=version(), progress=progress
             )
 
-    _tell(file, operate(target, work), asked.json, "backed up")
+    _report(file, operate(target, work), asked.json, "backed up")
 
 
 def _verify(file: Path, as_json: bool) -> None:
     with bar("verifying", as_json) as progress, damaged(file), operator_errors():
         found, _ = verify_backup(file, progress)
-    _tell(file, found.head, as_json, "sound")
+    _report(file, found.head, as_json, "sound")
 
 
-def _tell(file: Path, head: BackupHead, as_json: bool, what: str) -> None:
+def _report(file: Path, head: BackupHead, as_json: bool, what: str) -> None:
     if as_json:
         print_json({"file": str(file), **backup_fields(head)})
         return
@@ -171,4 +171,4 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
         with bar("restoring", as_json) as progress:
             founding = wanted.founding(model)
             made = bootstrap_from(found.snapshot, founding, progress)
-    tell_founded(made, found.head.through, as_json, founding.rights)
+    print_new_cluster(made, found.head.through, as_json, founding.rights)

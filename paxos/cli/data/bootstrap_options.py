@@ -88,7 +88,9 @@ def founding_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return with_wanted
 
 
-def tell_founded(made: ClusterFile, through: int, as_json: bool, rights: AccessControlList) -> None:
+def print_new_cluster(
+    made: ClusterFile, through: int, as_json: bool, rights: AccessControlList
+) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
     if as_json:
         nodes = [{"node": entry.id, "url": entry.url, "data": entry.data} for entry in made.nodes]

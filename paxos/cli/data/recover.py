@@ -16,7 +16,7 @@ import click
 
 from paxos.cli.admin_common import operator_errors
 from paxos.cli.data.backup import bar
-from paxos.cli.data.bootstrap_options import Wanted, founding_options, tell_founded
+from paxos.cli.data.bootstrap_options import Wanted, founding_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import config_option, json_option, read_cluster
@@ -82,7 +82,7 @@ def recover(
     file = read_cluster(config_file)
     with operator_errors(), _damaged():
         remains = sum_up(file, read_survivors(file, directories))
-    tell_remains(file, remains, as_json)
+    print_recovered_state(file, remains, as_json)
     if remains.has_quorum:
         raise CommandError(
             Exit.REFUSED,
@@ -94,7 +94,7 @@ def recover(
         state = recovered_state(file, remains)
         founding = wanted.founding(file)
         made = bootstrap_from(state, founding, progress)
-    tell_founded(made, remains.through, as_json, founding.rights)
+    print_new_cluster(made, remains.through, as_json, founding.rights)
 
 
 def _confirm(file: ClusterFile, confirmed: str | None) -> None:
@@ -116,7 +116,7 @@ def _confirm(file: ClusterFile, confirmed: str | None) -> None:
         )
 
 
-def tell_remains(file: ClusterFile, remains: RecoveredState, as_json: bool) -> None:
+def print_recovered_state(file: ClusterFile, remains: RecoveredState, as_json: bool) -> None:
     """Print what the surviving directories contain, and what may be lost."""
     if as_json:
         print_json(remains_fields(file, remains))

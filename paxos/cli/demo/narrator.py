@@ -34,8 +34,8 @@ class Narrator:
     def chapter(self, title: str) -> Iterator[None]:
         """Print a section title. On a terminal, show a spinner until the context exits."""
         self._chapter += 1
-        self._tell("")
-        self._tell(title, f"{self._chapter}. ", "bold")
+        self._report("")
+        self._report(title, f"{self._chapter}. ", "bold")
         if self._console is None:
             yield
         else:
@@ -44,20 +44,20 @@ class Narrator:
 
     def fact(self, text: str) -> None:
         """Print an informational line."""
-        self._tell(text, "   ")
+        self._report(text, "   ")
 
     def proved(self, text: str) -> None:
         """Print a check that passed."""
-        self._tell(text, "   ok  ", "green")
+        self._report(text, "   ok  ", "green")
 
     def failed(self, text: str) -> None:
         """Print a check that failed."""
-        self._tell(text, "   FAILED  ", "bold red")
+        self._report(text, "   FAILED  ", "bold red")
 
     def end(self, text: str, good: bool) -> None:
         """Print the final result."""
-        self._tell("")
-        self._tell(text, style="bold green" if good else "bold red")
+        self._report("")
+        self._report(text, style="bold green" if good else "bold red")
 
     def draw(self, counts: Sequence[int]) -> str:
         """Return a sparkline of ``counts`` that standard output can encode."""
@@ -67,7 +67,7 @@ class Narrator:
             return sparkline(counts, PLAIN_BARS)
         return sparkline(counts)
 
-    def _tell(self, text: str, mark: str = "", style: str = "") -> None:
+    def _report(self, text: str, mark: str = "", style: str = "") -> None:
         """Print ``text`` after ``mark``. On a terminal, wrap it with a hanging indent."""
         if self._console is None:
             print_line(f"{mark}{text}")

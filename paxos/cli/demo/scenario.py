@@ -136,7 +136,7 @@ async def kill_leader(stage: Stage) -> None:
     stage.narrator.fact(f"sent SIGKILL to node {stage.killed} after {before} acknowledged writes")
     recovered = await _wait_until(_now(lambda: _resumed(stage)), RECOVERY_TIMEOUT_S)
     await trio.sleep(LOAD_AFTER_S)
-    tell_pause(stage, recovered)
+    report_pause(stage, recovered)
 
 
 async def bring_back(stage: Stage) -> None:
@@ -358,7 +358,7 @@ def _resumed(stage: Stage) -> bool:
     return bool(stage.acknowledged_at) and stage.acknowledged_at[-1] > stage.killed_at + SLICE_S
 
 
-def tell_pause(stage: Stage, recovered: bool) -> None:
+def report_pause(stage: Stage, recovered: bool) -> None:
     """Report the longest pause in acknowledged writes, and plot the write rate."""
     times = [stage.killed_at, *(at for at in stage.acknowledged_at if at > stage.killed_at)]
     pause = max((other - one for one, other in pairwise(times)), default=RECOVERY_TIMEOUT_S)

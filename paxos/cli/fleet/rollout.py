@@ -165,9 +165,9 @@ def start(
             soak=soak,
             tolerate=tolerate,
         )
-        return await rollouts.drive(name, _Teller(target))
+        return await rollouts.drive(name, _ProgressReporter(target))
 
-    _tell_end(target, _run(target, machine, act))
+    _fail_if_stopped(target, _run(target, machine, act))
 
 
 def _settings(texts: Sequence[str], *, is_json: bool) -> dict[str, Any]:
@@ -234,7 +234,7 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
 @store_options
 def pause(target: Target, *, machine: str, name: str) -> None:
     """Pause the rollout NAME until `paxos rollout resume`."""
-    _tell(target, _run(target, machine, lambda rollouts: rollouts.pause(name)))
+    _report(target, _run(target, machine, lambda rollouts: rollouts.pause(name)))
 
 
 @rollout.command(
@@ -255,9 +255,9 @@ def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
 
     async def act(rollouts: Rollouts) -> Rollout:
         await rollouts.resume(name, skip=skip)
-        return await rollouts.drive(name, _Teller(target))
+        return await rollouts.drive(name, _ProgressReporter(target))
 
-    _tell_end(target, _run(target, machine, act))
+    _fail_if_stopped(target, _run(target, machine, act))
 
 
 @rollout.command(
@@ -276,7 +276,7 @@ def rollback(target: Target, *, machine: str, name: str) -> None:
     async def act(rollouts: Rollouts) -> tuple[Rollout, Sequence[Kept]]:
         if (await rollouts.get(name)).phase != "rolling back":
             await rollouts.rollback(name)
-        done = await rollouts.drive(name, _Teller(target))
+        done = await rollouts.drive(name, _ProgressReporter(target))
         return done, await rollouts.kept(name)
 
     _, kept = _run(target, machine, act)
@@ -315,7 +315,7 @@ def _run(target: Target, machine: str, act: Callable[[Rollouts], Awaitable[T]]) 
     return run(with_client)
 
 
-class _Teller:
+class _ProgressReporter:
     """A progress callback that prints a rollout once per stage and phase."""
 
     def __init__(self, target: Target) -> None:
@@ -327,10 +327,10 @@ class _Teller:
         now = rollout.phase, rollout.stage.name, is_written
         if now != self._told:
             self._told = now
-            _tell(self._target, rollout)
+            _report(self._target, rollout)
 
 
-def _tell(target: Target, rollout: Rollout) -> None:
+def _report(target: Target, rollout: Rollout) -> None:
     if target.json:
         print_json(_fields(rollout))
     elif rollout.phase == "running":
@@ -341,7 +341,7 @@ def _tell(target: Target, rollout: Rollout) -> None:
         print_line(f"{rollout.name} is {rollout.phase}{why}")
 
 
-def _tell_end(target: Target, rollout: Rollout) -> None:
+def _fail_if_stopped(target: Target, rollout: Rollout) -> None:
     """Exit with status 1 if the rollout stopped on unhealthy sites or a schema violation."""
     if rollout.phase == "stopped":
         raise CommandError(

@@ -25,7 +25,7 @@ from paxos.cli.member.options import (
     the_file,
     wait_option,
 )
-from paxos.cli.member.progress import Teller
+from paxos.cli.member.progress import ProgressReporter
 from paxos.cli.options import Target, one_endpoint, operator_options
 from paxos.cli.output import print_json, print_line
 from paxos.codec.configuration_json import configuration_fields
@@ -55,12 +55,12 @@ def change(
     target: Target, wait_s: float, done: str, task: Callable[[Changes], Awaitable[Configuration]]
 ) -> None:
     """Run a membership change with progress output, then print the new configuration."""
-    teller = Teller(target.json)
+    reporter = ProgressReporter(target.json)
 
     async def work(cluster: LiveCluster) -> Configuration:
-        return await task(Changes(cluster, teller, wait_s))
+        return await task(Changes(cluster, reporter, wait_s))
 
-    with teller.showing():
+    with reporter.showing():
         configuration = operate(target, work)
     if target.json:
         fields = configuration_fields(Governing(0, configuration))

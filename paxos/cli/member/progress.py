@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from paxos.operations.join_directory import NewNode
 
 
-class Teller:
+class ProgressReporter:
     """Reports the progress of one membership change.
 
     Args:

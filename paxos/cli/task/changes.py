@@ -16,7 +16,7 @@ from paxos.cli.document_file import read_document, read_value
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
-from paxos.cli.outcomes import changes, tell_change
+from paxos.cli.outcomes import changes, report_change
 from paxos.cli.output import print_json, print_line, print_value, value_text, warn
 from paxos.cli.task.common import open_log, wait_finished
 from paxos.cli.task.document import parse_tasks, with_durations
@@ -215,7 +215,7 @@ def submit(
 
     with changes(target):
         result = run(act)
-    _tell_submitted(target, result, specs)
+    _report_submitted(target, result, specs)
     if wait:
         run(_wait, target, machine, [spec.id for spec in specs])
 
@@ -264,12 +264,12 @@ def _checked_pieces(specs: Sequence[TaskSpec]) -> list[Sequence[TaskSpec]]:
     return pieces
 
 
-def _tell_submitted(target: Target, result: Submitted, specs: Sequence[TaskSpec]) -> None:
+def _report_submitted(target: Target, result: Submitted, specs: Sequence[TaskSpec]) -> None:
     text = f"submitted {specs[0].id}" if len(specs) == 1 else f"submitted {len(specs)} tasks"
     more: dict[str, Any] = {"tasks": len(specs)}
     if len(specs) == 1:
         more = {"id": specs[0].id, "created": dict(result.created)[specs[0].id]}
-    tell_change(target, "done", result.revision, result.slot, text, **more)
+    report_change(target, "done", result.revision, result.slot, text, **more)
 
 
 async def _wait(target: Target, machine: str, names: Sequence[str]) -> None:
@@ -279,12 +279,12 @@ async def _wait(target: Target, machine: str, names: Sequence[str]) -> None:
         for name in names:
             task = await wait_finished(log, name)
             all_done = all_done and task.state == DONE
-            _tell_finished(target, task, alone=len(names) == 1)
+            _report_finished(target, task, alone=len(names) == 1)
     if not all_done:
         sys.exit(Exit.REFUSED)
 
 
-def _tell_finished(target: Target, task: Task, alone: bool) -> None:
+def _report_finished(target: Target, task: Task, alone: bool) -> None:
     name = task.spec.id
     if target.json:
         print_json(task_fields(task))
@@ -373,7 +373,7 @@ def _change_each(
                     refused = True
                     error.show()
                 else:
-                    tell_change(
+                    report_change(
                         target, "done", result.revision, result.slot, f"{done} {name}", id=name
                     )
         return refused

@@ -11,7 +11,7 @@ from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
-from paxos.cli.outcomes import changes, tell_change
+from paxos.cli.outcomes import changes, report_change
 from paxos.cli.output import print_json, print_table
 from paxos.cli.standard_streams import is_heard
 from paxos.cli.task.common import open_log, wait_changed
@@ -115,4 +115,4 @@ def drain(target: Target, *, machine: str, name: str, undo: bool) -> None:
     with changes(target, node=name):
         result = run(act)
     text = f"{name} takes new work again" if undo else f"{name} gets no new work"
-    tell_change(target, "done", result.revision, result.slot, text, node=name)
+    report_change(target, "done", result.revision, result.slot, text, node=name)

@@ -27,7 +27,7 @@ from paxos.cli.exits import INTERRUPTED, CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
-from paxos.cli.service_streams import TellLost, serve_streams
+from paxos.cli.service_streams import FormatLost, serve_streams
 from paxos.cli.task.options import AMOUNT, DURATION, SIZE, labels, log_options
 from paxos.cli.worker.program import (
     ProgramFailed,
@@ -244,7 +244,7 @@ def worker(
         trio.run(_work_until_told, target, machine, spec, handler, outbox)
 
 
-def _lost_output(as_json: bool) -> TellLost:
+def _lost_output(as_json: bool) -> FormatLost:
     def tell(lines: int, why: str) -> str:
         if as_json:
             return json.dumps({"event": "lost", "lines": lines, "detail": why})
@@ -319,7 +319,7 @@ async def _work_until_told(
     target: Target, machine: str, spec: NodeSpec, handler: Handler, directory: Path | None
 ) -> None:
     def tell(event: WorkerEvent) -> None:
-        _tell(target, spec.name, event)
+        _report(target, spec.name, event)
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals, ExitStack() as stack:
         async with open_client(target) as client, trio.open_nursery() as nursery:
@@ -369,7 +369,7 @@ async def _stop_when_told(signals: Any, made: TaskWorker) -> None:
             raise SystemExit(INTERRUPTED)
 
 
-def _tell(target: Target, node: str, event: WorkerEvent) -> None:
+def _report(target: Target, node: str, event: WorkerEvent) -> None:
     if target.json:
         fields: dict[str, Any] = {"event": event.what, "node": node}
         if event.what == "registered":

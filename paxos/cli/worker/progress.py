@@ -39,7 +39,7 @@ async def progress_pipe(
         latest = _Latest()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_read_lines, pipe, latest)
-            nursery.start_soon(_tell_lines, latest, tell)
+            nursery.start_soon(_report_lines, latest, tell)
             yield
             nursery.cancel_scope.cancel()
 
@@ -71,7 +71,7 @@ async def _read_lines(pipe: trio.lowlevel.FdStream, latest: _Latest) -> None:
             latest.put(said[-1][:LINE_BYTES_MAX])
 
 
-async def _tell_lines(latest: _Latest, tell: Callable[[bytes], Awaitable[object]]) -> None:
+async def _report_lines(latest: _Latest, tell: Callable[[bytes], Awaitable[object]]) -> None:
     while True:
         await tell(await latest.take())
         await trio.sleep(PAUSE_S)
