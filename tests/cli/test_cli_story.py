@@ -239,7 +239,7 @@ def test_writer_whose_write_is_not_done_notes_only_what_may_be_there(
         stage.writing = True
         stage.writers = 1
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(scenario.write_until_told, stage, 1)
+            nursery.start_soon(scenario.write_until_stopped, stage, 1)
             await trio.testing.wait_all_tasks_blocked()
             stage.writing = False
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 import trio
 
-from paxos.cli.cluster.serve import exit_statuses, is_open, log_options, stop_when_told
+from paxos.cli.cluster.serve import exit_statuses, is_open, log_options, stop_on_signal
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import read_cluster, show_certificate, show_certificate_for
@@ -164,7 +164,7 @@ def edge(
             rate=rate,
             rules=_named(rules),
         )
-        trio.run(_run_until_told, opening, scopes, pass_on)
+        trio.run(_run_until_stopped, opening, scopes, pass_on)
 
 
 def _named(rules: tuple[str, ...]) -> dict[str, str]:
@@ -191,12 +191,12 @@ def _warn_of_open_ports(listen: str, pass_on: str) -> None:
             )
 
 
-async def _run_until_told(
+async def _run_until_stopped(
     opening: Callable[[], AbstractAsyncContextManager[Node]], scopes: tuple[str, ...], pass_on: str
 ) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(stop_when_told, signals, nursery.cancel_scope)
+            nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
             async with opening() as node:
                 _warn_of_open_ports(node.url, pass_on)
                 print_json({"event": "ready", "listen": node.url, "scope": list(scopes)})

@@ -121,13 +121,13 @@ def serve(
         f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}",
         f"If this node's data is lost, replace the node, on this machine or another: {replace}",
     ):
-        trio.run(_serve_until_told, cluster, node, url)
+        trio.run(_serve_until_stopped, cluster, node, url)
 
 
-async def _serve_until_told(cluster: ClusterFile, node: int, url: str | None) -> None:
+async def _serve_until_stopped(cluster: ClusterFile, node: int, url: str | None) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(stop_when_told, signals, nursery.cancel_scope)
+            nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
             removal = await service.serve(cluster, node, _print_ready, url)
             print_json(
                 {
@@ -140,7 +140,7 @@ async def _serve_until_told(cluster: ClusterFile, node: int, url: str | None) ->
             nursery.cancel_scope.cancel()
 
 
-async def stop_when_told(signals: Any, serving: trio.CancelScope) -> None:
+async def stop_on_signal(signals: Any, serving: trio.CancelScope) -> None:
     """Cancel ``serving`` on a signal, and force an exit after ``STOP_TIMEOUT_S``."""
     async for number in signals:
         log_setup.logger().info("stopping", signal=signal.Signals(number).name)

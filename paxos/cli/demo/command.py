@@ -127,7 +127,7 @@ async def _perform(
     target = target_of(founded, REQUEST_TIMEOUT_S)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_stop_when_told, signals)
+            nursery.start_soon(_stop_on_signal, signals)
             try:
                 with trio.fail_after(STORY_TIMEOUT_S):
                     good = await _on_stage(narrator, target, founded.path, steps)
@@ -158,7 +158,7 @@ async def _on_stage(
         return await tell(stage, steps)
 
 
-async def _stop_when_told(signals: AsyncIterator[int]) -> None:
+async def _stop_on_signal(signals: AsyncIterator[int]) -> None:
     async for number in signals:
         raise Interrupted(number)
 

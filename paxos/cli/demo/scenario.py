@@ -267,7 +267,7 @@ async def _start_load(stage: Stage) -> None:
     stage.background.start_soon(_watch, stage, revision)
     for writer in range(1, WRITERS + 1):
         stage.writers += 1
-        stage.background.start_soon(write_until_told, stage, writer)
+        stage.background.start_soon(write_until_stopped, stage, writer)
 
 
 async def _watch(stage: Stage, after: int) -> None:
@@ -276,7 +276,7 @@ async def _watch(stage: Stage, after: int) -> None:
         stage.seen += [(event.revision, event.key, event.value) for event in batch.events]
 
 
-async def write_until_told(stage: Stage, writer: int) -> None:
+async def write_until_stopped(stage: Stage, writer: int) -> None:
     """Write new keys until ``stage.writing`` is cleared, and record each outcome."""
     number = 0
     while stage.writing:

@@ -241,7 +241,7 @@ def worker(
     handler = program_handler(command, limits, UNATTENDED * spec.lease / MICRO)
     serve_streams(_lost_output(target.json), _lost_output(False))
     with _worker_statuses():
-        trio.run(_work_until_told, target, machine, spec, handler, outbox)
+        trio.run(_work_until_stopped, target, machine, spec, handler, outbox)
 
 
 def _lost_output(as_json: bool) -> FormatLost:
@@ -315,7 +315,7 @@ def _write_inputs(directory: Path, inputs: Mapping[str, bytes]) -> None:
         (directory / str(number)).write_bytes(data)
 
 
-async def _work_until_told(
+async def _work_until_stopped(
     target: Target, machine: str, spec: NodeSpec, handler: Handler, directory: Path | None
 ) -> None:
     def tell(event: WorkerEvent) -> None:
@@ -332,7 +332,7 @@ async def _work_until_told(
                 stack.callback(outbox.close)
             log = TaskLogClient(client, machine)
             made = TaskWorker(log, spec, {ANY_KIND: handler}, outbox=outbox, observe=tell)
-            nursery.start_soon(_stop_when_told, signals, made)
+            nursery.start_soon(_stop_on_signal, signals, made)
             await made.run()
             nursery.cancel_scope.cancel()
 
@@ -359,7 +359,7 @@ async def _cluster_of(client: Client, signals: AsyncIterator[int]) -> str | None
     return found
 
 
-async def _stop_when_told(signals: Any, made: TaskWorker) -> None:
+async def _stop_on_signal(signals: Any, made: TaskWorker) -> None:
     told = 0
     async for _number in signals:
         told += 1
