@@ -258,7 +258,7 @@ def resolve_target(
     if config_file is not None and endpoints is not None:
         raise click.UsageError("give --config or --endpoints, not both")
     if endpoints is not None:
-        show_certificate_for(endpoints)
+        use_certificate_for(endpoints)
         return Target(endpoints, timeout_s, as_json, None, {}, None)
     named = os.environ.get(ENVIRONMENT)
     if config_file is None:
@@ -271,7 +271,7 @@ def resolve_target(
     return target_of(read_cluster(config_file), timeout_s, as_json)
 
 
-def show_certificate_for(endpoints: Iterable[str]) -> None:
+def use_certificate_for(endpoints: Iterable[str]) -> None:
     """Use the certificate from the ``PAXOS_CONFIG`` cluster file if any endpoint uses TLS."""
     import transports
 
@@ -279,10 +279,10 @@ def show_certificate_for(endpoints: Iterable[str]) -> None:
     transports.show(None)
     transports.dial_through("")
     if named and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):
-        show_certificate(read_cluster(Path(named)))
+        use_certificate(read_cluster(Path(named)))
 
 
-def show_certificate(cluster: ClusterFile, node: int | None = None) -> None:
+def use_certificate(cluster: ClusterFile, node: int | None = None) -> None:
     """Configure this process's TLS certificate and outbound proxy from a cluster file.
 
     Args:
@@ -302,7 +302,7 @@ def show_certificate(cluster: ClusterFile, node: int | None = None) -> None:
 
 def target_of(cluster: ClusterFile, timeout_s: float, as_json: bool = False) -> Target:
     """Return all replicas of a cluster as a target."""
-    show_certificate(cluster)
+    use_certificate(cluster)
     urls = cluster.urls
     return Target(tuple(urls.values()), timeout_s, as_json, cluster.cluster, urls, cluster)
 

@@ -15,7 +15,7 @@ import trio
 from paxos.cli.cluster.serve import exit_statuses, is_open, log_options, stop_on_signal
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import read_cluster, show_certificate, show_certificate_for
+from paxos.cli.options import read_cluster, use_certificate, use_certificate_for
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
 from paxos.cli.task.options import SIZE
@@ -150,9 +150,9 @@ def edge(
     )
     with exit_statuses(anew, anew):
         if "://" in upstream:
-            show_certificate_for(url.strip() for url in upstream.split(","))
+            use_certificate_for(url.strip() for url in upstream.split(","))
         else:
-            show_certificate(read_cluster(Path(upstream)))
+            use_certificate(read_cluster(Path(upstream)))
         opening = partial(
             site.open_edge,
             upstream,

@@ -23,7 +23,7 @@ import trio
 from paxos import service
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import config_option, read_cluster, show_certificate
+from paxos.cli.options import config_option, read_cluster, use_certificate
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import serve_streams
 from paxos.cluster import ClusterFile
@@ -115,7 +115,7 @@ def serve(
         ),
     )
     log_setup.configure(log_format, log_level)
-    show_certificate(cluster, node)
+    use_certificate(cluster, node)
     replace = f"paxos member replace {node} --url URL NEW_DIR"
     with exit_statuses(
         f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}",
