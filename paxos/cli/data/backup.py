@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from paxos.cli.admin_common import operate, operator_errors
-from paxos.cli.data.bootstrap_options import Wanted, founding_options, print_new_cluster
+from paxos.cli.data.bootstrap_options import Wanted, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import OPERATOR_TIMEOUT_S, Asked, asked_options, json_option, read_cluster
@@ -135,7 +135,7 @@ def bar(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
     ],
 )
 @click.argument("file", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path))
-@founding_options
+@new_cluster_options
 @click.option(
     "--like",
     type=click.Path(dir_okay=False, path_type=Path),

@@ -47,7 +47,7 @@ class Wanted:
         return BootstrapPlan(self.directory, urls, like, storage)
 
 
-def founding_options(command: Callable[..., Any]) -> Callable[..., Any]:
+def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``DIR`` and the options for the new nodes, passed to the command as one ``Wanted``."""
 
     @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))

@@ -16,7 +16,7 @@ import click
 
 from paxos.cli.admin_common import operator_errors
 from paxos.cli.data.backup import bar
-from paxos.cli.data.bootstrap_options import Wanted, founding_options, print_new_cluster
+from paxos.cli.data.bootstrap_options import Wanted, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import config_option, json_option, read_cluster
@@ -43,7 +43,7 @@ EXAMPLES = [
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@founding_options
+@new_cluster_options
 @click.option(
     "--from",
     "directories",
