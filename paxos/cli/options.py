@@ -180,16 +180,16 @@ def operator_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _with_target(command: Callable[..., Any], timeout_s: float) -> Callable[..., Any]:
-    @asked_options(timeout_s)
+    @unresolved_options(timeout_s)
     @wraps(command)
-    def with_target(asked: Asked, *args: Any, **kwargs: Any) -> Any:
+    def with_target(asked: UnresolvedOptions, *args: Any, **kwargs: Any) -> Any:
         return command(asked.target(), *args, **kwargs)
 
     return with_target
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class UnresolvedOptions:
     """The unresolved client options, for a command that may not need a cluster."""
 
     config_file: Path | None
@@ -206,8 +206,8 @@ class Asked:
         return resolve_target(self.config_file, self.endpoints, self.timeout_s, self.json)
 
 
-def asked_options(default_timeout_s: float) -> Callable[[F], F]:
-    """Like ``client_options``, but pass the options unresolved, as one ``Asked``."""
+def unresolved_options(default_timeout_s: float) -> Callable[[F], F]:
+    """Like ``client_options``, but pass the options unresolved, as one ``UnresolvedOptions``."""
 
     def decorate(command: F) -> F:
         @json_option
@@ -236,7 +236,9 @@ def asked_options(default_timeout_s: float) -> Callable[[F], F]:
             as_json: bool,
             **kwargs: Any,
         ) -> Any:
-            return command(Asked(config_file, endpoints, timeout_s, as_json), *args, **kwargs)
+            return command(
+                UnresolvedOptions(config_file, endpoints, timeout_s, as_json), *args, **kwargs
+            )
 
         return with_asked  # type: ignore[return-value]
 

@@ -14,7 +14,13 @@ from paxos.cli.admin_common import operate, operator_errors
 from paxos.cli.data.bootstrap_options import Wanted, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import OPERATOR_TIMEOUT_S, Asked, asked_options, json_option, read_cluster
+from paxos.cli.options import (
+    OPERATOR_TIMEOUT_S,
+    UnresolvedOptions,
+    json_option,
+    read_cluster,
+    unresolved_options,
+)
 from paxos.cli.output import bytes_text, print_json, print_line
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.input.text import read_text
@@ -48,8 +54,8 @@ VERIFY_EXAMPLE = "paxos backup --verify monday.backup"
 @click.option(
     "--node", type=click.IntRange(min=1), metavar="N", help="Take the backup from this node."
 )
-@asked_options(OPERATOR_TIMEOUT_S)
-def backup(asked: Asked, *, file: Path, verify: bool, node: int | None) -> None:
+@unresolved_options(OPERATOR_TIMEOUT_S)
+def backup(asked: UnresolvedOptions, *, file: Path, verify: bool, node: int | None) -> None:
     """Back up the replicated state to a file.
 
     The cluster keeps serving during the backup. FILE contains the state at one slot, including
