@@ -83,7 +83,7 @@ def standard_streams() -> Iterator[None]:
             sys.stdin, sys.stdout, sys.stderr = before
 
 
-def is_heard() -> bool:
+def stdout_ok() -> bool:
     """Return whether all writes to standard output have succeeded so far.
 
     A read-only command can stop early if they have not.

@@ -15,7 +15,7 @@ from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, value_fields, value_text
-from paxos.cli.standard_streams import is_heard
+from paxos.cli.standard_streams import stdout_ok
 from statemachines.edge_config.client import Delete, EdgeConfigClient, KeyValue
 
 _is_conflict = re.compile(r"(?:.*/)?\.edge/[^/]+/conflicts/\d+-[0-9a-f]{8}").fullmatch
@@ -60,7 +60,7 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
             async for event in store.watch(prefix, after=revision):
                 if event.type == "put" and _is_conflict(event.key):
                     await _show(target, store, event.key, forget=False)
-                if not is_heard():
+                if not stdout_ok():
                     return
 
     run(act)

@@ -30,7 +30,7 @@ from paxos.cli.output import (
     value_text,
     warn,
 )
-from paxos.cli.standard_streams import is_heard
+from paxos.cli.standard_streams import stdout_ok
 from statemachines.common.client import Level
 from statemachines.edge_config.client import (
     EdgeConfigClient,
@@ -166,7 +166,7 @@ def list_(
             page = store.summary_page if keys_only else store.page
             async for item, read_at in _pages(page, prefix, start, level, asked):
                 _print_item(target, item, read_at)
-                if not is_heard():
+                if not stdout_ok():
                     return
 
     run(act)
@@ -322,7 +322,7 @@ def watch(
                         return
                     _print_event(target, event)
                     shown, last = shown + 1, event.revision
-                if not is_heard():
+                if not stdout_ok():
                     return
                 if events is not None and shown >= events:
                     return

@@ -21,7 +21,7 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import config_option, json_option, read_cluster
 from paxos.cli.output import print_json, print_line
-from paxos.cli.standard_streams import is_heard
+from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import ClusterFile
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.operations.bootstrap import bootstrap_from
@@ -100,7 +100,7 @@ def recover(
 def _confirm(file: ClusterFile, confirmed: str | None) -> None:
     if confirmed is None:
         # Prompt only if the user could see the data loss report.
-        if not (sys.stdin.isatty() and is_heard()):
+        if not (sys.stdin.isatty() and stdout_ok()):
             raise CommandError(
                 Exit.REFUSED,
                 "refused: cannot confirm the possible data loss without a terminal; nothing "

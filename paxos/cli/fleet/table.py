@@ -22,7 +22,7 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.output import TROUBLE, Marked, print_json, print_line, print_table
-from paxos.cli.standard_streams import is_heard
+from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.task.options import live_options
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.sites import STATES, Site, site_fields
@@ -112,7 +112,7 @@ def fleet(
 async def _show_live(sites: Fleet, prefix: str, refreshes: int | None, *, everything: bool) -> None:
     with live_table(COLUMNS, SPARE, "what") as table:
         shown = 0
-        while is_heard():
+        while stdout_ok():
             table.show(*_shown(await sites.sites(prefix), everything=everything))
             shown += 1
             if shown == refreshes:

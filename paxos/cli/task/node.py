@@ -13,7 +13,7 @@ from paxos.cli.live_table import live_table
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes, report_change
 from paxos.cli.output import print_json, print_table
-from paxos.cli.standard_streams import is_heard
+from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.task.common import open_log, wait_changed
 from paxos.cli.task.fields import NODE_COLUMNS, node_fields, node_row, stats_text
 from paxos.cli.task.options import check_live, live_options, log_options, now_us
@@ -86,7 +86,7 @@ async def _show_live(log: TaskLogClient, level: Level, refreshes: int | None) ->
             stats = await log.stats(level)
             found = await log.nodes(level)
             table.show([node_row(each, now_us()) for each in found.nodes], stats_text(stats))
-            if shown == refreshes or not is_heard():
+            if shown == refreshes or not stdout_ok():
                 return
             await wait_changed(log, stats.revision)
 

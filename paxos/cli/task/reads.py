@@ -23,7 +23,7 @@ from paxos.cli.output import (
     print_value,
     value_text,
 )
-from paxos.cli.standard_streams import is_heard
+from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.task.common import open_log, wait_changed
 from paxos.cli.task.fields import (
     TASK_COLUMNS,
@@ -107,7 +107,7 @@ def list_(
                         print_line(task.spec.id)
                     else:
                         print_json(summary_fields(task) | {"slot": slot})
-                    if not is_heard():
+                    if not stdout_ok():
                         return
             else:
                 rows = [_row(task) async for task, _ in _tasks(log, asked, limit)]
@@ -147,7 +147,7 @@ async def _show_live(
             stats = await log.stats(asked["level"])
             rows = [_row(task) async for task, _ in _tasks(log, asked, limit)]
             table.show(rows, stats_text(stats))
-            if shown == refreshes or not is_heard():
+            if shown == refreshes or not stdout_ok():
                 return
             await wait_changed(log, stats.revision)
 

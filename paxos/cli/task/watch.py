@@ -9,7 +9,7 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
-from paxos.cli.standard_streams import is_heard
+from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.task.common import is_finished, open_log
 from paxos.cli.task.fields import change_fields, change_text
 from paxos.cli.task.options import log_options
@@ -122,7 +122,7 @@ class _Watching:
             print_line(change_text(change))
         if self._left is not None:
             self._left -= 1
-        return self._left != 0 and is_heard()
+        return self._left != 0 and stdout_ok()
 
     def end(self) -> None:
         """Exit with status 1 if the watched task finished without a result.
