@@ -21,7 +21,7 @@ from paxos.storage.inspection import Inspection
 from paxos.storage.inspection import inspect as inspect_directory
 
 KEEP = "Keep the directory: the other replicas hold the data."
-MENDABLE = (
+REPAIR_HINT = (
     "Start the node: it repairs the affected slots from its peers, and resumes voting on them "
     "when that is safe. If the corruption recurs, replace the disk."
 )
@@ -64,7 +64,7 @@ def inspect(directory: Path, as_json: bool) -> None:
     else:
         _print_for_people(directory, found)
     if found.damage is not None:
-        hint = MENDABLE
+        hint = REPAIR_HINT
         if found.damage.hides_promise:
             hint = replace_hint(found.identity.node)
         if found.in_use_by is not None:

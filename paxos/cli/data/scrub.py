@@ -22,7 +22,7 @@ from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.scrub import ScrubReport
 from paxos.storage.scrub import scrub as scrub_directory
 
-MENDABLE = (
+REPAIR_HINT = (
     "Start or restart the node: it repairs itself from its peers, and resumes voting when "
     "that is safe. If the corruption recurs, replace the disk."
 )
@@ -96,7 +96,7 @@ def _places(report: ScrubReport) -> str:
 def _what_to_do(report: ScrubReport) -> str:
     if report.damage is not None and report.damage.hides_promise:
         return replace_hint(report.identity.node)
-    return MENDABLE
+    return REPAIR_HINT
 
 
 def report_fields(directory: Path, report: ScrubReport) -> dict[str, Any]:
