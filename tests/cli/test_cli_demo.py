@@ -120,7 +120,7 @@ def test_demo_that_fails_exits_1(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_demo_that_cannot_go_on_fails_with_the_reason(capsys: pytest.CaptureFixture[str]) -> None:
     async def give_up(_: Stage) -> None:
-        raise scenario.StoryFailed("nobody leads")
+        raise scenario.ScenarioFailed("nobody leads")
 
     assert command.perform("tcp", [("Something is wrong", give_up)]) is False
     assert "FAILED  nobody leads" in capsys.readouterr().out

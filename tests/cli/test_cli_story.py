@@ -11,7 +11,7 @@ import trio.testing
 
 from paxos.cli.demo import scenario
 from paxos.cli.demo.narrator import Narrator
-from paxos.cli.demo.scenario import Stage, StoryFailed
+from paxos.cli.demo.scenario import ScenarioFailed, Stage
 from paxos.core.state_machine import Stamp
 from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.operations.status import NodeAnswer
@@ -212,7 +212,7 @@ def test_import_that_does_not_come_back_fails(capsys: pytest.CaptureFixture[str]
 
 def test_story_without_a_leader_cannot_go_on() -> None:
     stage = staged(Here(), (row(1), row(2), silent(3)))
-    with pytest.raises(StoryFailed, match="no leader was elected"):
+    with pytest.raises(ScenarioFailed, match="no leader was elected"):
         trio.run(
             scenario.wait_for_leader, stage, clock=trio.testing.MockClock(autojump_threshold=0)
         )

@@ -20,7 +20,7 @@ from paxos import cluster, service
 from paxos.cli.cluster.init import MACHINES
 from paxos.cli.connect import ask_statuses, exit_statuses
 from paxos.cli.demo.narrator import Narrator
-from paxos.cli.demo.scenario import STEPS, Stage, Step, StoryFailed, tell
+from paxos.cli.demo.scenario import STEPS, ScenarioFailed, Stage, Step, tell
 from paxos.cli.exits import Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, target_of
@@ -35,7 +35,7 @@ from statemachines.edge_config.client import EdgeConfigClient, Put
 from statemachines.edge_config.import_export import parse_document
 
 REPLICAS = 3
-STORY_TIMEOUT_S = 90.0
+SCENARIO_TIMEOUT_S = 90.0
 """Overall timeout, far above the normal duration, so that the demo always terminates."""
 
 REQUEST_TIMEOUT_S = 20.0
@@ -99,7 +99,7 @@ def perform(transport: str, steps: Sequence[Step] = STEPS) -> bool:
             plain_errors(),
         ):
             good = trio.run(_perform, narrator, Path(directory), transport, steps)
-    except (ReplicaProcessFailed, StoryFailed) as error:
+    except (ReplicaProcessFailed, ScenarioFailed) as error:
         narrator.failed(str(error))
         good = False
     except Interrupted as error:
@@ -129,11 +129,11 @@ async def _perform(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_stop_on_signal, signals)
             try:
-                with trio.fail_after(STORY_TIMEOUT_S):
+                with trio.fail_after(SCENARIO_TIMEOUT_S):
                     good = await _on_stage(narrator, target, founded.path, steps)
             except trio.TooSlowError:
-                raise StoryFailed(
-                    f"the demo did not finish within {STORY_TIMEOUT_S:.0f} s"
+                raise ScenarioFailed(
+                    f"the demo did not finish within {SCENARIO_TIMEOUT_S:.0f} s"
                 ) from None
             nursery.cancel_scope.cancel()
     return good

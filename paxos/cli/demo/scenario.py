@@ -38,7 +38,7 @@ SLICES_BEFORE = 10
 SLICES = 30
 
 
-class StoryFailed(PaxosError):
+class ScenarioFailed(PaxosError):
     """The scenario cannot continue. The message gives the reason."""
 
 
@@ -335,7 +335,7 @@ async def wait_for_leader(stage: Stage) -> int:
         return leader > 0
 
     if not await _wait_until(known, RECOVERY_TIMEOUT_S):
-        raise StoryFailed(f"no leader was elected within {RECOVERY_TIMEOUT_S:.0f} s")
+        raise ScenarioFailed(f"no leader was elected within {RECOVERY_TIMEOUT_S:.0f} s")
     return leader
 
 
