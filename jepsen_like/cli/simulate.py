@@ -40,7 +40,7 @@ VERDICTS: dict[int, Verdict] = {Exit.YES: "yes", Exit.NO: "no", Exit.UNKNOWN: "u
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class Settings:
     """The options that control a simulation and its output.
 
     Attributes:
@@ -174,55 +174,55 @@ def simulate_command(
     commands, one leader change and three fault types that had an effect. With 2,000 seeds or more,
     every fault type must also have an effect, and every coverage point (mark) must be reached.
     """
-    wish = Wish(factory_name, as_json, 0 if no_shrink else shrink_runs, page, save, profile)
+    settings = Settings(factory_name, as_json, 0 if no_shrink else shrink_runs, page, save, profile)
     if page is not None and (trouble := report.available()):
         raise click.UsageError(trouble)
     if case_file is not None:
-        return _replay(replay.load(case_file), case_file, wish, trace)
+        return _replay(replay.load(case_file), case_file, settings, trace)
     if trace is not None:
         if len(seeds) != 1:
             raise click.UsageError("--trace takes one seed: --seeds N:N+1")
         with _sink(trace) as sink:
-            run_case(whole_case(seeds[0], profile), wish.factory, sink)
+            run_case(whole_case(seeds[0], profile), settings.factory, sink)
     began = time.perf_counter()
     with _progress(len(seeds), as_json) as advance:
         summary = sweep(seeds, jobs or os.cpu_count() or 1, factory_name, advance, profile)
-    return _conclude(seeds, summary, time.perf_counter() - began, wish)
+    return _conclude(seeds, summary, time.perf_counter() - began, settings)
 
 
-def _conclude(seeds: range, summary: Summary, seconds: float, wish: Wish) -> int:
+def _conclude(seeds: range, summary: Summary, seconds: float, settings: Settings) -> int:
     """Print the results for a range of seeds, and return the exit status."""
     shortfalls = summary.shortfalls()
     status = Exit.NO if summary.violations else Exit.UNKNOWN if shortfalls else Exit.YES
     if summary.violations:
-        _tell_violations(summary.violations, wish)
-    elif wish.page is not None:
-        line = f"python -m jepsen_like simulate --seeds {seeds.start}:{seeds.stop}{wish.drawn}"
-        _write_quiet_report(seeds, summary, VERDICTS[status], line, wish)
-    if not wish.as_json:
+        _print_violations(summary.violations, settings)
+    elif settings.page is not None:
+        line = f"python -m jepsen_like simulate --seeds {seeds.start}:{seeds.stop}{settings.drawn}"
+        _write_quiet_report(seeds, summary, VERDICTS[status], line, settings)
+    if not settings.as_json:
         if not summary.violations:
             for text in shortfalls:
                 click.echo(f"insufficient coverage: {text}")
         click.echo(_pace(summary, seconds))
         click.echo(_marks(summary))
-    click.echo(_sum_up(summary, shortfalls, seconds, status, wish.as_json))
+    click.echo(_sum_up(summary, shortfalls, seconds, status, settings.as_json))
     return status
 
 
-def _replay(case: Case, path: Path, wish: Wish, trace: Path | None) -> int:
+def _replay(case: Case, path: Path, settings: Settings, trace: Path | None) -> int:
     """Replay a saved case."""
     with _sink(trace) as sink:
-        outcome = run_case(case, wish.factory, sink)
-    line = f"python -m jepsen_like simulate --replay {path}{wish.replica}"
-    if wish.page is not None:
-        report.write(tell_case(case, wish.factory, line), wish.page)
+        outcome = run_case(case, settings.factory, sink)
+    line = f"python -m jepsen_like simulate --replay {path}{settings.replica}"
+    if settings.page is not None:
+        report.write(tell_case(case, settings.factory, line), settings.page)
     if outcome.number is None:
-        click.echo(_quiet(outcome, wish.as_json))
+        click.echo(_quiet(outcome, settings.as_json))
         return Exit.YES
-    if wish.as_json:
+    if settings.as_json:
         click.echo(json.dumps(_violation_fields(outcome, line)))
     else:
-        _tell_end(case, outcome, line, wish)
+        _print_trace_end(case, outcome, line, settings)
     return Exit.NO
 
 
@@ -250,33 +250,33 @@ def _progress(total: int, as_json: bool) -> Iterator[Callable[[Outcome], None]]:
 # --- violations ----------------------------------------------------------------------------------
 
 
-def _tell_violations(violations: list[Outcome], wish: Wish) -> None:
+def _print_violations(violations: list[Outcome], settings: Settings) -> None:
     """Print the first violation in detail, and one line for each of the others."""
     first, *others = violations
-    line = _replay_line(first.seed, wish)
-    case = whole_case(first.seed, wish.profile)
-    shrunk = shrink(case, wish.factory, wish.shrink) if wish.shrink else None
+    line = _replay_line(first.seed, settings)
+    case = whole_case(first.seed, settings.profile)
+    shrunk = shrink(case, settings.factory, settings.shrink) if settings.shrink else None
     if shrunk is not None:
         case = shrunk.case
-        if wish.saved is not None:
-            replay.save(case, wish.saved)
-    if wish.as_json:
+        if settings.saved is not None:
+            replay.save(case, settings.saved)
+    if settings.as_json:
         click.echo(json.dumps(_violation_fields(first, line, shrunk)))
     elif shrunk is not None:
-        _tell_shrunk(first, shrunk, line, wish)
+        _print_shrunk(first, shrunk, line, settings)
     else:
-        _tell_end(case, first, line, wish)
-    if wish.page is not None:
+        _print_trace_end(case, first, line, settings)
+    if settings.page is not None:
         story = () if shrunk is None else shrunk.story
-        report.write(tell_case(case, wish.factory, line, story), wish.page)
+        report.write(tell_case(case, settings.factory, line, story), settings.page)
     for outcome in others:
-        if wish.as_json:
-            click.echo(json.dumps(_violation_fields(outcome, _replay_line(outcome.seed, wish))))
+        if settings.as_json:
+            click.echo(json.dumps(_violation_fields(outcome, _replay_line(outcome.seed, settings))))
         else:
             click.echo(f"seed {outcome.seed}: I{outcome.number} {outcome.text}")
 
 
-def _tell_shrunk(first: Outcome, shrunk: Shrunk, line: str, wish: Wish) -> None:
+def _print_shrunk(first: Outcome, shrunk: Shrunk, line: str, settings: Settings) -> None:
     click.echo(f"seed {first.seed} violates I{first.number}: {_name(first)}")
     click.echo(f"  {first.text}")
     case = shrunk.case
@@ -286,15 +286,17 @@ def _tell_shrunk(first: Outcome, shrunk: Shrunk, line: str, wish: Wish) -> None:
     )
     for step in shrunk.story:
         click.echo(f"  {text_of(step)}")
-    if wish.saved is not None:
-        click.echo(f"shrunk: python -m jepsen_like simulate --replay {wish.saved}{wish.replica}")
+    if settings.saved is not None:
+        click.echo(
+            f"shrunk: python -m jepsen_like simulate --replay {settings.saved}{settings.replica}"
+        )
     click.echo(f"replay it: {line} --trace FILE")
 
 
-def _tell_end(case: Case, outcome: Outcome, line: str, wish: Wish) -> None:
+def _print_trace_end(case: Case, outcome: Outcome, line: str, settings: Settings) -> None:
     """Print a violation that was not shrunk, with the end of its trace."""
     trace: list[str] = []
-    again = run_case(case, wish.factory, trace.append)
+    again = run_case(case, settings.factory, trace.append)
     if (again.number, again.text) != (outcome.number, outcome.text):
         raise RuntimeError(f"seed {outcome.seed} ran differently the second time: {again}")
     click.echo(f"seed {outcome.seed} violates I{outcome.number}: {_name(outcome)}")
@@ -305,8 +307,8 @@ def _tell_end(case: Case, outcome: Outcome, line: str, wish: Wish) -> None:
     click.echo(f"replay it: {line} --trace FILE")
 
 
-def _replay_line(seed: int, wish: Wish) -> str:
-    return f"python -m jepsen_like simulate --seeds {seed}:{seed + 1}{wish.drawn}"
+def _replay_line(seed: int, settings: Settings) -> str:
+    return f"python -m jepsen_like simulate --seeds {seed}:{seed + 1}{settings.drawn}"
 
 
 def _name(outcome: Outcome) -> str:
@@ -337,18 +339,18 @@ def _violation_fields(
 
 
 def _write_quiet_report(
-    seeds: range, summary: Summary, verdict: Verdict, line: str, wish: Wish
+    seeds: range, summary: Summary, verdict: Verdict, line: str, settings: Settings
 ) -> None:
     """Write the report if there is no violation: details for one seed, totals for several."""
-    assert wish.page is not None  # checked by the caller
+    assert settings.page is not None  # checked by the caller
     if len(seeds) == 1:
-        facts = tell_case(whole_case(seeds[0], wish.profile), wish.factory, line)
+        facts = tell_case(whole_case(seeds[0], settings.profile), settings.factory, line)
     else:
         sentence = f"{summary.seeds} seeds violate no invariant."
         if verdict == "unknown":
             sentence += " Coverage was insufficient, so the result is inconclusive."
         facts = tell_summary(summary, verdict, sentence, line)
-    report.write(facts, wish.page)
+    report.write(facts, settings.page)
 
 
 # --- totals --------------------------------------------------------------------------------------
