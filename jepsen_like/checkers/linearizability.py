@@ -29,7 +29,7 @@ from jepsen_like.checkers.models import Model
 from jepsen_like.checkers.mutex import Mutex
 from jepsen_like.checkers.operations import Operations, Recorded, beginning
 from jepsen_like.checkers.registers import CasRegister, KeyValue, TextRegister
-from jepsen_like.checkers.search_scheduler import Contest, Patience
+from jepsen_like.checkers.search_scheduler import KeySearch, Patience
 from jepsen_like.checkers.transition_cache import Table
 from jepsen_like.history import Entry
 from jepsen_like.verdict import Verdict
@@ -161,7 +161,7 @@ def _judge(recorded: Recorded, table: Table, meter: Meter, patience: Patience) -
     if not recorded.answered:
         return _Finding("unknown", "the history has no successful operation")
     decide = DECIDERS.get(type(table.model))
-    contests = []
+    searches = []
     for key, operations in recorded.keys.items():
         decided = None
         if decide is not None and may_decide(operations, table):
@@ -170,8 +170,8 @@ def _judge(recorded: Recorded, table: Table, meter: Meter, patience: Patience) -
             answer = _first_impossible(operations, table, decide, patience)
             return _refuted(recorded.history, key, operations.answered[answer])
         if decided is None:
-            contests.append(Contest(key, operations, table, meter))
-    return _take_turns(recorded.history, contests, patience)
+            searches.append(KeySearch(key, operations, table, meter))
+    return _take_turns(recorded.history, searches, patience)
 
 
 def _refuted(history: Sequence[Entry], key: str | None, entry: int) -> _Finding:
@@ -197,7 +197,9 @@ def _first_impossible(
         part = beginning(operations, middle, table)
         explained = decide(spans_of(part, table))
         if explained is None:
-            ending = Contest(None, part, table, Meter(LOCATE_BYTES)).settle(LOCATE_QUANTA, patience)
+            ending = KeySearch(None, part, table, Meter(LOCATE_BYTES)).settle(
+                LOCATE_QUANTA, patience
+            )
             explained = None if ending is None else ending.possible
         if explained is False:
             impossible = middle
@@ -206,18 +208,20 @@ def _first_impossible(
     return impossible - 1
 
 
-def _take_turns(history: Sequence[Entry], contests: list[Contest], patience: Patience) -> _Finding:
+def _take_turns(
+    history: Sequence[Entry], searches: list[KeySearch], patience: Patience
+) -> _Finding:
     """Search the keys round-robin until one fails, all pass, or a limit is reached."""
-    waiting = deque(contests)
+    waiting = deque(searches)
     while waiting:
-        contest = waiting.popleft()
-        ending = contest.take_turn(patience)
+        search = waiting.popleft()
+        ending = search.take_turn(patience)
         if ending is None:
-            waiting.append(contest)
+            waiting.append(search)
         elif not ending.possible:
-            answer = contest.locate(ending.answer, patience)
-            entry = contest.operations.answered[answer]
-            return _refuted(history, contest.key, entry)
+            answer = search.locate(ending.answer, patience)
+            entry = search.operations.answered[answer]
+            return _refuted(history, search.key, entry)
         if waiting and patience.memory_is_out:
             return _undecided("memory", waiting)
         if waiting and patience.time_is_out:
@@ -225,8 +229,8 @@ def _take_turns(history: Sequence[Entry], contests: list[Contest], patience: Pat
     return _Finding("yes", "a valid order of all operations exists")
 
 
-def _undecided(means: str, waiting: Collection[Contest]) -> _Finding:
-    hardest = max(waiting, key=lambda contest: len(contest.operations.answered))
+def _undecided(means: str, waiting: Collection[KeySearch]) -> _Finding:
+    hardest = max(waiting, key=lambda search: len(search.operations.answered))
     keys = (
         "the history" if hardest.key is None else f"{len(waiting)} keys, including {hardest.key!r},"
     )

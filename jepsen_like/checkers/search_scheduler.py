@@ -45,7 +45,7 @@ class Patience:
         return self.memory_is_out or self.time_is_out
 
 
-class Contest:
+class KeySearch:
     """The resumable search of one key."""
 
     def __init__(self, key: str | None, operations: Operations, table: Table, meter: Meter) -> None:
@@ -93,9 +93,9 @@ class Contest:
         left = LOCATE_FACTOR * self._spent + LOCATE_QUANTA_MIN
         for candidate in range(answer, len(self.operations.answered) - 1):
             part = beginning(self.operations, candidate + 1, self._table)
-            contest = Contest(self.key, part, self._table, self._meter)
-            ending = contest.settle(left, patience)
-            left -= contest.spent
+            search = KeySearch(self.key, part, self._table, self._meter)
+            ending = search.settle(left, patience)
+            left -= search.spent
             if ending is None or not ending.possible or left <= 0:
                 return candidate
         return len(self.operations.answered) - 1
