@@ -29,7 +29,7 @@ from jepsen_like.checkers.models import Model
 from jepsen_like.checkers.mutex import Mutex
 from jepsen_like.checkers.operations import Operations, Recorded, beginning
 from jepsen_like.checkers.registers import CasRegister, KeyValue, TextRegister
-from jepsen_like.checkers.search_scheduler import KeySearch, Patience
+from jepsen_like.checkers.search_scheduler import KeySearch, Limits
 from jepsen_like.checkers.transition_cache import Table
 from jepsen_like.history import Entry
 from jepsen_like.verdict import Verdict
@@ -129,7 +129,7 @@ def check(history: Sequence[Entry], model: Model | str, budget: Budget | None = 
         meter = Meter(budget.memory_bytes)
         table = Table(model, meter)
         recorded = Recorded(history, model, table)
-        finding = _judge(recorded, table, meter, Patience(began + budget.seconds, meter))
+        finding = _judge(recorded, table, meter, Limits(began + budget.seconds, meter))
     return Result(
         verdict=finding.verdict,
         model=model.name,
@@ -155,7 +155,7 @@ def _without_collector() -> Iterator[None]:
             gc.enable()
 
 
-def _judge(recorded: Recorded, table: Table, meter: Meter, patience: Patience) -> _Finding:
+def _judge(recorded: Recorded, table: Table, meter: Meter, limits: Limits) -> _Finding:
     if not recorded.operations:
         return _Finding("unknown", "the history is empty")
     if not recorded.answered:
@@ -167,11 +167,11 @@ def _judge(recorded: Recorded, table: Table, meter: Meter, patience: Patience) -
         if decide is not None and may_decide(operations, table):
             decided = decide(spans_of(operations, table))
         if decided is False and decide is not None:
-            answer = _first_impossible(operations, table, decide, patience)
+            answer = _first_impossible(operations, table, decide, limits)
             return _refuted(recorded.history, key, operations.answered[answer])
         if decided is None:
             searches.append(KeySearch(key, operations, table, meter))
-    return _take_turns(recorded.history, searches, patience)
+    return _take_turns(recorded.history, searches, limits)
 
 
 def _refuted(history: Sequence[Entry], key: str | None, entry: int) -> _Finding:
@@ -182,9 +182,7 @@ def _refuted(history: Sequence[Entry], key: str | None, entry: int) -> _Finding:
     return _Finding("no", reason, key, entry)
 
 
-def _first_impossible(
-    operations: Operations, table: Table, decide: Decide, patience: Patience
-) -> int:
+def _first_impossible(operations: Operations, table: Table, decide: Decide, limits: Limits) -> int:
     """Return the index of the first response that makes the history non-linearizable.
 
     Every prefix of a linearizable history is linearizable, if operations still pending are given an
@@ -197,9 +195,7 @@ def _first_impossible(
         part = beginning(operations, middle, table)
         explained = decide(spans_of(part, table))
         if explained is None:
-            ending = KeySearch(None, part, table, Meter(LOCATE_BYTES)).settle(
-                LOCATE_QUANTA, patience
-            )
+            ending = KeySearch(None, part, table, Meter(LOCATE_BYTES)).settle(LOCATE_QUANTA, limits)
             explained = None if ending is None else ending.possible
         if explained is False:
             impossible = middle
@@ -208,23 +204,21 @@ def _first_impossible(
     return impossible - 1
 
 
-def _take_turns(
-    history: Sequence[Entry], searches: list[KeySearch], patience: Patience
-) -> _Finding:
+def _take_turns(history: Sequence[Entry], searches: list[KeySearch], limits: Limits) -> _Finding:
     """Search the keys round-robin until one fails, all pass, or a limit is reached."""
     waiting = deque(searches)
     while waiting:
         search = waiting.popleft()
-        ending = search.take_turn(patience)
+        ending = search.take_turn(limits)
         if ending is None:
             waiting.append(search)
         elif not ending.possible:
-            answer = search.locate(ending.answer, patience)
+            answer = search.locate(ending.answer, limits)
             entry = search.operations.answered[answer]
             return _refuted(history, search.key, entry)
-        if waiting and patience.memory_is_out:
+        if waiting and limits.memory_is_out:
             return _undecided("memory", waiting)
-        if waiting and patience.time_is_out:
+        if waiting and limits.time_is_out:
             return _undecided("time", waiting)
     return _Finding("yes", "a valid order of all operations exists")
 

@@ -22,7 +22,7 @@ LOCATE_QUANTA_MIN = 20
 """The limit for locating a violation: a multiple of the work spent finding it, plus a minimum."""
 
 
-class Patience:
+class Limits:
     """The time and memory limits of a check."""
 
     def __init__(self, deadline: float, meter: Meter) -> None:
@@ -59,7 +59,7 @@ class KeySearch:
         # An easy history needs about one search state per response.
         self._quanta = 1 + len(operations.answered) // QUANTUM
 
-    def take_turn(self, patience: Patience) -> Ending | None:
+    def take_turn(self, limits: Limits) -> Ending | None:
         """Run the search for one time slice. Return its result, or None if it is unfinished."""
         if self._search is None:
             self._accounts = Account(self._meter), Account(self._meter)
@@ -74,12 +74,12 @@ class KeySearch:
                     account.close()
                 ending: Ending = stop.value
                 return ending
-            if patience.is_out:
+            if limits.is_out:
                 return None
         self._quanta *= TURN_GROWTH
         return None
 
-    def locate(self, answer: int, patience: Patience) -> int:
+    def locate(self, answer: int, limits: Limits) -> int:
         """Return the first response that cannot be linearized, given where the search stopped.
 
         Lookahead can make a search fail before it reaches the offending response. This method
@@ -94,17 +94,17 @@ class KeySearch:
         for candidate in range(answer, len(self.operations.answered) - 1):
             part = beginning(self.operations, candidate + 1, self._table)
             search = KeySearch(self.key, part, self._table, self._meter)
-            ending = search.settle(left, patience)
+            ending = search.settle(left, limits)
             left -= search.spent
             if ending is None or not ending.possible or left <= 0:
                 return candidate
         return len(self.operations.answered) - 1
 
-    def settle(self, quanta: int, patience: Patience) -> Ending | None:
+    def settle(self, quanta: int, limits: Limits) -> Ending | None:
         """Search until there is a result, about ``quanta`` are spent, or a limit is reached."""
-        ending = self.take_turn(patience)
-        while ending is None and self._spent < quanta and not patience.is_out:
-            ending = self.take_turn(patience)
+        ending = self.take_turn(limits)
+        while ending is None and self._spent < quanta and not limits.is_out:
+            ending = self.take_turn(limits)
         return ending
 
     @property
