@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import NamedTuple
 
-from jepsen_like.checkers.task_records import Records, Spell, Task, Told
+from jepsen_like.checkers.task_records import Interval, Records, Task, Told
 from jepsen_like.checkers.values import key_of
 
 OPEN = frozenset({"blocked", "waiting", "ready"})
@@ -27,46 +27,46 @@ class Change(NamedTuple):
         id: The task ID.
         states: The possible states of the task after the change.
         token: The task's token after the change, or None if it is unknown.
-        spell: The interval of the operation that made the change.
+        interval: The interval of the operation that made the change.
     """
 
     revision: int
     id: str
     states: frozenset[str]
     token: int | None
-    spell: Spell
+    interval: Interval
 
 
 def changes(records: Records) -> list[Change]:
     """Return the known changes, ordered by revision."""
     found = [
-        Change(revision, id_, states, token, spell)
+        Change(revision, id_, states, token, interval)
         for id_, task in records.tasks.items()
-        for revision, states, token, spell in _changes_of(task)
+        for revision, states, token, interval in _changes_of(task)
         if revision is not None
     ]
     return sorted(found, key=lambda change: change.revision)
 
 
-def _changes_of(task: Task) -> Iterator[tuple[int | None, frozenset[str], int | None, Spell]]:
+def _changes_of(task: Task) -> Iterator[tuple[int | None, frozenset[str], int | None, Interval]]:
     created = next((each.created for each in task.submits if each.created is not None), None)
-    yield created, OPEN, 0, _first([each.spell for each in task.submits])
+    yield created, OPEN, 0, _first([each.interval for each in task.submits])
     for claimed in task.claims:
-        yield claimed.token, frozenset({"claimed"}), claimed.token, claimed.spell
+        yield claimed.token, frozenset({"claimed"}), claimed.token, claimed.interval
     for told in [each for each in task.completes if each.taken][:1]:
         same = [each for each in task.completes if each.taken is not False and _same(each, told)]
-        spell = _first([each.spell for each in same])
-        yield told.revision, frozenset({"done"}), told.token, spell
+        interval = _first([each.interval for each in same])
+        yield told.revision, frozenset({"done"}), told.token, interval
     for told in task.fails:
         if told.taken:
-            yield told.revision, OPEN | {"dead"}, told.token, told.spell
+            yield told.revision, OPEN | {"dead"}, told.token, told.interval
 
 
 def _same(one: Told, other: Told) -> bool:
     return one.token == other.token and key_of(one.result) == key_of(other.result)
 
 
-def _first(spells: Sequence[Spell]) -> Spell:
+def _first(intervals: Sequence[Interval]) -> Interval:
     """Return the interval in which the first of several identical requests took effect."""
-    invoked = min((spell.invoked for spell in spells), default=0)
-    return Spell(invoked, min((spell.answered for spell in spells), default=inf))
+    invoked = min((interval.invoked for interval in intervals), default=0)
+    return Interval(invoked, min((interval.answered for interval in intervals), default=inf))

@@ -12,8 +12,8 @@ from math import inf
 
 from jepsen_like.checkers.task_records import (
     Claimed,
+    Interval,
     Records,
-    Spell,
     Submitted,
     Task,
     Told,
@@ -24,12 +24,12 @@ from jepsen_like.checkers.task_records import (
 def submitted_first(records: Records) -> Wrong | None:
     """Check that no task is observed before its submission was invoked."""
     for id_, task in records.tasks.items():
-        asked = min((each.spell.invoked for each in task.submits), default=inf)
-        seen = [each.spell for each in task.claims]
-        seen += [each.spell for each in task.shows if each.state is not None]
-        for spell in seen:
-            if spell.answered < asked:
-                return f"{id_!r} was observed before it was submitted", spell
+        asked = min((each.interval.invoked for each in task.submits), default=inf)
+        seen = [each.interval for each in task.claims]
+        seen += [each.interval for each in task.shows if each.state is not None]
+        for interval in seen:
+            if interval.answered < asked:
+                return f"{id_!r} was observed before it was submitted", interval
     return None
 
 
@@ -43,14 +43,14 @@ def dependencies_done(records: Records) -> Wrong | None:
             for claimed in task.claims:
                 if before is None or not _may_be_done(before, claimed):
                     reason = f"{id_!r} was claimed before {needed!r} was done"
-                    return reason, claimed.spell
+                    return reason, claimed.interval
     return None
 
 
 def _may_be_done(task: Task, claimed: Claimed) -> bool:
     """Return whether an accepted or unknown-outcome completion may precede the claim."""
     return any(
-        told.spell.invoked < claimed.spell.answered
+        told.interval.invoked < claimed.interval.answered
         and (told.revision is None or told.revision < claimed.token)
         for told in task.completes
         if told.taken is not False
@@ -73,7 +73,7 @@ def leases_last(records: Records) -> Wrong | None:
                 reason = (
                     f"{id_!r} was claimed again before the lease of token {first.token} expired"
                 )
-                return reason, later.spell
+                return reason, later.interval
     return None
 
 
@@ -83,9 +83,9 @@ def _until(task: Task, first: Claimed, later: Claimed) -> int:
     The last extension determines the expiry. Among concurrent extensions, any may be the last.
     """
     holds = [told for told in task.holds if told.token == first.token and told.taken is not False]
-    sure = [told for told in holds if told.spell.answered < later.spell.invoked]
-    last = max((told.spell.invoked for told in sure), default=-1)
-    ends = [told.until for told in sure if told.spell.answered > last]
+    sure = [told for told in holds if told.interval.answered < later.interval.invoked]
+    last = max((told.interval.invoked for told in sure), default=-1)
+    ends = [told.until for told in sure if told.interval.answered > last]
     ends += [told.until for told in holds if told not in sure]
     if not sure:
         ends.append(first.until)
@@ -100,21 +100,21 @@ def _time(claimed: Claimed) -> int:
 
 def _let_go(records: Records, task: Task, first: Claimed, later: Claimed) -> bool:
     """Return whether something other than lease expiry may have released the first claim."""
-    by_hand = [told.spell for told in task.fails if told.taken is not False]
-    by_hand += [told.spell for told in (*task.cancels, *task.retries) if told.taken is not False]
+    by_hand = [told.interval for told in task.fails if told.taken is not False]
+    by_hand += [told.interval for told in (*task.cancels, *task.retries) if told.taken is not False]
     until = -1  # lower bound on the expiry of the node's registration
     for each in records.registrations:
-        if each.node != first.node or each.spell.invoked > later.spell.answered:
+        if each.node != first.node or each.interval.invoked > later.interval.answered:
             continue
         if each.registration == first.registration:
-            known = each.spell.answered < later.spell.invoked and each.until is not None
+            known = each.interval.answered < later.interval.invoked and each.until is not None
             until = max(until, each.until or 0) if known else until
         elif not each.renews:
-            by_hand.append(each.spell)
+            by_hand.append(each.interval)
     by_hand = [
-        spell
-        for spell in by_hand
-        if spell.answered > first.spell.invoked and spell.invoked < later.spell.answered
+        interval
+        for interval in by_hand
+        if interval.answered > first.interval.invoked and interval.invoked < later.interval.answered
     ]
     return bool(by_hand) or until <= _time(later)
 
@@ -127,7 +127,7 @@ def claims_fit(records: Records) -> Wrong | None:
             for claimed in task.claims:
                 text = _unfit(asked, claimed, times)
                 if text:
-                    return f"{id_!r} was claimed {text}", claimed.spell
+                    return f"{id_!r} was claimed {text}", claimed.interval
     return None
 
 
@@ -136,26 +136,26 @@ class _Times:
 
     def __init__(self, records: Records) -> None:
         claims = {
-            claimed.spell: _time(claimed)
+            claimed.interval: _time(claimed)
             for task in records.tasks.values()
             for claimed in task.claims
             if claimed.until is not None
         }
-        self._answered = sorted((spell.answered, time) for spell, time in claims.items())
-        self._invoked = sorted((spell.invoked, time) for spell, time in claims.items())
+        self._answered = sorted((interval.answered, time) for interval, time in claims.items())
+        self._invoked = sorted((interval.invoked, time) for interval, time in claims.items())
         # The replicated clock is monotonic, so it agrees with the real-time order.
         self._earliest = list(accumulate((time for _, time in self._answered), max))
         latest = accumulate((time for _, time in reversed(self._invoked)), min)
         self._latest = list(latest)[::-1]
 
-    def earliest(self, spell: Spell) -> float:
+    def earliest(self, interval: Interval) -> float:
         """Return a lower bound on the replicated time of an operation."""
-        before = bisect_left(self._answered, (spell.invoked, -inf))
+        before = bisect_left(self._answered, (interval.invoked, -inf))
         return self._earliest[before - 1] if before else -inf
 
-    def latest(self, spell: Spell) -> float:
+    def latest(self, interval: Interval) -> float:
         """Return an upper bound on the replicated time of an operation."""
-        after = bisect_right(self._invoked, (spell.answered, inf))
+        after = bisect_right(self._invoked, (interval.answered, inf))
         return self._latest[after] if after < len(self._latest) else inf
 
 
@@ -169,9 +169,9 @@ def _unfit(asked: Submitted, claimed: Claimed, times: _Times) -> str:
     begin: float = asked.not_before
     deadline: float = asked.deadline or inf
     if asked.not_before_in:
-        begin = max(begin, times.earliest(asked.spell) + asked.not_before_in)
+        begin = max(begin, times.earliest(asked.interval) + asked.not_before_in)
     if asked.deadline_in:
-        deadline = min(deadline, times.latest(asked.spell) + asked.deadline_in)
+        deadline = min(deadline, times.latest(asked.interval) + asked.deadline_in)
     if _time(claimed) < begin:
         return "before its start time"
     return "after its deadline" if deadline <= _time(claimed) else ""
@@ -182,7 +182,7 @@ def registrations_fence(records: Records) -> Wrong | None:
     known: dict[str, list[tuple[int, float]]] = {}  # by node: (registration, response position)
     for each in records.registrations:
         if each.registration is not None and not each.renews:
-            known.setdefault(each.node, []).append((each.registration, each.spell.answered))
+            known.setdefault(each.node, []).append((each.registration, each.interval.answered))
     for node in known.values():
         node.sort()
     for id_, task in records.tasks.items():
@@ -193,20 +193,20 @@ def registrations_fence(records: Records) -> Wrong | None:
                 continue
             later, answered = node[at]
             if claimed.token > later:
-                return f"{id_!r} was claimed with a superseded registration", claimed.spell
+                return f"{id_!r} was claimed with a superseded registration", claimed.interval
             for told in (*task.holds, *task.completes, *task.fails):
                 first = told.revision is not None and told.revision > later
                 outlived = told.token == claimed.token and told.taken
-                outlived = outlived and (first or told.spell.invoked > answered)
+                outlived = outlived and (first or told.interval.invoked > answered)
                 if outlived and not _repeats(task, told):
                     text = f"{id_!r}: token {told.token} outlived its node's registration"
-                    return text, told.spell
+                    return text, told.interval
     return None
 
 
 def _repeats(task: Task, told: Told) -> bool:
     """Return whether a completion may repeat an earlier one, and so is accepted at any time."""
     return told in task.completes and any(
-        each.spell.invoked < told.spell.invoked and each.taken is not False
+        each.interval.invoked < told.interval.invoked and each.taken is not False
         for each in task.completes
     )

@@ -20,7 +20,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from jepsen_like.checkers.models import IMPOSSIBLE, Action, BadOperation, Kind
-from jepsen_like.checkers.task_records import UNTOLD, Records, Spell, Task, Told
+from jepsen_like.checkers.task_records import UNTOLD, Interval, Records, Task, Told
 from jepsen_like.checkers.values import key_of
 from jepsen_like.history import Entry
 
@@ -210,41 +210,45 @@ class SingleTasks(NamedTuple):
 def single_tasks(records: Records) -> SingleTasks:
     """Project a history onto each task, omitting operations irrelevant to its state."""
     found = [
-        (spell, id_, f, argument)
+        (interval, id_, f, argument)
         for id_, task in records.tasks.items()
-        for spell, f, argument in _operations(task)
+        for interval, f, argument in _operations(task)
     ]
     ends: list[tuple[float, int, Entry]] = []
-    for process, (spell, id_, f, argument) in enumerate(found):
-        ends.append((spell.invoked, process, Entry(process, "invoke", f, id_, argument, 0)))
-        if spell.answered != inf:
-            ends.append((spell.answered, process, Entry(process, "ok", f, id_, None, 0)))
+    for process, (interval, id_, f, argument) in enumerate(found):
+        ends.append((interval.invoked, process, Entry(process, "invoke", f, id_, argument, 0)))
+        if interval.answered != inf:
+            ends.append((interval.answered, process, Entry(process, "ok", f, id_, None, 0)))
     ends.sort(key=lambda end: end[0])
     return SingleTasks([end[2] for end in ends], [int(end[0]) for end in ends])
 
 
-def _operations(task: Task) -> Iterator[tuple[Spell, str, list[Any]]]:
+def _operations(task: Task) -> Iterator[tuple[Interval, str, list[Any]]]:
     for submitted in task.submits:
-        yield submitted.spell, "submit", []
+        yield submitted.interval, "submit", []
     for claimed in task.claims:
-        yield claimed.spell, "claim", [claimed.token, claimed.attempt]
+        yield claimed.interval, "claim", [claimed.token, claimed.attempt]
     nodes = {claimed.token: claimed.node for claimed in task.claims}
     for told in task.holds:
         # A rejected extension from a different node implies nothing about the holder.
         if told.taken or (told.taken is False and nodes.get(told.token) == told.node):
-            yield told.spell, "hold" if told.taken else "lose", [told.token]
+            yield told.interval, "hold" if told.taken else "lose", [told.token]
     for told in task.completes:
-        yield told.spell, "refuse" if told.taken is False else "complete", [told.token, told.result]
+        yield (
+            told.interval,
+            "refuse" if told.taken is False else "complete",
+            [told.token, told.result],
+        )
     for told in task.fails:
-        yield told.spell, "lose" if told.taken is False else "fail", [told.token]
+        yield told.interval, "lose" if told.taken is False else "fail", [told.token]
     yield from _changes(task.cancels, "cancel")
     yield from _changes(task.retries, "retry")
     for shown in task.shows:
         result = () if shown.result is UNTOLD else (shown.result,)
-        yield shown.spell, "show", [shown.state, shown.token, shown.attempt, *result]
+        yield shown.interval, "show", [shown.state, shown.token, shown.attempt, *result]
 
 
-def _changes(changes: list[Told], f: str) -> Iterator[tuple[Spell, str, list[Any]]]:
+def _changes(changes: list[Told], f: str) -> Iterator[tuple[Interval, str, list[Any]]]:
     for told in changes:
         if told.taken is not False:
-            yield told.spell, f, []
+            yield told.interval, f, []

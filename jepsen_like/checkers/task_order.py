@@ -20,7 +20,7 @@ from heapq import heappop, heappush
 from math import inf
 from typing import NamedTuple
 
-from jepsen_like.checkers.task_records import Claimed, Records, Spell, Submitted, Task
+from jepsen_like.checkers.task_records import Claimed, Interval, Records, Submitted, Task
 
 
 class _Place(NamedTuple):
@@ -43,26 +43,29 @@ class _Queue:
 
     def __init__(self) -> None:
         self.comes: list[_Waiting] = []  # sorted by creation before the replay
-        self.goes: list[tuple[int, str, _Place, Spell]] = []  # (token, ID, sort key, claim)
+        self.goes: list[tuple[int, str, _Place, Interval]] = []  # (token, ID, sort key, claim)
 
-    def first_passed_over(self) -> tuple[str, Spell] | None:
+    def first_passed_over(self) -> tuple[str, Interval] | None:
         """Return the first claim that skipped a task ahead of it in the queue, or None."""
         self.comes.sort(key=lambda waiting: waiting.place.created)
         self.goes.sort()
         queue: list[_Waiting] = []
         come = 0
-        for token, id_, place, spell in self.goes:
+        for token, id_, place, interval in self.goes:
             while come < len(self.comes) and self.comes[come].place.created < token:
                 heappush(queue, self.comes[come])
                 come += 1
             while queue and queue[0].taken < token:
                 heappop(queue)
             if queue and queue[0].place < place and queue[0].id != id_:
-                return f"{id_!r} was claimed before {queue[0].id!r}, which was ahead of it", spell
+                return (
+                    f"{id_!r} was claimed before {queue[0].id!r}, which was ahead of it",
+                    interval,
+                )
         return None
 
 
-def out_of_order(records: Records) -> tuple[str, Spell] | None:
+def out_of_order(records: Records) -> tuple[str, Interval] | None:
     """Return a violation of the claim order, or None."""
     queues: dict[tuple[str, int], _Queue] = {}
     registrations: dict[str, list[int]] = {}
@@ -78,7 +81,7 @@ def out_of_order(records: Records) -> tuple[str, Spell] | None:
         place = _Place(-asked.priority, asked.created)
         for claimed in task.claims:
             queue = queues[claimed.node, claimed.registration]
-            queue.goes.append((claimed.token, id_, place, claimed.spell))
+            queue.goes.append((claimed.token, id_, place, claimed.interval))
         first = _leaves(task, records)
         if first is None or asked.node is None or asked.node in records.unsteady:
             continue

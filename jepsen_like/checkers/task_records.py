@@ -47,7 +47,7 @@ from typing import Any, Final, NamedTuple
 from jepsen_like.history import NEMESIS, Entry, HistoryError
 
 
-class Spell(NamedTuple):
+class Interval(NamedTuple):
     """The interval of an operation, as positions in the history.
 
     Attributes:
@@ -59,7 +59,7 @@ class Spell(NamedTuple):
     answered: float
 
 
-Wrong = tuple[str, Spell]
+Wrong = tuple[str, Interval]
 """A violation: its description, and the interval of the offending operation."""
 
 
@@ -67,7 +67,7 @@ class Submitted(NamedTuple):
     """One task of a submission.
 
     Attributes:
-        spell: The interval of the submission.
+        interval: The interval of the submission.
         place: The zero-based index of the task in the submission.
         priority: The priority. Higher values are claimed first.
         after: The IDs of the tasks that must be done first.
@@ -80,7 +80,7 @@ class Submitted(NamedTuple):
         deadline_in: Like ``deadline``, but relative to the submission.
     """
 
-    spell: Spell
+    interval: Interval
     place: int
     priority: int
     after: tuple[str, ...]
@@ -97,7 +97,7 @@ class Claimed(NamedTuple):
     """One task returned by a claim.
 
     Attributes:
-        spell: The interval of the claim.
+        interval: The interval of the claim.
         token: The fencing token.
         attempt: The attempt number, starting at 1.
         node: The node that claimed the task.
@@ -106,7 +106,7 @@ class Claimed(NamedTuple):
         until: The expiry time of the lease, or None if it was not recorded.
     """
 
-    spell: Spell
+    interval: Interval
     token: int
     attempt: int
     node: str
@@ -119,7 +119,7 @@ class Told(NamedTuple):
     """The outcome of an extension, completion, failure, cancellation or retry of a task.
 
     Attributes:
-        spell: The interval of the operation.
+        interval: The interval of the operation.
         token: The fencing token that the operation presented, or 0 if it needs none.
         taken: Whether the operation was accepted, or None if the outcome is unknown.
         result: For a completion, the task's result.
@@ -128,7 +128,7 @@ class Told(NamedTuple):
         node: For an extension, the requesting node.
     """
 
-    spell: Spell
+    interval: Interval
     token: int
     taken: bool | None
     result: Any = None
@@ -144,7 +144,7 @@ UNTOLD: Final = ("untold",)
 class Shown(NamedTuple):
     """A task as returned by a query. ``state`` is None if the task did not exist."""
 
-    spell: Spell
+    interval: Interval
     state: str | None
     token: int = 0
     attempt: int = 0
@@ -160,7 +160,7 @@ class Page(NamedTuple):
     also appear in ``Task.shows``.
     """
 
-    spell: Spell
+    interval: Interval
     after: int
     through: int | None
     ids: dict[str, int]  # creation revision by task ID
@@ -171,14 +171,14 @@ class Registered(NamedTuple):
     """A node's registration, or a report that renews one.
 
     Attributes:
-        spell: The interval of the operation.
+        interval: The interval of the operation.
         node: The node name.
         registration: The registration token, or None if the outcome is unknown.
         until: The expiry time, if it was recorded.
         renews: Whether the operation renews an existing registration.
     """
 
-    spell: Spell
+    interval: Interval
     node: str
     registration: int | None
     until: int | None
@@ -191,7 +191,7 @@ class Delivery(NamedTuple):
     Each event is (revision, ID, state, token). The ID and state are None for a change to a node.
     """
 
-    spell: Spell
+    interval: Interval
     after: int
     through: int
     events: list[tuple[int, str | None, str | None, int]]
@@ -238,7 +238,7 @@ class Records:
         self.unsteady: set[str] = set()
         self.pages: list[Page] = []
         self.deliveries: list[Delivery] = []
-        self.lost_claims: list[Spell] = []
+        self.lost_claims: list[Interval] = []
         self.answered = 0
         opened: dict[int | str, tuple[int, Entry]] = {}
         for position, entry in enumerate(history):
@@ -256,11 +256,11 @@ class Records:
                 )
             if entry.type == "ok":
                 self.answered += 1
-                self._read(Spell(begin[0], position), begin[1], entry.value)
+                self._read(Interval(begin[0], position), begin[1], entry.value)
             elif entry.type == "info":
-                self._read(Spell(begin[0], inf), begin[1], None)
+                self._read(Interval(begin[0], inf), begin[1], None)
         for begin in opened.values():
-            self._read(Spell(begin[0], inf), begin[1], None)
+            self._read(Interval(begin[0], inf), begin[1], None)
 
     def task(self, id_: str) -> Task:
         """Return the records of a task, creating them if necessary."""
@@ -271,17 +271,17 @@ class Records:
             found = self.tasks[id_] = Task()
         return found
 
-    def _read(self, spell: Spell, asked: Entry, answer: Mapping[str, Any] | None) -> None:
+    def _read(self, interval: Interval, asked: Entry, answer: Mapping[str, Any] | None) -> None:
         read = _READERS.get(asked.f)
         try:
             if read is None:
                 raise ValueError(f"unknown operation {asked.f!r}")
-            read(self, spell, asked.value, answer)
+            read(self, interval, asked.value, answer)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             text = (
                 f"invalid {asked.f} with argument {asked.value!r} and result {answer!r}: {error!r}"
             )
-            raise HistoryError(text, spell.invoked) from None
+            raise HistoryError(text, interval.invoked) from None
 
 
 # --- one parser per operation; the answer is None if the outcome is unknown -----------------------
@@ -294,32 +294,32 @@ def _taken(answer: Answer) -> bool | None:
     return None if answer is None else "refused" not in answer
 
 
-def _register(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
+def _register(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
     taken = _taken(answer)
     if taken is False:
         return
     token, until = (None, None) if answer is None else (answer["registration"], answer.get("until"))
     renews = bool(asked.get("registration"))
-    records.registrations.append(Registered(spell, asked["node"], token, until, renews))
+    records.registrations.append(Registered(interval, asked["node"], token, until, renews))
 
 
-def _report(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
+def _report(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
     if answer is not None and "refused" not in answer:
         told = (asked["node"], asked["registration"], answer.get("until"))
-        records.registrations.append(Registered(spell, *told, renews=True))
+        records.registrations.append(Registered(interval, *told, renews=True))
 
 
-def _unsettle(records: Records, _spell: Spell, asked: Argument, _answer: Answer) -> None:
+def _unsettle(records: Records, _spell: Interval, asked: Argument, _answer: Answer) -> None:
     records.unsteady.add(asked["node"])
 
 
-def _submit(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
+def _submit(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
     if _taken(answer) is False:
         return
     created = {} if answer is None else answer.get("created", {})
     for place, each in enumerate(asked["tasks"]):
         task = Submitted(
-            spell=spell,
+            interval=interval,
             place=place,
             priority=each.get("priority", 0),
             after=tuple(each.get("after", ())),
@@ -334,37 +334,37 @@ def _submit(records: Records, spell: Spell, asked: Argument, answer: Answer) -> 
         records.task(each["id"]).submits.append(task)
 
 
-def _claim(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
+def _claim(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
     if answer is None:
-        records.lost_claims.append(spell)
+        records.lost_claims.append(interval)
     elif "refused" not in answer:
         common = (asked["node"], asked["registration"], asked["lease"])
         for id_, token, attempt, *until in answer["claims"]:
-            claimed = Claimed(spell, token, attempt, *common, *(until or [None]))
+            claimed = Claimed(interval, token, attempt, *common, *(until or [None]))
             records.task(id_).claims.append(claimed)
 
 
-def _extend(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
+def _extend(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
     if answer is None:
         for id_, token in asked["claims"]:
-            records.task(id_).holds.append(Told(spell, token, None, node=asked["node"]))
+            records.task(id_).holds.append(Told(interval, token, None, node=asked["node"]))
     if answer is None or "refused" in answer:
         return
     kept, lost, until = answer["kept"], answer["lost"], answer.get("until")
     for id_, token in asked["claims"]:
         if id_ not in kept and id_ not in lost:
             raise ValueError(f"{id_!r} is in neither kept nor lost")
-        held = Told(spell, token, id_ in kept, until=until, node=asked["node"])
+        held = Told(interval, token, id_ in kept, until=until, node=asked["node"])
         records.task(id_).holds.append(held)
 
 
-def _complete(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
-    told = Told(spell, asked["token"], _taken(answer), asked["result"])
+def _complete(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+    told = Told(interval, asked["token"], _taken(answer), asked["result"])
     records.task(asked["id"]).completes.append(_dated(told, answer))
 
 
-def _fail(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
-    told = Told(spell, asked["token"], _taken(answer))
+def _fail(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+    told = Told(interval, asked["token"], _taken(answer))
     records.task(asked["id"]).fails.append(_dated(told, answer))
 
 
@@ -372,38 +372,38 @@ def _dated(told: Told, answer: Answer) -> Told:
     return told if answer is None else told._replace(revision=answer.get("revision"))
 
 
-def _cancel(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
-    records.task(asked["id"]).cancels.append(Told(spell, 0, _taken(answer)))
+def _cancel(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+    records.task(asked["id"]).cancels.append(Told(interval, 0, _taken(answer)))
 
 
-def _retry(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
-    records.task(asked["id"]).retries.append(Told(spell, 0, _taken(answer)))
+def _retry(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
+    records.task(asked["id"]).retries.append(Told(interval, 0, _taken(answer)))
 
 
-def _show(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
+def _show(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
     if answer is not None:
         state, token, attempt, result = answer["task"] or (None, 0, 0, None)
-        shown = Shown(spell, state, token, attempt, result, answer.get("revision"))
+        shown = Shown(interval, state, token, attempt, result, answer.get("revision"))
         records.task(asked["id"]).shows.append(shown)
 
 
-def _list(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
+def _list(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
     if answer is None:
         return
     revision = answer.get("revision")
     for id_, _, state, token, attempt in answer["tasks"]:
-        records.task(id_).shows.append(Shown(spell, state, token, attempt, UNTOLD, revision))
+        records.task(id_).shows.append(Shown(interval, state, token, attempt, UNTOLD, revision))
     ids = {id_: created for id_, created, *_ in answer["tasks"]}
-    records.pages.append(Page(spell, asked["after"], answer["next"], ids, revision))
+    records.pages.append(Page(interval, asked["after"], answer["next"], ids, revision))
 
 
-def _watch(records: Records, spell: Spell, asked: Argument, answer: Answer) -> None:
+def _watch(records: Records, interval: Interval, asked: Argument, answer: Answer) -> None:
     if answer is not None and "refused" not in answer:
         events = [(revision, id_, state, token) for revision, id_, state, token in answer["events"]]
-        records.deliveries.append(Delivery(spell, asked["from"], answer["through"], events))
+        records.deliveries.append(Delivery(interval, asked["from"], answer["through"], events))
 
 
-def _pass_over(_records: Records, _spell: Spell, _asked: Argument, _answer: Answer) -> None:
+def _pass_over(_records: Records, _spell: Interval, _asked: Argument, _answer: Answer) -> None:
     pass
 
 

@@ -12,41 +12,41 @@ from math import inf
 
 from jepsen_like.checkers.fast_paths import Ranked, out_of_rank
 from jepsen_like.checkers.task_changes import OPEN, Change, changes
-from jepsen_like.checkers.task_records import UNTOLD, Records, Shown, Spell, Task, Wrong
+from jepsen_like.checkers.task_records import UNTOLD, Interval, Records, Shown, Task, Wrong
 
 
-def _made(records: Records) -> Iterator[tuple[int, Spell]]:
+def _made(records: Records) -> Iterator[tuple[int, Interval]]:
     """Yield (revision, interval) for each operation that is known to have created a revision."""
     for change in changes(records):
-        yield change.revision, change.spell
+        yield change.revision, change.interval
     for each in records.registrations:
         if each.registration is not None and not each.renews:
-            yield each.registration, each.spell
+            yield each.registration, each.interval
 
 
-def _reflected(records: Records) -> Iterator[tuple[int, Spell]]:
+def _reflected(records: Records) -> Iterator[tuple[int, Interval]]:
     for page in records.pages:
         if page.revision is not None:
-            yield page.revision, page.spell
+            yield page.revision, page.interval
     for task in records.tasks.values():
         for shown in task.shows:
             if shown.revision is not None and shown.result is not UNTOLD:
-                yield shown.revision, shown.spell
+                yield shown.revision, shown.interval
 
 
 def counter_rises(records: Records) -> Wrong | None:
     """Check that revisions are unique and increase in real-time order."""
     made = sorted(_made(records))
-    for (revision, _), (other, spell) in pairwise(made):
+    for (revision, _), (other, interval) in pairwise(made):
         if revision == other:
-            return f"token or revision {revision} was issued twice", spell
-    ranked = [Ranked(2 * revision, *spell) for revision, spell in made]
-    ranked += [Ranked(2 * revision + 1, *spell) for revision, spell in _reflected(records)]
+            return f"token or revision {revision} was issued twice", interval
+    ranked = [Ranked(2 * revision, *interval) for revision, interval in made]
+    ranked += [Ranked(2 * revision + 1, *interval) for revision, interval in _reflected(records)]
     late = out_of_rank(ranked)
     if late is None:
         return None
     reason = f"revision {int(late.rank) // 2} was returned before a lower one was requested"
-    return reason, Spell(late.invoked, late.answered)
+    return reason, Interval(late.invoked, late.answered)
 
 
 def tokens_known(records: Records) -> Wrong | None:
@@ -54,19 +54,19 @@ def tokens_known(records: Records) -> Wrong | None:
     for id_, task in records.tasks.items():
         given = {claimed.token for claimed in task.claims}
         used = [told for told in _accepted(task) if told[0] not in given]
-        for token, spell in used:
-            if not any(lost.invoked < spell.answered for lost in records.lost_claims):
-                return f"{id_!r} has token {token}, which no claim returned", spell
+        for token, interval in used:
+            if not any(lost.invoked < interval.answered for lost in records.lost_claims):
+                return f"{id_!r} has token {token}, which no claim returned", interval
     return None
 
 
-def _accepted(task: Task) -> Iterator[tuple[int, Spell]]:
+def _accepted(task: Task) -> Iterator[tuple[int, Interval]]:
     for told in (*task.holds, *task.completes, *task.fails):
         if told.taken:
-            yield told.token, told.spell
+            yield told.token, told.interval
     for shown in task.shows:
         if shown.token:
-            yield shown.token, shown.spell
+            yield shown.token, shown.interval
 
 
 def reads_reflect(records: Records) -> Wrong | None:
@@ -77,11 +77,11 @@ def reads_reflect(records: Records) -> Wrong | None:
     for id_, known in by_task.items():
         created = next((each.created for each in records.tasks[id_].submits if each.created), None)
         if created is not None and known[0].revision < created:
-            return f"{id_!r} was changed before it was created", known[0].spell
+            return f"{id_!r} was changed before it was created", known[0].interval
         for shown in records.tasks[id_].shows:
             if shown.revision is not None and _denied(known, created, shown, shown.revision):
                 text = f"{id_!r} cannot have been {shown.state} at revision {shown.revision}"
-                return text, shown.spell
+                return text, shown.interval
     return None
 
 
@@ -101,16 +101,16 @@ def _denied(known: list[Change], created: int | None, shown: Shown, revision: in
 
 def claims_whole(records: Records) -> Wrong | None:
     """Check that a claim of several tasks is atomic: no other operation sees part of it."""
-    spans: dict[Spell, list[int]] = {}
+    spans: dict[Interval, list[int]] = {}
     for task in records.tasks.values():
         for claimed in task.claims:
-            spans.setdefault(claimed.spell, []).append(claimed.token)
+            spans.setdefault(claimed.interval, []).append(claimed.token)
     known = sorted([*_made(records), *_reflected(records)])
-    for spell, tokens in spans.items():
-        at = bisect_left(known, (min(tokens), Spell(-1, -1)))
+    for interval, tokens in spans.items():
+        at = bisect_left(known, (min(tokens), Interval(-1, -1)))
         while at < len(known) and known[at][0] < max(tokens):
             revision, other = known[at]
-            if other != spell:
+            if other != interval:
                 return f"revision {revision} falls inside a multi-task claim", other
             at += 1
     return None
@@ -122,23 +122,23 @@ def claims_whole(records: Records) -> Wrong | None:
 def lists_whole(records: Records) -> Wrong | None:
     """Check that a list has every task acknowledged before it or created up to its revision."""
     known = sorted(
-        (change.revision, change.id, change.spell)
+        (change.revision, change.id, change.interval)
         for change in changes(records)
         if change.states is OPEN
     )
     for page in records.pages:
         for id_, at in page.ids.items():
             if not page.after < at <= (inf if page.through is None else page.through):
-                return f"a list contains {id_!r}, which is outside the page's range", page.spell
+                return f"a list contains {id_!r}, which is outside the page's range", page.interval
         revision = -1 if page.revision is None else page.revision
-        for created, id_, spell in known[bisect_right(known, page.after, key=_revision) :]:
+        for created, id_, interval in known[bisect_right(known, page.after, key=_revision) :]:
             if page.through is not None and created > page.through:
                 break
-            due = spell.answered < page.spell.invoked or created <= revision
+            due = interval.answered < page.interval.invoked or created <= revision
             if due and page.ids.get(id_) != created:
-                return f"a list omits {id_!r}, which was submitted", page.spell
+                return f"a list omits {id_!r}, which was submitted", page.interval
     return None
 
 
-def _revision(known: tuple[int, str, Spell]) -> int:
+def _revision(known: tuple[int, str, Interval]) -> int:
     return known[0]

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from jepsen_like.checkers.task_changes import Change, changes
-from jepsen_like.checkers.task_records import Delivery, Records, Spell
+from jepsen_like.checkers.task_records import Delivery, Interval, Records
 
 Event = tuple[str | None, str | None, int]
 """A task's ID, state and token."""
@@ -19,7 +19,7 @@ LEFT = {"dead": frozenset({"ready", "waiting", "blocked", "cancelled"})}
 LEFT["cancelled"] = LEFT["dead"] - {"cancelled"}
 """The states that a dead or canceled task can change to. A retry revives it."""
 
-Wrong = tuple[str, Spell]
+Wrong = tuple[str, Interval]
 
 
 def wrongly_watched(records: Records) -> Wrong | None:
@@ -29,13 +29,15 @@ def wrongly_watched(records: Records) -> Wrong | None:
     for delivery in records.deliveries:
         wrong = _gap(delivery) or _tell(delivery, story) or _denied(delivery, known)
         if wrong is not None:
-            return wrong, delivery.spell
+            return wrong, delivery.interval
     told = _impossible(story)
     if told is None:
         return None
     revision, text = told
-    spell = next(each.spell for each in records.deliveries if each.after < revision <= each.through)
-    return text, spell
+    interval = next(
+        each.interval for each in records.deliveries if each.after < revision <= each.through
+    )
+    return text, interval
 
 
 def _gap(delivery: Delivery) -> str | None:

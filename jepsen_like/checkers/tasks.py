@@ -39,7 +39,7 @@ from jepsen_like.checkers.task_claims import (
 )
 from jepsen_like.checkers.task_model import SingleTask, single_tasks
 from jepsen_like.checkers.task_order import out_of_order
-from jepsen_like.checkers.task_records import Records, Spell, Task, Wrong
+from jepsen_like.checkers.task_records import Interval, Records, Task, Wrong
 from jepsen_like.checkers.task_revisions import (
     claims_whole,
     counter_rises,
@@ -119,8 +119,8 @@ def check_each_task(history: Sequence[Entry], budget: Budget | None = None) -> J
     return Judgement("yes", "the history of each task is linearizable")
 
 
-def _no(reason: str, spell: Spell) -> Judgement:
-    entry = spell.invoked if spell.answered == inf else int(spell.answered)
+def _no(reason: str, interval: Interval) -> Judgement:
+    entry = interval.invoked if interval.answered == inf else int(interval.answered)
     return Judgement("no", reason, entry)
 
 
@@ -132,12 +132,12 @@ def _one_result(records: Records) -> Wrong | None:
         accepted = [told for told in task.completes if told.taken]
         for first, other in pairwise(accepted):
             if (first.token, key_of(first.result)) != (other.token, key_of(other.result)):
-                return f"{id_!r} has two results", other.spell
+                return f"{id_!r} has two results", other.interval
         if not accepted:
             continue
         later = [each for each in task.claims if each.token > accepted[0].token]
         if later:
-            return f"{id_!r} was claimed again after it was done", later[0].spell
+            return f"{id_!r} was claimed again after it was done", later[0].interval
     return None
 
 
@@ -149,27 +149,27 @@ def _fenced(records: Records) -> Wrong | None:
             reason = (
                 f"{id_!r}: an operation with an old token succeeded after one with a newer token"
             )
-            return reason, Spell(late.invoked, late.answered)
+            return reason, Interval(late.invoked, late.answered)
     return None
 
 
 def _by_token(task: Task) -> Iterator[Ranked]:
     """Rank a task's operations by token; within a token: claim, extensions, then the end."""
     for claimed in task.claims:
-        yield Ranked(3 * claimed.token, *claimed.spell)
+        yield Ranked(3 * claimed.token, *claimed.interval)
     for told in task.holds:
         if told.taken:
-            yield Ranked(3 * told.token + 1, *told.spell)
+            yield Ranked(3 * told.token + 1, *told.interval)
     for told in task.fails:
         if told.taken:
-            yield Ranked(3 * told.token + 2, *told.spell)
+            yield Ranked(3 * told.token + 2, *told.interval)
     first: dict[int, float] = {}  # by token: response position of its first completion
     for told in task.completes:
         if told.taken:
             # A repeated completion is accepted at any later time, so it constrains nothing.
-            first.setdefault(told.token, told.spell.answered)
-            repeated = told.spell.answered > first[told.token]
-            yield Ranked(3 * told.token + 2, *told.spell, holds=not repeated)
+            first.setdefault(told.token, told.interval.answered)
+            repeated = told.interval.answered > first[told.token]
+            yield Ranked(3 * told.token + 2, *told.interval, holds=not repeated)
 
 
 _RULES: tuple[Callable[[Records], Wrong | None], ...] = (

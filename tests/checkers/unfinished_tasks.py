@@ -20,8 +20,8 @@ def unfinished(history: Sequence[Entry]) -> list[str]:
     """
     left = []
     for id_, task in Records(history).tasks.items():
-        if any(each.spell.answered != inf for each in task.submits):
-            last = max(task.shows, key=lambda shown: shown.spell.answered, default=None)
+        if any(each.interval.answered != inf for each in task.submits):
+            last = max(task.shows, key=lambda shown: shown.interval.answered, default=None)
             done = any(told.taken for told in task.completes)
             if not done and (last is None or last.state not in ENDED):
                 left.append(id_)
