@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 from jepsen_like.harness import cross_process as other_processes
 from jepsen_like.harness import failure_text, properties
-from jepsen_like.harness.determinism import Apart
+from jepsen_like.harness.determinism import DeterminismCheck
 from jepsen_like.harness.history_check import HistoryCheck
 from jepsen_like.harness.instrumented_machine import Factory
 from jepsen_like.harness.invariant import Holds, Invariant
@@ -236,11 +236,11 @@ class ClusterTest:
         judged = HistoryCheck(self._machine, self._invariant)
         on_cluster = partial(run_scenario, factory=self._machine, invariant=self._invariant)
         alone = partial(run_alone, factory=self._machine, address=address)
-        apart = Apart(self._machine)
+        determinism = DeterminismCheck(self._machine)
         return [
-            Stage(_as_drawn, apart.before(judged.run)),
-            Stage(resumed_half_way, apart.before(on_cluster)),
-            Stage(without_cluster, apart.before(alone)),
+            Stage(_as_drawn, determinism.before(judged.run)),
+            Stage(resumed_half_way, determinism.before(on_cluster)),
+            Stage(without_cluster, determinism.before(alone)),
             Stage(_as_drawn, judged.judge),
         ]
 

@@ -27,7 +27,7 @@ ROUNDS = 30
 """The number of repetitions used to catch intermittent nondeterminism."""
 
 
-class Apart:
+class DeterminismCheck:
     """Checks a state machine for nondeterminism and shared state, without a cluster.
 
     Args:

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import strategies as st
 
 from jepsen_like.harness import ClusterTest, PromiseBroken, properties
-from jepsen_like.harness.determinism import Apart
+from jepsen_like.harness.determinism import DeterminismCheck
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.scenario import Ask, Read, Scenario
 from paxos.core.state_machine import Stamp
@@ -107,7 +107,7 @@ class SaltsItsSnapshot(planted.Counter):
     ],
 )
 def test_what_machines_share_is_named(machine: type[planted.Counter], named: str) -> None:
-    run = Apart(machine).run(THREE)
+    run = DeterminismCheck(machine).run(THREE)
     assert run.promise == properties.STATE_OF_ITS_OWN
     assert named in run.text
     assert run.scenario.steps == (Ask(1, b"add"),)
@@ -115,7 +115,7 @@ def test_what_machines_share_is_named(machine: type[planted.Counter], named: str
 
 def test_list_that_a_factory_gives_to_all_machines_is_named() -> None:
     notes: list[bytes] = []
-    run = Apart(lambda: OfTheDefault(notes)).run(THREE)
+    run = DeterminismCheck(lambda: OfTheDefault(notes)).run(THREE)
     assert "b'add' changed a machine that did not run it" in run.text
     assert "They share the list in their attribute 'notes'" in run.text
 
@@ -135,7 +135,7 @@ def test_list_that_a_factory_gives_to_all_machines_is_named() -> None:
 def test_what_differs_on_the_same_state_is_told_with_both_outcomes(
     machine: type[planted.Counter], said: str
 ) -> None:
-    run = Apart(machine).run(THREE)
+    run = DeterminismCheck(machine).run(THREE)
     assert run.promise == properties.DETERMINISTIC
     assert re.match(said, run.text)
     assert run.lines[-1].wrong
@@ -162,7 +162,7 @@ def test_sound_machine_passes_and_leaves_random_numbers_as_they_were(
     machine: type[planted.Counter],
 ) -> None:
     random.seed(3)
-    run = Apart(machine).run(THREE)
+    run = DeterminismCheck(machine).run(THREE)
     assert (run.promise, len(run.lines)) == ("", 4)
     drawn = random.random()
     random.seed(3)
