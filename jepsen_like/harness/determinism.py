@@ -16,7 +16,7 @@ from jepsen_like.harness.instrumented_machine import Answer, Factory, call, stat
 from jepsen_like.harness.properties import Asked, Broken, beside
 from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Scenario
-from jepsen_like.harness.shared_state import Outside, kept_by_both
+from jepsen_like.harness.shared_state import SharedState, kept_by_both
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.testing.state_machine_suite import stamps
 
@@ -36,7 +36,7 @@ class DeterminismCheck:
 
     def __init__(self, factory: Factory) -> None:
         self._factory = factory
-        self._outside = Outside(factory())
+        self._outside = SharedState(factory())
         self._sound: list[Ask] | None = None  # the last commands that passed
 
     def before(self, run: Callable[[Scenario], Run]) -> Callable[[Scenario], Run]:
@@ -131,7 +131,7 @@ class _Lots:
 class _Pair:
     """Two state machines in the same state."""
 
-    def __init__(self, factory: Factory, outside: Outside, lots: _Lots) -> None:
+    def __init__(self, factory: Factory, outside: SharedState, lots: _Lots) -> None:
         self._lots = lots
         lots.deal()
         self._one = factory()

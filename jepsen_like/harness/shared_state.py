@@ -22,7 +22,7 @@ _NO_STATE = (type, ModuleType, FunctionType, staticmethod, classmethod, property
 _IMMUTABLE = (*_NO_STATE, type(None), int, float, str, bytes, tuple, frozenset)
 
 
-class Outside:
+class SharedState:
     """A fingerprint of the class attributes, defaults and globals that a state machine uses.
 
     Args:
