@@ -20,7 +20,7 @@ from jepsen_like.harness.shared_state import SharedState, kept_by_both
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.testing.state_machine_suite import stamps
 
-_MEND = "; create it per instance in __init__"
+_FIX_HINT = "; create it per instance in __init__"
 
 
 ROUNDS = 30
@@ -76,10 +76,10 @@ class DeterminismCheck:
         """Return the run, and whether the state machine used ``random``."""
         asks = asks_of(scenario)
         run = Run(scenario, [Line(0, 0.0, "machine", "two state machines are created")])
-        lots = _Lots(round_)
-        with lots:
+        seeder = _Seeder(round_)
+        with seeder:
             try:
-                pair = _Pair(self._factory, self._outside, lots)
+                pair = _Pair(self._factory, self._outside, seeder)
                 for number, (ask, at) in enumerate(zip(asks, stamps(), strict=False), 1):
                     text = f"two machines in the same state apply {Asked(ask.command)}"
                     run.lines.append(Line(number, 0.0, "machine", text))
@@ -88,7 +88,7 @@ class DeterminismCheck:
                 run.promise, run.text = broken.promise, broken.text
                 run.scenario = Scenario(1, 1, tuple(asks[: len(run.lines) - 1]))
                 run.lines[-1].wrong = True
-        return run, lots.drawn
+        return run, seeder.drawn
 
 
 def asks_of(scenario: Scenario) -> list[Ask]:
@@ -96,7 +96,7 @@ def asks_of(scenario: Scenario) -> list[Ask]:
     return [Ask(1, step.command) for step in scenario.steps if isinstance(step, Ask)]
 
 
-class _Lots:
+class _Seeder:
     """Seeds the ``random`` module differently for each state machine, but reproducibly.
 
     A state machine that uses ``random`` therefore diverges, and does so again on replay.
@@ -116,7 +116,7 @@ class _Lots:
     def __exit__(self, *_: object) -> None:
         random.setstate(self._before)
 
-    def deal(self) -> None:
+    def reseed(self) -> None:
         """Reseed ``random`` with a new seed."""
         self.look()
         self._next += 1
@@ -131,11 +131,11 @@ class _Lots:
 class _Pair:
     """Two state machines in the same state."""
 
-    def __init__(self, factory: Factory, outside: SharedState, lots: _Lots) -> None:
-        self._lots = lots
-        lots.deal()
+    def __init__(self, factory: Factory, outside: SharedState, seeder: _Seeder) -> None:
+        self._seeder = seeder
+        seeder.reseed()
         self._one = factory()
-        lots.deal()
+        seeder.reseed()
         self._other = factory()
         self._outside = outside
         self._state = state_of(self._other)
@@ -147,19 +147,19 @@ class _Pair:
         Raises:
             Broken: They share state, or their results or snapshots differ.
         """
-        self._lots.deal()
+        self._seeder.reseed()
         first = _apply(self._one, command, at, results)
         self._see_other_unchanged(command)
-        self._lots.deal()
+        self._seeder.reseed()
         second = _apply(self._other, command, at, results)
-        self._lots.look()
+        self._seeder.look()
         self._state = state_of(self._other)
         what = f"apply is not deterministic: on the same state {Asked(command)}"
         if first != second:
             text = f"{what} returned {first or None} and then {second or None}"
             changed = self._outside.changed()
             if changed:
-                text = f"{text}. It changed {changed}, which all machines share{_MEND}"
+                text = f"{text}. It changed {changed}, which all machines share{_FIX_HINT}"
                 raise Broken(properties.STATE_OF_ITS_OWN, text)
             raise Broken(properties.DETERMINISTIC, text)
         self._compare_states(f"{what} led to")
@@ -173,7 +173,7 @@ class _Pair:
         one, two = beside(before, after)
         text = (
             f"{Asked(command)} changed a machine that did not run it: its snapshot went from {one}"
-            f" to {two}. They share {shared or 'some external state'}{_MEND}"
+            f" to {two}. They share {shared or 'some external state'}{_FIX_HINT}"
         )
         raise Broken(properties.STATE_OF_ITS_OWN, text)
 
