@@ -137,17 +137,17 @@ def bands(history: Sequence[Entry]) -> list[Band]:
     """
     last = max((entry.time for entry in history), default=0)
     found: list[Band] = []
-    under_way: dict[tuple[str, str], list[int]] = {}
+    active: dict[tuple[str, str], list[int]] = {}
     for entry in history:
         if entry.process != NEMESIS or entry.f == PHASE:
             continue
         target = _text_of(entry.value, "target")
         if not entry.f.startswith(HEAL):
-            under_way.setdefault((entry.f, target), []).append(len(found))
+            active.setdefault((entry.f, target), []).append(len(found))
             seconds = entry.time / NANOSECONDS
             found.append(Band(entry.f, target, seconds, last / NANOSECONDS, 0))
             continue
-        begun = under_way.get((entry.f.removeprefix(HEAL), target))
+        begun = active.get((entry.f.removeprefix(HEAL), target))
         if begun:
             place = begun.pop(0)
             effects = entry.value.get("effects", 0) if isinstance(entry.value, dict) else 0

@@ -35,7 +35,7 @@ _SUBMISSIONS = ("Submit(", "OpenSession(")
 SOMEBODY = "clients"
 """The lane for responses that could not be matched to a client, because none received them."""
 
-UNDER_WAY = 3.0
+IN_FLIGHT_FACTOR = 3.0
 """The age limit for messages in flight, as a multiple of the 90th percentile of delivery time.
 
 At the end of a trace, an undelivered message that is older than this is considered lost.
@@ -175,7 +175,7 @@ class _Messages:
 def _judge(arrows: list[Arrow], end: float) -> list[Arrow]:
     """Mark recent undelivered messages as in flight rather than lost."""
     journeys = sorted(a.received_s - a.sent_s for a in arrows if a.received_s is not None)
-    young = UNDER_WAY * journeys[len(journeys) * 9 // 10] if journeys else 0.0
+    young = IN_FLIGHT_FACTOR * journeys[len(journeys) * 9 // 10] if journeys else 0.0
     return [
         each
         if each.received_s is not None or each.sent_s < end - young
