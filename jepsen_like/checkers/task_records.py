@@ -309,7 +309,7 @@ def _report(records: Records, interval: Interval, asked: Argument, answer: Answe
         records.registrations.append(Registered(interval, *told, renews=True))
 
 
-def _unsettle(records: Records, _spell: Interval, asked: Argument, _answer: Answer) -> None:
+def _unsettle(records: Records, _interval: Interval, asked: Argument, _answer: Answer) -> None:
     records.unsteady.add(asked["node"])
 
 
@@ -403,7 +403,7 @@ def _watch(records: Records, interval: Interval, asked: Argument, answer: Answer
         records.deliveries.append(Delivery(interval, asked["from"], answer["through"], events))
 
 
-def _pass_over(_records: Records, _spell: Interval, _asked: Argument, _answer: Answer) -> None:
+def _pass_over(_records: Records, _interval: Interval, _asked: Argument, _answer: Answer) -> None:
     pass
 
 

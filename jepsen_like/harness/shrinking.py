@@ -54,7 +54,7 @@ def shrink(scenario: Scenario, breaks: Breaks, sources: Sources) -> Scenario:
 
 
 def _shorten(scenario: Scenario, breaks: Breaks) -> Scenario:
-    """Remove steps and simplify the scenario, one change at a time, until no change fails."""
+    """Remove steps and simplify, one change at a time, while the scenario still fails."""
     scenario = _drop_steps(scenario, breaks)
     again = True
     while again:
