@@ -44,11 +44,11 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
     try:
         for framed in unpacker:
             if type(framed) is not bytes:
-                raise ProtocolError(f"a record is wrapped as bytes, not as {type(framed).__name__}")
+                raise ProtocolError(f"expected a record as bytes, found {type(framed).__name__}")
             records.append(decode_record(framed))
             read = unpacker.tell()  # after the loop, this would include part of a partial record
     except (ValueError, UnpackException) as error:
-        raise ProtocolError(f"the batch is no sequence of records: {error}") from error
+        raise ProtocolError(f"the batch is not a sequence of records: {error}") from error
     return records, bytes(body[read:])
 
 

@@ -49,16 +49,16 @@ def decode_identity(data: bytes, source: Path) -> Identity:
     whole = _CHECKSUM.fullmatch(data)
     if whole is None or int(whole[2], 16) != zlib.crc32(whole[1]):
         raise DataDamaged(
-            f"{source}: the identity file is damaged, so nobody can tell whose promises this"
-            " directory holds; replace the node by one with a new id"
+            f"{source}: the identity file is corrupt, so the owner of this directory is unknown;"
+            " replace the node with one that has a new ID"
         )
     found = _IDENTITY.fullmatch(whole[1])
     if found is None:
         written = _FORMAT.match(whole[1])
         number = "unknown" if written is None else written[1].decode()
         raise StorageError(
-            f"{source}: identity format {number}, this program reads format {IDENTITY_FORMAT};"
-            " start the version that wrote it"
+            f"{source}: identity format {number} is not supported; this version reads format"
+            f" {IDENTITY_FORMAT}. Run the version that wrote it"
         )
     return Identity(found[1].decode(), int(found[2]), int(found[3]))
 
@@ -76,9 +76,9 @@ def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
     except (FileNotFoundError, NotADirectoryError):
         raise WrongIdentity(
             f"{directory}: not a data directory: it has no file '{IDENTITY_NAME}'. If this node's"
-            " data was lost, do not make it again under its old identity: the votes it gave would"
-            " be forgotten and decided commands could be lost. Replace the node by one with a new"
-            " id; `paxos init` is only for a cluster that never ran"
+            " data was lost, do not recreate it under its old identity: the node would forget its"
+            " votes, and decided commands could be lost. Replace the node with one that has a new"
+            " ID; `paxos init` is only for a cluster that has never run"
         ) from None
     except OSError as error:
         raise StorageError(f"{path}: cannot be read: {error.strerror or error}") from error
@@ -99,8 +99,8 @@ def check_identity(directory: Path, found: Identity, expected: Identity | None) 
         if have != want
     ]
     raise WrongIdentity(
-        f"{directory}: belongs to another node: {', '.join(wrong)};"
-        " correct the data directory or the node id in the configuration"
+        f"{directory}: belongs to another node: {', '.join(wrong)}; correct the data directory or"
+        " the node ID in the cluster file"
     )
 
 
@@ -128,12 +128,12 @@ def start_directory(disk: Disk, directory: Path) -> Lock:
     try:
         disk.make_directory(directory)
     except OSError as error:
-        raise StorageError(f"{directory}: cannot be made: {error.strerror or error}") from error
+        raise StorageError(f"{directory}: cannot be created: {error.strerror or error}") from error
     found = [name for name in disk.names(directory) if name != LOCK_NAME]
     if found:
         raise StorageError(
-            f"{directory}: is not empty (it holds {', '.join(found[:3])}); a data directory is made"
-            " once, in an empty place"
+            f"{directory}: is not empty (it contains {', '.join(found[:3])}); a data directory can"
+            " only be created in an empty directory"
         )
     return _locked(disk, directory)
 

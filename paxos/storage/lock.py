@@ -106,16 +106,15 @@ def holder(directory: Path) -> int | None:
 def _refusal(directory: Path, error: OSError) -> StorageError:
     if error.errno not in _HELD:
         return StorageError(
-            f"{directory}: cannot be locked, so that another machine could write to it too:"
-            f" {error.strerror}; keep it on a disk of this machine, or have the file server keep"
-            " locks"
+            f"{directory}: cannot be locked against other machines: {error.strerror}; use a local"
+            " disk, or enable locking on the file server"
         )
     process = holder(directory)
     named = "another process" if process is None else f"process {process}"
     where = " on this machine or another" if process is None else ""
     return DirectoryInUse(
-        f"{directory}: {named} is using this data directory{where}; stop it first,"
-        " or name another directory"
+        f"{directory}: {named} is using this data directory{where}; stop it first, or use another"
+        " directory"
     )
 
 

@@ -131,7 +131,7 @@ class MemoryStorage:
         self._compacting = medium.compacted_through
         damage = None
         if medium.spoilt:
-            lines = [f"snapshot {name}: spoilt" for name in sorted(medium.spoilt)]
+            lines = [f"snapshot {name}: corrupt" for name in sorted(medium.spoilt)]
             damage = Damage((), False, tuple(lines))
         # A snapshot older than the compaction point is unusable: the records after it are gone.
         usable = [each for each in self.snapshots if each.through >= medium.compacted_through]
@@ -204,7 +204,7 @@ class MemoryStorage:
         if data is None:
             raise LookupError(f"the memory log has no snapshot {name}")
         if name in self._medium.spoilt:
-            raise DataDamaged(f"snapshot {name} of the memory log is spoilt")
+            raise DataDamaged(f"snapshot {name} of the memory log is corrupt")
         return data[offset : offset + length]
 
     def spoil_snapshot(self, name: SnapshotName) -> None:

@@ -181,7 +181,7 @@ def judge(segments: Sequence[Segment], identity: Identity, *, keep: bool = True)
         if segment.number < oldest:
             continue
         if segment.number != expected and not _repeats(segment, header, expected):
-            verdict.findings.append(f"{segment.name}: the segment before it is missing")
+            verdict.findings.append(f"{segment.name}: the previous segment is missing")
             chain.lose_start()
         expected = segment.number + 1
         following = headers[index + 1] if index + 1 < len(segments) else None
@@ -191,16 +191,19 @@ def judge(segments: Sequence[Segment], identity: Identity, *, keep: bool = True)
             if is_last and not chain.continues(segment, header):
                 header = headers[-1] = None
             else:
-                what = "the segment's header is damaged"
+                what = "the segment's header is corrupt"
                 verdict.findings.append(f"{segment.name}: offset 0: {what}")
         if header is None:
-            what = "the segment's header is damaged, or it belongs to another log"
+            what = "the segment's header is corrupt, or belongs to another log"
             chain.miss(Bad(segment.name, 0, what, None, torn=False))
             continue
         end = _named_end(segment, header, following)
         _follow(chain, segment, header, end, is_last)
         if is_last and segment.size != header.size:
-            what = f"the file ends here and not at {header.size}: a segment is missing, or its end"
+            what = (
+                f"the file ends here instead of at {header.size}: it is truncated, or the next"
+                " segment is missing"
+            )
             chain.miss(Bad(segment.name, segment.size, what, None, torn=False))
     if headers:
         verdict.last_header = headers[-1]
@@ -347,7 +350,7 @@ def _scan(segment: Segment, header: SegmentHeader, end: int | None) -> Iterator[
         batch = _batch_header(sector, header.id, segment.name, offset)
         if batch is None:
             blank = is_zero(sector)
-            what = "the batch's header is missing" if blank else "the batch's header is damaged"
+            what = "the batch's header is missing" if blank else "the batch's header is corrupt"
             next_ = _next_header(view, offset + BLOCK, header.id, segment.name) or stop
             blocks = -(-(next_ - offset) // BLOCK)
             yield Bad(segment.name, offset, what, None, blank, blocks)
@@ -358,7 +361,7 @@ def _scan(segment: Segment, header: SegmentHeader, end: int | None) -> Iterator[
             yield Batch(segment.name, segment.number, offset, batch, body)
         else:
             lost = lost_sectors(batch, bytes(body).ljust(batch.length, b"\0"))
-            what = f"sector {lost[0]} of the batch is missing" if lost else "the batch is damaged"
+            what = f"sector {lost[0]} of the batch is missing" if lost else "the batch is corrupt"
             yield Bad(segment.name, offset, what, batch, torn=bool(lost))
         offset += batch.span
 
@@ -448,7 +451,7 @@ class _Chain:
             of.peers |= verdict.contents.take(batch.header, batch.body)
         except ProtocolError as error:
             raise StorageError(
-                f"{batch.segment}: offset {batch.offset}: {error}; start the version that wrote it"
+                f"{batch.segment}: offset {batch.offset}: {error}; run the version that wrote it"
             ) from None
         verdict.batches += 1
         verdict.last = batch
@@ -484,7 +487,7 @@ class _Chain:
         """Finish the scan, and classify an invalid end of the log as torn or corrupt."""
         bad, verdict = self._bad, self._verdict
         if len(bad) == 1 and bad[0].torn:
-            verdict.torn.append(f"{bad[0]}: never finished, and cut")
+            verdict.torn.append(f"{bad[0]}: torn write, discarded")
         elif bad:
             verdict.findings += map(str, bad)
             verdict.end_lost = True
@@ -507,7 +510,7 @@ class _Chain:
         else:
             absent = header.sequence - self._next_sequence
             if absent < 0:
-                verdict.findings.append(f"{place}: batch {header.sequence} stands there once more")
+                verdict.findings.append(f"{place}: batch {header.sequence} is a duplicate")
                 self._gap(header, 1, header.highest)
                 return False
             self._judge(header, absent, place)
@@ -543,7 +546,9 @@ class _Chain:
         if absent and not self._bad:
             verdict.findings.append(f"{place}: {absent} batches are missing before this one")
         if broken:
-            verdict.findings.append(f"{place}: does not follow from the batch before it")
+            verdict.findings.append(
+                f"{place}: the checksum chain from the previous batch is broken"
+            )
 
     def _gap(self, header: BatchHeader, lowest: Slot, highest: Slot) -> None:
         self._verdict.contents.restate(header)

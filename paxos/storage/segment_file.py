@@ -129,7 +129,7 @@ class SegmentFile:
             while written < len(data):
                 taken = self._file.write_durably((data[written:],), offset + written)
                 if taken == 0:
-                    raise OSError(errno.EIO, "the disk takes no more bytes")
+                    raise OSError(errno.EIO, "the write made no progress")
                 written += taken
             self._file.sync()
         except OSError:

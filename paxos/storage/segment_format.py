@@ -162,8 +162,8 @@ def unseal(magic: bytes, formats: tuple[int, ...], block: bytes) -> int | None:
     if number not in formats:
         known = " and ".join(map(str, formats))
         raise FormatUnknown(
-            f"written in format {number}, this program reads format {known}:"
-            " start the version that wrote it"
+            f"written in format {number}, but this version reads format {known}; run the version"
+            " that wrote it"
         )
     return int(checksum)
 

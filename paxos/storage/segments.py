@@ -118,7 +118,7 @@ def create(directory: Path, identity: Identity, *, disk: Disk | None = None) -> 
         log.begin()
         write_identity(disk, directory, identity)
     except OSError as error:
-        raise StorageError(f"{directory}: cannot be made: {error.strerror or error}") from error
+        raise StorageError(f"{directory}: cannot be created: {error.strerror or error}") from error
     finally:
         log.close()
 
@@ -145,7 +145,9 @@ def open_segments(
         StorageError: The platform is not supported.
     """
     if segment_bytes < SEGMENT_BYTES_MIN or segment_bytes % BLOCK:
-        raise ValueError(f"segment_bytes must be a multiple of {BLOCK}, from {SEGMENT_BYTES_MIN}")
+        raise ValueError(
+            f"segment_bytes must be a multiple of {BLOCK} and at least {SEGMENT_BYTES_MIN}"
+        )
     disk = RealDisk() if disk is None else disk
     lock, identity = take_directory(disk, directory, expected)
     return SegmentStorage(disk, directory, identity, lock, segment_bytes)
@@ -275,7 +277,7 @@ class SegmentStorage:
             StorageError: The log is unreadable, or in the format of another version.
         """
         if self._sequence:
-            raise StorageError(f"{self._directory}: load was called before")
+            raise StorageError(f"{self._directory}: load was already called")
         verdict, spoilt = self._read()
         records = verdict.contents.records
         snapshot, compacted_through = resume(
@@ -297,8 +299,8 @@ class SegmentStorage:
         self.torn = tuple(verdict.torn)
         if verdict.end_lost:
             self._refusal = DataDamaged(
-                f"{self._directory}: the end of the log is damaged and may hide a promise;"
-                " this node must never vote again: replace it by one with a new id"
+                f"{self._directory}: the end of the log is corrupt, so a promise may be lost; this"
+                " node must never vote again. Replace it with a node that has a new ID"
             )
         else:
             self._begin_again(verdict)
@@ -429,8 +431,8 @@ class SegmentStorage:
 
     def _fail(self, doing: str, error: OSError) -> NoReturn:
         text = (
-            f"{self._directory}: {doing} failed: {error.strerror or error}; this process must end,"
-            " as nobody knows what the disk kept. Check the disk, then start the node again"
+            f"{self._directory}: {doing} failed: {error.strerror or error}; this process must exit"
+            " because the state of the disk is unknown. Check the disk, then restart the node"
         )
         self._refusal = StorageFailed(text)
         raise StorageFailed(text) from error
@@ -449,9 +451,9 @@ class SegmentStorage:
             raise StorageError(f"{self._directory}: cannot be read: {error}") from error
         if not verdict.batches:
             raise DataDamaged(
-                f"{self._directory}: not one sound batch is left"
-                f" ({'; '.join(verdict.findings) or 'there are no segments'});"
-                " replace the node by one with a new id"
+                f"{self._directory}: the log has no valid batch"
+                f" ({'; '.join(verdict.findings) or 'there are no segments'}); replace the node"
+                " with one that has a new ID"
             )
         self._number = segments[-1].number
         self._oldest = verdict.oldest_segment
@@ -499,7 +501,7 @@ class SegmentStorage:
         except OSError as error:
             if error.errno in NO_ROOM:
                 return  # the file keeps its size
-            self._fail("giving back the unused end of the last run's segment", error)
+            self._fail("truncating the previous run's segment", error)
         for closed in (self._closed, self._removable):
             if closed and closed[-1].number == last.number:
                 closed[-1] = closed[-1]._replace(bytes=last.offset)
@@ -520,10 +522,10 @@ class SegmentStorage:
             raise self._full(size) from error
 
     def _full(self, size: int) -> StorageFull:
-        spare = f", and {self._spare_bytes} to spare" if self._spare_bytes else ""
+        spare = (f" plus {self._spare_bytes} spare bytes") if self._spare_bytes else ""
         return StorageFull(
-            f"{self._directory}: no room for a segment of {size} bytes{spare}; make room on this"
-            " disk"
+            f"{self._directory}: not enough disk space for a segment of {size} bytes{spare}; free"
+            " up space on this disk"
         )
 
     def _write(self, batch: Staged) -> None:
@@ -600,7 +602,7 @@ class SegmentStorage:
                 self._give_up(segment)
                 raise self._full(segment.size) from error
             segment.close()
-            self._fail(f"beginning {segment_name(segment.number)}", error)
+            self._fail(f"starting {segment_name(segment.number)}", error)
         if self._segment is not None:
             done = self._segment
             self._closed.append(_Closed(done.number, self._mark_end(done), self._highest))
@@ -633,7 +635,7 @@ class SegmentStorage:
         except OSError as error:
             if error.errno in NO_ROOM:
                 return done.size  # only the detection of a lost next segment is affected
-            self._fail(f"ending {segment_name(done.number)}", error)
+            self._fail(f"closing {segment_name(done.number)}", error)
         return size
 
     def _take_reserved(self) -> SegmentFile:

@@ -100,12 +100,12 @@ def read_header(disk: ReadableDisk, directory: Path, name: SnapshotName, owner: 
     except FormatUnknown as error:
         raise StorageError(f"{file_name}: {error}") from None
     if sound is None:
-        raise SnapshotSpoilt(f"{file_name}: the snapshot's header is damaged")
+        raise SnapshotSpoilt(f"{file_name}: the snapshot's header is corrupt")
     _, id_, *said, of = _HEADER.unpack_from(head, PREFIX)
     if of != owner:
         raise SnapshotSpoilt(f"{file_name}: the snapshot belongs to another directory")
     if SnapshotName(*said) != name:
-        raise SnapshotSpoilt(f"{file_name}: the header and the name tell of different snapshots")
+        raise SnapshotSpoilt(f"{file_name}: the header does not match the file name")
     size, wanted = disk.size(path), file_bytes(name.size)
     if size != wanted:
         raise SnapshotSpoilt(f"{file_name}: the file has {size} bytes, not {wanted}")
@@ -140,7 +140,7 @@ def read_range(
         ):
             raise SnapshotSpoilt(
                 f"{file_name}: offset {BLOCK + number * SNAPSHOT_BLOCK}: bytes {start} to"
-                f" {start + length} of the snapshot are damaged"
+                f" {start + length} of the snapshot are corrupt"
             )
         parts.append(payload[max(0, offset - start) : end - start])
     return b"".join(parts)
@@ -164,7 +164,8 @@ def read_pieces(
         yield piece
     if digest.digest() != name.digest:
         raise SnapshotSpoilt(
-            f"{snapshot_file_name(name)}: every block is sound, and the digest of all is another"
+            f"{snapshot_file_name(name)}: every block is valid, but the overall digest does not"
+            " match"
         )
 
 
@@ -290,7 +291,7 @@ class SnapshotFiles:
         try:
             return read_range(self._disk, self._directory, name, found.id, offset, length)
         except FileNotFoundError:
-            raise LookupError(f"{self._directory}: there is no snapshot {name} any more") from None
+            raise LookupError(f"{self._directory}: snapshot {name} has been deleted") from None
         except SnapshotSpoilt as error:
             self.spoil(name)
             raise DataDamaged(
@@ -312,7 +313,7 @@ class SnapshotFiles:
             StorageFailed: The disk failed.
         """
         if through < 1:
-            raise ValueError(f"a snapshot reflects a slot, and {through} is none")
+            raise ValueError(f"a snapshot's slot must be at least 1, not {through}")
         with self._lock:
             self._begun += 1
             label = f"snapshot-{through:019d}-{self._begun}{TEMPORARY_SUFFIX}"
@@ -320,14 +321,15 @@ class SnapshotFiles:
         try:
             file = self._disk.create(beside)
         except OSError as error:
-            self.raise_for("beginning a snapshot", error)
+            self.raise_for("starting a snapshot", error)
         return SnapshotFile(self, file, beside, through)
 
     def raise_for(self, doing: str, error: OSError) -> NoReturn:
         """Raise the storage error that corresponds to an ``OSError`` from writing a snapshot."""
         if error.errno in NO_ROOM:
             raise StorageFull(
-                f"{self._directory}: no room for a snapshot; make room on this disk"
+                f"{self._directory}: not enough disk space for a snapshot; free up space on this"
+                " disk"
             ) from error
         self._fail(doing, error)
 
@@ -483,6 +485,6 @@ class SnapshotFile:
             while written < length:
                 taken = file.write((rest[written:],), offset + written)
                 if taken == 0:
-                    raise OSError(errno.EIO, "the disk takes no more bytes")
+                    raise OSError(errno.EIO, "the write made no progress")
                 written += taken
         return length

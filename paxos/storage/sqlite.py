@@ -128,7 +128,7 @@ def create(directory: Path, identity: Identity, *, feature: int = FEATURE_FIRST)
         disk.sync_directory(directory)
         write_identity(disk, directory, identity)
     except (OSError, sqlite3.Error) as error:
-        raise StorageError(f"{directory}: cannot be made: {error}") from error
+        raise StorageError(f"{directory}: cannot be created: {error}") from error
     finally:
         log.close()
 
@@ -157,8 +157,8 @@ def open_sqlite(
     if not (directory / DATABASE_NAME).exists():
         lock.release()
         raise DataDamaged(
-            f"{directory}: there is an identity but no {DATABASE_NAME}; if it was kept by the other"
-            " kind of storage, say so in the configuration, else replace the node"
+            f"{directory}: has an identity file but no {DATABASE_NAME}; if the node uses segment"
+            " files, set `storage` to segments in the cluster file, otherwise replace the node"
         )
     return SqliteStorage(directory, identity, lock, free_bytes=free_bytes, disk=disk)
 
@@ -285,7 +285,7 @@ class SqliteStorage:
             StorageError: The database is in the format of another version.
         """
         if self._connection is not None:
-            raise StorageError(f"{self._directory}: load was called before")
+            raise StorageError(f"{self._directory}: load was already called")
         has_log = self._has_log()  # check first, because connecting creates the file
         try:
             spoilt = self._find_snapshots()
@@ -293,8 +293,8 @@ class SqliteStorage:
             number = self._check_format(connection)
             if number == FORMAT_RUNNING and not has_log:
                 self._damaged(
-                    f"its write-ahead log, {self._log_path.name}, is missing or empty, and with it"
-                    " what was written last, votes too"
+                    f"its write-ahead log, {self._log_path.name}, is missing or empty, so the"
+                    " latest writes and votes are lost"
                 )
             self._says_running = number == FORMAT_RUNNING
             self._format = self._format_due = min(number, FORMAT_ENDED)
@@ -306,9 +306,9 @@ class SqliteStorage:
             records, finding = self._read(rows) if finding is None else ([], finding)
             rows.close()
             if not self._rows and not finding:
-                self._damaged("it holds no batch")
+                self._damaged("the database contains no batch")
             if not self._sequence:
-                self._damaged(finding or "it holds no batch")
+                self._damaged(finding or "the database contains no batch")
             # SQLite recovers its write-ahead log from the page cache without syncing it, so force a
             # checkpoint. The log is then not needed until this run starts writing.
             if self._says_running:
@@ -322,11 +322,11 @@ class SqliteStorage:
                 raise self._full() from error
             self._damaged(str(error))
         if busy:
-            raise StorageError(f"{self._path}: somebody else is using this database")
+            raise StorageError(f"{self._path}: another process is using this database")
         if finding is not None:
             self._refusal = DataDamaged(
-                f"{self._path}: {finding}; a promise may be lost: this node must never vote again,"
-                " replace it by one with a new id"
+                f"{self._path}: {finding}; a promise may be lost, so this node must never vote"
+                " again. Replace it with a node that has a new ID"
             )
             findings = (f"{DATABASE_NAME}: {finding}", *spoilt)
             return loaded(records, None, 0, findings, lambda _: ((1, SLOT_UNBOUNDED),), True)
@@ -476,7 +476,8 @@ class SqliteStorage:
         self._look_at_room()
         if self._room <= 0:
             raise StorageFull(
-                f"{self._directory}: less than {SPARE_BYTES} bytes are free; make room on this disk"
+                f"{self._directory}: less than {SPARE_BYTES} bytes are free; free up space on this"
+                " disk"
             )
 
     def close(self) -> None:
@@ -532,7 +533,7 @@ class SqliteStorage:
             connection.execute("PRAGMA wal_checkpoint(FULL)").fetchone()
         except sqlite3.Error as error:
             if not _is_full(error):
-                self._fail("moving the write-ahead log", error)
+                self._fail("checkpointing the write-ahead log", error)
             # The disk is full. An automatic checkpoint follows within a few thousand pages.
 
     def _connect(self) -> sqlite3.Connection:
@@ -542,7 +543,7 @@ class SqliteStorage:
         connection.execute("PRAGMA locking_mode=EXCLUSIVE")
         (mode,) = connection.execute("PRAGMA journal_mode=WAL").fetchone()
         if mode != "wal":
-            raise StorageError(f"{self._path}: SQLite cannot keep a write-ahead log here")
+            raise StorageError(f"{self._path}: SQLite cannot use WAL mode on this file system")
         connection.execute("PRAGMA synchronous=FULL")
         connection.execute(f"PRAGMA wal_autocheckpoint={_CHECKPOINT_PAGES}")
         if sys.platform == "darwin":
@@ -558,12 +559,12 @@ class SqliteStorage:
         (application,) = connection.execute("PRAGMA application_id").fetchone()
         (number,) = connection.execute("PRAGMA user_version").fetchone()
         if application != _APPLICATION_ID:
-            self._damaged("it is not a log of this program")
+            self._damaged("the database is not a paxos log")
         if number not in _FORMATS:
             known = ", ".join(map(str, _FORMATS))
             raise StorageError(
-                f"{self._path}: format {number}, this program reads formats {known};"
-                " start the version that wrote it"
+                f"{self._path}: format {number} is not supported; this version reads formats"
+                f" {known}. Run the version that wrote it"
             )
         return int(number)
 
@@ -571,9 +572,9 @@ class SqliteStorage:
         """Load the summary of the deleted batches. Return a finding if it is missing or corrupt."""
         row = connection.execute("SELECT said, checksum FROM removed").fetchone()
         if row is None or not isinstance(row[0], bytes) or len(row[0]) != _REMOVED.size:
-            return "what was removed is not said"
+            return "the summary of compacted batches is missing"
         if zlib.crc32(row[0]) != row[1]:
-            return "what is said of the batches that were removed is damaged"
+            return "the summary of compacted batches is corrupt"
         sequence, checksum, *ballots, highest, compacted = _REMOVED.unpack(row[0])
         promised, issued = Ballot(*ballots[:2]), Ballot(*ballots[2:])
         self._removed = _Row(sequence, checksum, promised, issued, highest)
@@ -589,13 +590,13 @@ class SqliteStorage:
             if sequence != self._sequence + 1:
                 return records, f"batch {self._sequence + 1} is missing"
             if not isinstance(body, bytes) or checksum != self._link(body):
-                return records, f"batch {sequence} is damaged"
+                return records, f"batch {sequence} is corrupt"
             try:
                 whole, rest = read_records(body)
             except ProtocolError as error:
                 raise StorageError(f"{self._path}: batch {sequence}: {error}") from None
             if rest:
-                return records, f"batch {sequence} is cut short"
+                return records, f"batch {sequence} is truncated"
             records += whole
             for record in whole:
                 self._note(record, sequence)
@@ -641,7 +642,7 @@ class SqliteStorage:
     def _full(self) -> StorageFull:
         self._room = 0
         return StorageFull(
-            f"{self._directory}: there is no room for a batch; make room on this disk"
+            f"{self._directory}: not enough disk space for a batch; free up space on this disk"
         )
 
     def _fail(self, doing: str, error: Exception) -> NoReturn:
@@ -656,8 +657,8 @@ class SqliteStorage:
                 connection.execute("ROLLBACK")
             raise self._full() from error
         text = (
-            f"{self._path}: {doing} failed: {error}; this process must end, as nobody"
-            " knows what the disk kept. Check the disk, then start the node again"
+            f"{self._path}: {doing} failed: {error}; this process must exit because the state of"
+            " the disk is unknown. Check the disk, then restart the node"
         )
         self._refusal = StorageFailed(text)
         raise StorageFailed(text) from error
@@ -667,7 +668,7 @@ class SqliteStorage:
         self._room = (self._free_bytes(self._directory) - SPARE_BYTES) // 2
 
     def _damaged(self, what: str) -> NoReturn:
-        raise DataDamaged(f"{self._path}: {what}; replace the node by one with a new id")
+        raise DataDamaged(f"{self._path}: {what}; replace the node with one that has a new ID")
 
     def _require_usable(self) -> None:
         if self._refusal is not None:

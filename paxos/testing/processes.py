@@ -168,7 +168,7 @@ class ReplicaProcesses:
             ReplicaProcessFailed: The node is already running, exited, or was not ready in time.
         """
         if node in self._running:
-            raise ReplicaProcessFailed(f"node {node} runs already")
+            raise ReplicaProcessFailed(f"node {node} is already running")
         with self._log(node).open("ab") as log, trio.CancelScope(shield=True):
             # Shielded, because cancellation here would leak an untracked process.
             process = await trio.lowlevel.open_process(
@@ -190,7 +190,8 @@ class ReplicaProcesses:
                 return ready
             status = await self.wait_end(node)
             raise ReplicaProcessFailed(
-                f"node {node} ended with status {status} before it was ready\n{self.log_tail(node)}"
+                f"node {node} exited with status {status} before it was"
+                f" ready\n{self.log_tail(node)}"
             )
         raise ReplicaProcessFailed(
             f"node {node} was not ready within {READY_TIMEOUT_S:.0f} s\n{self.log_tail(node)}"

@@ -55,11 +55,11 @@ def save(storage: Storage, through: Slot, size: int = 5000) -> SnapshotName:
     while start < len(data):
         writer.write(data[start : start + step])
         start, step = start + step, step * 3 + 1
-    expect(writer.size == size, "a writer miscounts its bytes")
+    expect(writer.size == size, "the writer reports the wrong size")
     digest = hashlib.blake2b(data, digest_size=16).digest()
-    expect(writer.digest == digest, "a writer tells another digest")
+    expect(writer.digest == digest, "the writer reports the wrong digest")
     name = writer.finish()
-    expect(name == SnapshotName(through, size, digest), f"another name: {name}")
+    expect(name == SnapshotName(through, size, digest), f"wrong snapshot name: {name}")
     return name
 
 
@@ -77,7 +77,7 @@ def compact(storage: Storage, through: Slot) -> None:
 def _expect_whole(storage: Storage, name: SnapshotName, when: str) -> None:
     data = snapshot_bytes(name.through, name.size)
     found = storage.read_snapshot(name, 0, name.size + 1)
-    expect(found == data, f"{when}: snapshot {name} reads otherwise than it was written")
+    expect(found == data, f"{when}: snapshot {name} differs from what was written")
 
 
 def _expect_gone(storage: Storage, name: SnapshotName, when: str) -> None:
@@ -103,14 +103,16 @@ def check_snapshot_is_read_as_it_was_written(make: Callable[[], Bench]) -> None:
                 offset, length = rng.randint(0, size + 2), rng.randint(0, size + 2)
                 found = storage.read_snapshot(name, offset, length)
                 wanted = data[offset : offset + length]
-                expect(found == wanted, f"{name}: bytes {offset}+{length} read otherwise")
+                expect(
+                    found == wanted, f"{name}: bytes {offset}+{length} differ from what was written"
+                )
             _expect_gone(storage, name._replace(digest=bytes(16)), "never written")
             (bench.kill, bench.power_cut, storage.close)[number]()
             storage = bench.open()
             loaded = storage.load()
-            expect(loaded.damage is None, f"{name}: damage where none is: {loaded.damage}")
-            expect(loaded.snapshot == name, f"load tells of {loaded.snapshot}, not of {name}")
-            expect(loaded.compacted_through == 0, "compacted, and nobody asked for it")
+            expect(loaded.damage is None, f"{name}: false report of corruption: {loaded.damage}")
+            expect(loaded.snapshot == name, f"load returned {loaded.snapshot} instead of {name}")
+            expect(loaded.compacted_through == 0, "the log was compacted without a request")
         storage.close()
 
 
@@ -121,20 +123,22 @@ def check_latest_two_snapshots_are_kept(make: Callable[[], Bench]) -> None:
     storage.load()
     first, second = save(storage, 3), save(storage, 7)
     expect(storage.snapshots == (first, second), f"kept {storage.snapshots}")
-    expect(save(storage, 7) == second, "equal bytes got another name")
+    expect(save(storage, 7) == second, "identical data got a different name")
     expect(storage.snapshots == (first, second), f"written again, kept {storage.snapshots}")
     third = save(storage, 9)
     expect(storage.snapshots == (second, third), f"of three, kept {storage.snapshots}")
-    _expect_gone(storage, first, "two later ones are there")
+    _expect_gone(storage, first, "after two newer snapshots")
     late = save(storage, 8)
     expect(storage.snapshots == (late, third), f"after a late one, kept {storage.snapshots}")
     before = storage.disk_bytes
     for through in range(10, 20):
         save(storage, through)
-    expect(storage.disk_bytes <= before, "old snapshots still take space")
+    expect(storage.disk_bytes <= before, "old snapshots still use disk space")
     bench.power_cut()
     storage = bench.open()
-    expect(storage.load().snapshot == storage.snapshots[-1], "not the latest is loaded")
+    expect(
+        storage.load().snapshot == storage.snapshots[-1], "load did not return the latest snapshot"
+    )
     expect([each.through for each in storage.snapshots] == [18, 19], f"kept {storage.snapshots}")
 
 
@@ -152,21 +156,24 @@ def check_unfinished_snapshot_leaves_nothing(make: Callable[[], Bench]) -> None:
         other.write(bytes(size))
         writer.abandon()
         other.abandon()
-        expect(storage.disk_bytes == before, "what was abandoned still takes space")
-        expect(storage.snapshots == (kept,), "what was abandoned is there")
+        expect(storage.disk_bytes == before, "an abandoned snapshot still uses disk space")
+        expect(storage.snapshots == (kept,), "an abandoned snapshot is listed")
         try:
             writer.finish()
         except ValueError:
             pass
         else:
-            broken("what was abandoned can be finished")
+            broken("an abandoned snapshot can be finished")
     for number in range(3):
         storage.begin_snapshot(2).write(bytes(2 * PIECE_BYTES))
         (bench.kill, bench.power_cut, storage.close)[number]()
         storage = bench.open()
         loaded = storage.load()
-        expect(loaded.snapshot == kept, f"{loaded.snapshot} is there and was never finished")
-        expect(loaded.damage is None, f"unfinished, and called damage: {loaded.damage}")
+        expect(loaded.snapshot == kept, f"load returned the unfinished {loaded.snapshot}")
+        expect(
+            loaded.damage is None,
+            f"an unfinished snapshot is reported as corruption: {loaded.damage}",
+        )
         # disk_bytes is not compared here, because a restart may add segments.
         expect(storage.snapshots == (kept,), f"kept {storage.snapshots}")
 
@@ -217,12 +224,15 @@ def expect_compacted(loaded: Loaded, written: Sequence[Record], when: str) -> No
     """
     through = loaded.compacted_through
     found = _slots_of(loaded.records)
-    expect(found == _slots_of(uncompacted(written, through)), f"{when}: other records, {through}")
+    expect(
+        found == _slots_of(uncompacted(written, through)),
+        f"{when}: wrong records above slot {through}",
+    )
     whole, left = replay(written), replay(loaded.records)
     expect(left.promised == whole.promised, f"{when}: promised {left.promised}")
     expect(left.issued == whole.issued, f"{when}: issued {left.issued}")
     above = {slot: held for slot, held in whole.held.items() if slot > through}
-    expect(left.held == above, f"{when}: another memory of the slots above {through}")
+    expect(left.held == above, f"{when}: replay differs for the slots above {through}")
 
 
 def check_compaction_keeps_what_no_snapshot_covers(make: Callable[[], Bench]) -> None:
@@ -254,13 +264,13 @@ def check_compaction_gives_space_back(make: Callable[[], Bench]) -> None:
     sizes = []
     for _ in range(12):
         storage = bench.open()
-        expect(storage.load().compacted_through == life.highest, "forgot what was compacted")
+        expect(storage.load().compacted_through == life.highest, "the compaction point was lost")
         sizes.append(storage.disk_bytes)
         write(storage, life.batches(30))
         save(storage, life.highest, 100)
         compact(storage, life.highest)
         storage.close()
-    expect(sizes[-1] <= 2 * max(sizes[1:4]), f"the log grows for ever: {sizes}")
+    expect(sizes[-1] <= 2 * max(sizes[1:4]), f"the log grows without limit: {sizes}")
 
 
 def check_log_wholly_below_an_installed_snapshot_goes_on(make: Callable[[], Bench]) -> None:
@@ -278,7 +288,10 @@ def check_log_wholly_below_an_installed_snapshot_goes_on(make: Callable[[], Benc
         end()
         storage = bench.open()
         loaded = storage.load()
-        expect(loaded.damage is None, f"installed, and called damage: {loaded.damage}")
+        expect(
+            loaded.damage is None,
+            f"false report of corruption after installing a snapshot: {loaded.damage}",
+        )
         expect((loaded.snapshot, loaded.compacted_through) == (name, far), f"{loaded}")
         slots = [_slot(record) for record in loaded.records if _slot(record)]
         expect(slots == [far + 2, far + 1], f"above the installed snapshot: {slots}")
@@ -297,7 +310,7 @@ def check_new_directory_can_begin_with_a_snapshot(make: Callable[[], Bench]) -> 
     storage = bench.open()
     loaded = storage.load()
     expect(loaded == Loaded(loaded.records, None, name, 77), f"loaded {loaded}")
-    expect(not _slots_of(loaded.records), "records out of nowhere")
+    expect(not _slots_of(loaded.records), "a new log has unexpected records")
 
 
 def check_crash_anywhere_around_a_snapshot_loses_nothing(make: Callable[[], Bench]) -> None:
@@ -326,7 +339,7 @@ def check_crash_anywhere_around_a_snapshot_loses_nothing(make: Callable[[], Benc
         records, saved, compacted = said[done - 1] if done else (0, 0, 0)
         storage = bench.open()
         loaded = storage.load()
-        expect(loaded.damage is None, f"{when}: taken for damage: {loaded.damage}")
+        expect(loaded.damage is None, f"{when}: false report of corruption: {loaded.damage}")
         found = 0 if loaded.snapshot is None else loaded.snapshot.through
         expect(found >= saved, f"{when}: the snapshot of {saved} is lost")
         expect(compacted <= loaded.compacted_through <= found, f"{when}: {loaded}")
@@ -341,7 +354,8 @@ def check_crash_anywhere_around_a_snapshot_loses_nothing(make: Callable[[], Benc
             None,
         )
         expect(
-            prefix is not None, f"{when}: not what was written: {list(map(str, loaded.records))}"
+            prefix is not None,
+            f"{when}: records differ from those written: {list(map(str, loaded.records))}",
         )
         bench.power_cut()
         storage = bench.open()
@@ -350,8 +364,10 @@ def check_crash_anywhere_around_a_snapshot_loses_nothing(make: Callable[[], Benc
         bench.power_cut()
         storage = bench.open()
         again = storage.load()
-        expect(again.snapshot == loaded.snapshot, f"{when}: written on, the snapshot is lost")
-        expect(_slots_of(again.records)[-1:] == more, f"{when}: written on, and lost")
+        expect(
+            again.snapshot == loaded.snapshot, f"{when}: the snapshot is lost after a further write"
+        )
+        expect(_slots_of(again.records)[-1:] == more, f"{when}: a write after recovery is lost")
         storage.close()
 
 
@@ -381,20 +397,20 @@ def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> Non
         bench.spoil_snapshot(latest)
         if size:
             whole = partial(storage.read_snapshot, latest, 0, size)
-            expect_raised(DataDamaged, whole, "spoilt bytes are handed out")
-            expect(storage.snapshots == (old,), "a snapshot that is known to be spoilt is offered")
+            expect_raised(DataDamaged, whole, "corrupt bytes were returned")
+            expect(storage.snapshots == (old,), "a snapshot known to be corrupt is still listed")
         storage.close()
         storage = bench.open()
         loaded = storage.load()
         _expect_told(loaded, "the log reaches back to the older one")
-        expect(loaded.snapshot == old, f"went on from {loaded.snapshot}, not from {old}")
+        expect(loaded.snapshot == old, f"load returned {loaded.snapshot} instead of {old}")
         expect(loaded.compacted_through == 3, f"compacted through {loaded.compacted_through}")
         expect_compacted(loaded, written, "from the older one")
         latest = save(storage, 8, size)
         compact(storage, 7)
         storage.close()
         storage = bench.open()
-        expect(storage.load().damage is None, "a new snapshot did not replace the spoilt one")
+        expect(storage.load().damage is None, "a new snapshot did not replace the corrupt one")
         bench.spoil_snapshot(latest)
         storage.close()
         storage = bench.open()
@@ -409,18 +425,18 @@ def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> Non
         bench.power_cut()
         storage = bench.open()
         loaded = storage.load()
-        expect(loaded.damage is None, f"a fetched snapshot did not mend: {loaded.damage}")
+        expect(loaded.damage is None, f"a fetched snapshot did not repair the log: {loaded.damage}")
         expect((loaded.snapshot, loaded.compacted_through) == (fetched, 15), f"{loaded}")
         expect_compacted(loaded, written, "from a fetched one")
 
 
 def _expect_told(loaded: Loaded, when: str) -> None:
     damage = loaded.damage
-    expect(damage is not None, f"{when}: a spoilt snapshot is not told")
+    expect(damage is not None, f"{when}: a corrupt snapshot is not reported")
     assert damage is not None
-    expect(damage.findings, f"{when}: damage without a finding")
-    expect(damage.unknown == (), f"{when}: slots in doubt, and only a snapshot was spoilt")
-    expect(not damage.hides_promise, f"{when}: a snapshot holds no promise")
+    expect(damage.findings, f"{when}: corruption is reported without a finding")
+    expect(damage.unknown == (), f"{when}: slots are reported lost, but only a snapshot is corrupt")
+    expect(not damage.hides_promise, f"{when}: a corrupt snapshot must not set hides_promise")
 
 
 def check_full_disk_while_saving_harms_nothing(make: Callable[[], Bench]) -> None:
@@ -440,7 +456,7 @@ def check_full_disk_while_saving_harms_nothing(make: Callable[[], Bench]) -> Non
         finally:
             writer.abandon()
 
-    expect_raised(StorageFull, try_to_save, "a snapshot was saved where there is no room")
+    expect_raised(StorageFull, try_to_save, "a snapshot was saved on a full disk")
     if storage.room_bytes:
         write(storage, [accepted(5)])
     bench.fill(False)

@@ -54,7 +54,7 @@ _LENGTH_BYTES = 4
 _BATCH = 5
 _CHILD_TIMEOUT_S = 120
 _CUTS_MAX = 8
-_LATER_SHOWS = "a snapshot shows commands applied after it was asked for"
+_LATER_SHOWS = "a snapshot includes commands applied after snapshot() was called"
 
 
 class StateMachineBroken(AssertionError):
@@ -148,8 +148,10 @@ def check_results_equal(factory: Factory, commands: Sequence[bytes]) -> None:
     one, other = factory(), factory()
     pairs = zip(run_all(one, commands), run_all(other, commands), strict=True)
     for number, (first, second) in enumerate(pairs):
-        _expect(first == second, f"command {number} gave {first!r} once and {second!r} once")
-    _expect(chunks_of(one) == chunks_of(other), "the same commands led to two states")
+        _expect(
+            first == second, f"command {number} gave {first!r} in one run and {second!r} in another"
+        )
+    _expect(chunks_of(one) == chunks_of(other), "the same commands led to different states")
 
 
 def check_environment_ignored(name: str, commands: Sequence[bytes]) -> None:
@@ -171,14 +173,17 @@ def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> No
     # Give the copy a different state first: restore must replace all of it.
     run_all(copy, commands[half:])
     copy.restore(list(original.snapshot()))
-    _expect(chunks_of(copy) == chunks_of(original), "a restored machine has another snapshot")
+    _expect(chunks_of(copy) == chunks_of(original), "a restored machine has a different snapshot")
     for number, command in enumerate(commands[half:], half):
         stamp = next(at)
         first, second = run(original, command, stamp), run(copy, command, stamp)
         _expect(first == second, f"command {number} gave {second!r} after a restore, not {first!r}")
-    _expect(chunks_of(copy) == chunks_of(original), "a restored machine went another way")
+    _expect(chunks_of(copy) == chunks_of(original), "a restored machine diverged from the original")
     copy.restore(list(factory().snapshot()))
-    _expect(chunks_of(copy) == chunks_of(factory()), "restoring an empty machine leaves something")
+    _expect(
+        chunks_of(copy) == chunks_of(factory()),
+        "restoring an empty snapshot leaves old state behind",
+    )
 
 
 def check_batches_alike(factory: Factory, commands: Sequence[bytes]) -> None:
@@ -194,9 +199,13 @@ def check_batches_alike(factory: Factory, commands: Sequence[bytes]) -> None:
         wanted = [run(single, command, at.moved_to(n)) for n, command in enumerate(some)]
         found = [_told(each) for each in given]
         _expect(
-            found == wanted, f"commands from {first} on gave {found!r} together, not {wanted!r}"
+            found == wanted,
+            f"the batch starting at command {first} gave {found!r}, but one by one {wanted!r}",
         )
-        _expect(state_of(together) == state_of(single), f"commands from {first} on left two states")
+        _expect(
+            state_of(together) == state_of(single),
+            f"the batch starting at command {first} led to a different state than one by one",
+        )
 
 
 def check_snapshot_stands_still(factory: Factory, commands: Sequence[bytes]) -> None:
@@ -273,8 +282,8 @@ def _check_still_over_others(
     for command in after[half:]:
         run(machine, command, next(at))
     for text, chunks, whole in (
-        ("a snapshot is spoilt when another one is asked for", chain(taken, first), right),
-        ("a snapshot asked for while another is read is not of its moment", later, right_later),
+        ("a snapshot changes when another one is taken", chain(taken, first), right),
+        ("a snapshot taken while another is being read has the wrong state", later, right_later),
     ):
         _expect(_read(chunks) == whole, text)
 
@@ -349,7 +358,7 @@ def check_malformed_refused(
             except Exception as error:
                 kind = type(error).__qualname__
                 raise StateMachineBroken(f"{data[:20]!r} raised {kind}: {error}") from error
-            raise StateMachineBroken(f"{data[:20]!r} was taken, though it should mean nothing")
+            raise StateMachineBroken(f"the malformed input {data[:20]!r} was accepted")
 
 
 def check_queries_change_nothing(
@@ -399,7 +408,7 @@ def _run_elsewhere(name: str, commands: Sequence[bytes], environment: dict[str, 
         check=False,
     )
     if child.returncode != 0:
-        raise StateMachineBroken(f"{name} could not run on its own: {child.stderr.decode()}")
+        raise StateMachineBroken(f"{name} failed in a subprocess: {child.stderr.decode()}")
     return child.stdout.decode()
 
 

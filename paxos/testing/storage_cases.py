@@ -42,7 +42,7 @@ def expect_raised(wanted: type[StorageError], call: Callable[[], object], text: 
     try:
         call()
     except wanted as error:
-        expect(str(error), f"{wanted.__name__} says nothing")
+        expect(str(error), f"{wanted.__name__} has an empty message")
         return
     broken(text)
 
@@ -108,7 +108,7 @@ def read(bench: Bench, when: str) -> list[Record]:
     storage = bench.open()
     loaded = storage.load()
     storage.close()
-    expect(loaded.damage is None, f"{when}: damage is reported where none is: {loaded.damage}")
+    expect(loaded.damage is None, f"{when}: false report of corruption: {loaded.damage}")
     return list(loaded.records)
 
 

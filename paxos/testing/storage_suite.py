@@ -154,17 +154,17 @@ def check_crash_anywhere_loses_nothing_synced(make: Callable[[], Bench]) -> None
         when = f"crash {number}, after {synced} batches"
         storage = bench.open()
         loaded = storage.load()
-        expect(loaded.damage is None, f"{when}: taken for damage: {loaded.damage}")
+        expect(loaded.damage is None, f"{when}: false report of corruption: {loaded.damage}")
         found = list(loaded.records)
-        expect(found == written[: len(found)], f"{when}: found what was never written")
-        expect(len(found) >= len(flat(batches[:synced])), f"{when}: lost what was synced")
+        expect(found == written[: len(found)], f"{when}: found records that were never written")
+        expect(len(found) >= len(flat(batches[:synced])), f"{when}: synced records are lost")
         bench.power_cut()
         expect_found(bench, found, f"{when}: a power cut right after recovery")
         storage = bench.open()
         storage.load()
         write(storage, [more])
         bench.power_cut()
-        expect_found(bench, [*found, *more], f"{when}: written on, then a power cut")
+        expect_found(bench, [*found, *more], f"{when}: a further write, then a power cut")
 
 
 def check_failed_sync_is_final(make: Callable[[], Bench]) -> None:
@@ -177,15 +177,15 @@ def check_failed_sync_is_final(make: Callable[[], Bench]) -> None:
         write(storage, batches)
         storage.append(accepted(50))
         bench.break_sync()
-        expect_raised(StorageFailed, storage.sync, f"sync {good + 1} failed and said nothing")
-        expect_raised(StorageFailed, storage.sync, "a failed sync was tried again, and believed")
+        expect_raised(StorageFailed, storage.sync, f"sync {good + 1} failed without raising")
+        expect_raised(StorageFailed, storage.sync, "a sync succeeded after a failed sync")
         more = partial(storage.append, accepted(51))
-        expect_raised(StorageFailed, more, "records are taken after a failed sync")
-        expect(storage.room_bytes == 0, "a log that failed offers room")
+        expect_raised(StorageFailed, more, "records are accepted after a failed sync")
+        expect(storage.room_bytes == 0, "room_bytes is not 0 after a failed sync")
         bench.power_cut()
         found = read(bench, "after a failed sync and a power cut")
         written = flat(batches)
-        expect(found[: len(written)] == written, "a failed sync lost what was synced before")
+        expect(found[: len(written)] == written, "a failed sync lost previously synced records")
 
 
 def check_full_disk_is_seen_before_a_write(make: Callable[[], Bench]) -> None:
@@ -202,15 +202,15 @@ def check_full_disk_is_seen_before_a_write(make: Callable[[], Bench]) -> None:
         except StorageFull:
             break
         if storage.room_bytes < BLOCK:
-            broken("there is no room, and reserve does not say so")
+            broken("the log is out of space, but reserve does not raise")
         write(storage, [accepted(slot)])
         written += accepted(slot)
     else:
-        broken("the disk is full and reserve never says so")
-    expect_raised(StorageFull, storage.reserve, "the second call does not say that it is full")
+        broken("the disk is full, but reserve never raises")
+    expect_raised(StorageFull, storage.reserve, "a second reserve on a full disk does not raise")
     bench.fill(False)
     storage.reserve()
-    expect(storage.room_bytes >= BLOCK, "there is room again, and the log offers none")
+    expect(storage.room_bytes >= BLOCK, "space is free again, but room_bytes is too low")
     write(storage, [accepted(500)])
     bench.power_cut()
     expect_found(bench, [*written, *accepted(500)], "after a full disk")
@@ -242,7 +242,7 @@ def check_directory_of_another_node_is_refused(make: Callable[[], Bench]) -> Non
     ):
         expect_raised(WrongIdentity, partial(bench.open, other), f"opened as {other}")
     storage = bench.open(bench.identity)
-    expect(storage.identity == bench.identity, "the log tells another identity")
+    expect(storage.identity == bench.identity, "the log reports the wrong identity")
     storage.close()
     expect_found(bench, [], "after wrong identities")
 
@@ -261,12 +261,15 @@ def check_changed_bit_is_told(make: Callable[[], Bench]) -> None:
             damage = storage.load().damage
             storage.close()
         except StorageError as error:
-            expect(str(error), f"{what}: the error says nothing")
+            expect(str(error), f"{what}: the error has an empty message")
             continue
-        expect(damage is not None, f"{what}: not noticed")
+        expect(damage is not None, f"{what}: not detected")
         assert damage is not None
-        expect(damage.findings, f"{what}: damage without a finding")
-        expect(damage.unknown or not damage.hides_promise, f"{what}: a promise, but no slot")
+        expect(damage.findings, f"{what}: corruption is reported without a finding")
+        expect(
+            damage.unknown or not damage.hides_promise,
+            f"{what}: hides_promise is set, but no slot is unknown",
+        )
 
 
 def check_replay_is_the_same_as_in_memory(make: Callable[[], Bench]) -> None:
@@ -278,7 +281,7 @@ def check_replay_is_the_same_as_in_memory(make: Callable[[], Bench]) -> None:
         for _ in range(4):
             storage = bench.open()
             found = list(storage.load().records)
-            expect(replay(found) == replay(written), f"seed {seed}: another memory")
+            expect(replay(found) == replay(written), f"seed {seed}: replay gives a different state")
             batches = record_batches(rng, rng.randint(0, 8))
             write(storage, batches)
             written += flat(batches)

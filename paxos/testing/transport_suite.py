@@ -166,13 +166,13 @@ class TransportSuite:
     async def test_frames_in_one_call_arrive_in_order(self) -> None:
         async with self.wired() as wires:
             wires.near.channel.send_nowait(numbered(100))
-            expect(await wires.far.take(100) == numbered(100), "other frames, or another order")
+            expect(await wires.far.take(100) == numbered(100), "frames are wrong or out of order")
 
     @_in_trio
     async def test_frames_to_the_dialler_arrive_in_order(self) -> None:
         async with self.wired() as wires:
             wires.far.channel.send_nowait(numbered(100))
-            expect(await wires.near.take(100) == numbered(100), "other frames, or another order")
+            expect(await wires.near.take(100) == numbered(100), "frames are wrong or out of order")
 
     @_in_trio
     async def test_many_small_frames_over_many_calls_arrive_once_each(self) -> None:
@@ -194,10 +194,13 @@ class TransportSuite:
     @_in_trio
     async def test_nothing_to_take_without_frames_is_an_empty_list(self) -> None:
         async with self.wired() as wires:
-            expect(wires.near.channel.receive_nowait() == [], "frames out of nowhere")
+            expect(wires.near.channel.receive_nowait() == [], "received unexpected frames")
             wires.near.channel.send_nowait([])
             wires.near.channel.send_nowait([b"after nothing"])
-            expect(await wires.far.take(1) == [b"after nothing"], "no frames became a frame")
+            expect(
+                await wires.far.take(1) == [b"after nothing"],
+                "sending an empty list produced a frame",
+            )
 
     @_in_trio
     async def test_frames_both_ways_at_once_all_arrive(self) -> None:
@@ -213,7 +216,7 @@ class TransportSuite:
     async def test_remote_of_each_end_is_a_text_for_logs(self) -> None:
         async with self.wired() as wires:
             for end in (wires.near, wires.far):
-                expect(end.channel.remote, "nobody can tell who is at the other end")
+                expect(end.channel.remote, "the channel's remote is empty")
 
     # --- limits -------------------------------------------------------------------------------
 
@@ -233,10 +236,10 @@ class TransportSuite:
                 except ValueError:
                     pass
                 else:
-                    raise AssertionError("a frame over the limit was taken")
-                expect(end.channel.unsent_bytes == 0, "a refused frame waits to be sent")
+                    raise AssertionError("a frame over the limit was accepted")
+                expect(end.channel.unsent_bytes == 0, "a rejected frame is queued for sending")
                 end.channel.send_nowait([b"x" * 1_000])
-                expect(await other.take(1) == [b"x" * 1_000], "frames of a refused call arrived")
+                expect(await other.take(1) == [b"x" * 1_000], "frames from a rejected call arrived")
 
     @_in_trio
     async def test_frame_over_the_limit_when_received_closes_the_channel(self) -> None:
@@ -255,7 +258,8 @@ class TransportSuite:
             nursery.start_soon(_expect_blameless_end, sender)
             frames, error = await taker.rest()
         expect(
-            frames == [b"before"], f"of the frames around one over the limit came {frames!r:.80}"
+            frames == [b"before"],
+            f"expected only the frame before the oversized one, got {frames!r:.80}",
         )
         expect(isinstance(error, FrameInvalid), f"it closed with {error!r}, not FrameInvalid")
         expect(taker.channel.closed, "the channel is still open")
@@ -276,17 +280,17 @@ class TransportSuite:
                     verb()
                 except ChannelClosed:
                     continue
-                raise AssertionError(f"{verb} on a closed channel did not say so")
+                raise AssertionError(f"{verb} on a closed channel did not raise")
 
     @_in_trio
     async def test_close_by_other_side_rings_and_says_so(self) -> None:
         async with self.wired() as wires:
-            expect(await _drained(wires.near) == [], "frames out of nowhere")
+            expect(await _drained(wires.near) == [], "received unexpected frames")
             wires.far.channel.close()
             frames, error = await wires.near.rest()
-            expect(frames == [], "frames out of nowhere")
-            expect(not isinstance(error, FrameInvalid), "a close was taken for a bad frame")
-            expect(str(error), "nothing says why it closed")
+            expect(frames == [], "received unexpected frames")
+            expect(not isinstance(error, FrameInvalid), "a close was reported as FrameInvalid")
+            expect(str(error), "ChannelClosed has an empty message")
 
     @_in_trio
     async def test_close_after_frames_that_left_lets_them_arrive(self) -> None:
@@ -307,7 +311,7 @@ class TransportSuite:
             expect(
                 arrived == frames[: len(arrived)], "what arrived is not a prefix of whole frames"
             )
-            expect(not isinstance(error, FrameInvalid), "a close was taken for a bad frame")
+            expect(not isinstance(error, FrameInvalid), "a close was reported as FrameInvalid")
 
     @_in_trio
     async def test_send_after_close_by_other_side_raises_in_the_end(self) -> None:
@@ -318,10 +322,10 @@ class TransportSuite:
                     wires.near.channel.send_nowait([b"anyone?"])
                     await wires.near.doorbell.wait(trio.current_time() + 0.01)
             except ChannelClosed:
-                expect(wires.near.channel.closed, "it raised and is not closed")
+                expect(wires.near.channel.closed, "send raised, but the channel is not closed")
             wires.near.doorbell.ring(wires.near.channel)
             frames, _ = await wires.near.rest()
-            expect(frames == [], "frames out of nowhere")
+            expect(frames == [], "received unexpected frames")
 
     # --- backpressure -------------------------------------------------------------------------
 
@@ -331,9 +335,7 @@ class TransportSuite:
         async with self.wired() as wires, trio.open_nursery() as nursery:
             channel = wires.near.channel
             while channel.unsent_bytes <= 32 * len(frame):
-                expect(
-                    sent < 1_000, "nothing holds the sender back: the other side must be growing"
-                )
+                expect(sent < 1_000, "no backpressure: the receiver buffers without limit")
                 channel.send_nowait([frame])
                 sent += 1
                 await wires.near.doorbell.wait(trio.current_time() + 0.001)
@@ -343,13 +345,11 @@ class TransportSuite:
                 unsent_bytes = channel.unsent_bytes
                 with trio.move_on_after(0.1):
                     await wires.near.flush()
-            expect(
-                channel.unsent_bytes, "the other side holds all that it was sent and did not take"
-            )
+            expect(channel.unsent_bytes, "no backpressure: the receiver buffered all unread frames")
             nursery.start_soon(wires.near.flush)
             arrived = await wires.far.take(sent)
             expect(arrived == [frame] * sent, "frames differ from those sent")
-        expect(channel.unsent_bytes == 0, "everything arrived, and yet something is unsent")
+        expect(channel.unsent_bytes == 0, "all frames arrived, but unsent_bytes is not 0")
 
     # --- connecting ---------------------------------------------------------------------------
 
@@ -361,8 +361,8 @@ class TransportSuite:
             near, far = await wires.dial()
             near.channel.send_nowait([b"hello again"])
             far.channel.send_nowait([b"and again"])
-            expect(await far.take(1) == [b"hello again"], "the old channel shows in the new one")
-            expect(await near.take(1) == [b"and again"], "the old channel shows in the new one")
+            expect(await far.take(1) == [b"hello again"], "the new channel received an old frame")
+            expect(await near.take(1) == [b"and again"], "the new channel received an old frame")
 
     @_in_trio
     async def test_listening_twice_on_any_address_gives_two(self) -> None:
@@ -374,8 +374,8 @@ class TransportSuite:
         async with self.wired() as wires:
             with Poller() as bell:
                 text = await _refusal(self._listen(wires.url, bell))
-            expect("in use" in text, f"this does not say that it is in use: {text}")
-            expect(wires.url in text, f"this does not name {wires.url}: {text}")
+            expect("in use" in text, f"the error does not mention 'in use': {text}")
+            expect(wires.url in text, f"the error does not mention {wires.url}: {text}")
 
     @_in_trio
     async def test_listening_after_the_listener_left_works_again(self) -> None:
@@ -385,7 +385,7 @@ class TransportSuite:
                 pass
             async with trio.open_nursery() as nursery:
                 text = await _refusal(transport.connect(url, bell, nursery))
-            expect(url in text, f"this does not name {url}: {text}")
+            expect(url in text, f"the error does not mention {url}: {text}")
             async with transport.listen(url, bell, Channel.close) as again:
                 expect(again == url, f"{again} instead of {url}")
 
@@ -397,9 +397,9 @@ class TransportSuite:
             for url in ("nonsense", f"{scheme}://", f"{scheme}:///path", f"{scheme}://a b/c?d"):
                 async with trio.open_nursery() as nursery:
                     text = await _refusal(transport.connect(url, bell, nursery))
-                expect(url in text, f"this does not name {url}: {text}")
+                expect(url in text, f"the error does not mention {url}: {text}")
                 text = await _refusal(self._listen(url, bell))
-                expect(url in text, f"this does not name {url}: {text}")
+                expect(url in text, f"the error does not mention {url}: {text}")
 
     async def _listen(self, url: str, doorbell: Poller) -> None:
         async with self.make(FRAME_BYTES_MAX).listen(url, doorbell, Channel.close):
@@ -423,7 +423,7 @@ class TransportSuite:
                 expect(len(set(ready)) == len(ready), "a channel is in the list twice")
                 for channel in ready:
                     for frame in channel.receive_nowait():
-                        expect(int(frame) == heard[channel], "an echo of something else")
+                        expect(int(frame) == heard[channel], "received the wrong echo")
                         heard[channel] += 1
                         channel.send_nowait([b"%d" % heard[channel]])
             nursery.cancel_scope.cancel()
@@ -431,11 +431,11 @@ class TransportSuite:
     @_in_trio
     async def test_idle_channel_until_the_deadline_rings_for_nothing(self) -> None:
         async with self.wired() as wires:
-            expect(await _drained(wires.near) == [], "frames out of nowhere")
+            expect(await _drained(wires.near) == [], "received unexpected frames")
             deadline = trio.current_time() + 0.05
             while trio.current_time() < deadline:
                 for channel in await wires.near.doorbell.wait(deadline):
-                    expect(channel.receive_nowait() == [], "frames out of nowhere")
+                    expect(channel.receive_nowait() == [], "received unexpected frames")
 
 
 async def _answer_until(doorbell: Poller, accepted: list[Channel]) -> None:
@@ -457,7 +457,7 @@ async def _expect_frames(end: End, frames: list[bytes]) -> None:
 async def _expect_blameless_end(sender: End) -> None:
     """Check that the sender of an invalid frame sees a plain close, not ``FrameInvalid``."""
     _, error = await sender.rest()
-    expect(not isinstance(error, FrameInvalid), "the sender of a bad frame blames the other side")
+    expect(not isinstance(error, FrameInvalid), "the sender of an invalid frame got FrameInvalid")
 
 
 async def _drained(end: End) -> list[bytes]:
@@ -480,4 +480,4 @@ async def _refusal(attempt: Awaitable[object]) -> str:
         await attempt
     except TransportError as error:
         return str(error)
-    raise AssertionError("it worked, and must not")
+    raise AssertionError("expected a TransportError, but the call succeeded")

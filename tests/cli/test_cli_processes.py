@@ -47,7 +47,7 @@ def test_processes_that_were_started_end_with_the_context(cluster: Replicas) -> 
             assert await processes.stop(2) == 0
             assert list(processes.running) == []
             await processes.start(1)
-            with pytest.raises(ReplicaProcessFailed, match="runs already"):
+            with pytest.raises(ReplicaProcessFailed, match="is already running"):
                 await processes.start(1)
             raise KeyError("in the middle")
 

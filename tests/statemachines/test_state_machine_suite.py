@@ -308,7 +308,7 @@ class TogetherOtherwise(Together):
 
 def test_commands_that_do_otherwise_together_are_found() -> None:
     check_batches_alike(Together, COMMANDS)
-    with pytest.raises(StateMachineBroken, match="together"):
+    with pytest.raises(StateMachineBroken, match="but one by one"):
         check_batches_alike(TogetherOtherwise, COMMANDS)
 
 
@@ -338,7 +338,7 @@ def test_snapshot_that_is_not_the_whole_state_is_found(machine: type[Register]) 
 
 
 def test_snapshot_that_moves_with_later_commands_is_found() -> None:
-    with pytest.raises(StateMachineBroken, match="shows commands applied after"):
+    with pytest.raises(StateMachineBroken, match="includes commands applied after"):
         check_snapshot_stands_still(SnapshotsLate, COMMANDS)
 
 
@@ -349,11 +349,11 @@ def test_snapshot_that_copies_and_encodes_later_stands_still() -> None:
 @pytest.mark.parametrize(
     ("machine", "found"),
     [
-        (WalksTheLiveState, "shows commands applied after"),
-        (KeepsKeysOnly, "shows commands applied after"),
-        (ChangesInPlace, "shows commands applied after"),
-        (CopiesAtTheFirstChunk, "shows commands applied after"),
-        (KeepsTheLatestOnly, "another one is asked for"),
+        (WalksTheLiveState, "includes commands applied after"),
+        (KeepsKeysOnly, "includes commands applied after"),
+        (ChangesInPlace, "includes commands applied after"),
+        (CopiesAtTheFirstChunk, "includes commands applied after"),
+        (KeepsTheLatestOnly, "another one is taken"),
         (ClearsOnRestore, "changes with a restore"),
     ],
 )
@@ -363,7 +363,7 @@ def test_snapshot_that_is_copied_wrongly_is_found(machine: type[Words], found: s
 
 
 def test_snapshot_cut_at_other_places_after_a_restore_is_found() -> None:
-    with pytest.raises(StateMachineBroken, match="a restored machine has another snapshot"):
+    with pytest.raises(StateMachineBroken, match="a restored machine has a different snapshot"):
         check_snapshot_round_trip(CutsByHistory, COMMANDS)
 
 
@@ -384,7 +384,7 @@ def test_malformed_command_that_raises_another_error_is_found() -> None:
 
 
 def test_malformed_query_that_is_answered_is_found() -> None:
-    with pytest.raises(StateMachineBroken, match="was taken"):
+    with pytest.raises(StateMachineBroken, match="was accepted"):
         check_malformed_refused(TakesAnything, COMMANDS, [b"\xff"])
 
 

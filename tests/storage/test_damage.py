@@ -384,7 +384,7 @@ def test_missing_newest_segment_may_hide_a_promise(size: int) -> None:
         damage = opened(lost)[1].damage
         assert damage is not None
         assert damage.hides_promise
-        assert any("a segment is missing" in finding for finding in damage.findings)
+        assert any("the next segment is missing" in finding for finding in damage.findings)
     assert names >= 8
 
 

@@ -90,7 +90,7 @@ def test_file_system_without_locks_is_refused_with_the_way_out(
         raise OSError(error, os.strerror(error))
 
     monkeypatch.setattr(fcntl, "fcntl", refuse)
-    with pytest.raises(StorageError, match=r"cannot be locked.*keep it on a disk of this machine"):
+    with pytest.raises(StorageError, match=r"cannot be locked.*use a local disk"):
         hold(tmp_path)
 
 

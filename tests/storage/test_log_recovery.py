@@ -133,7 +133,7 @@ def test_torn_last_batch_is_named_in_what_was_cut() -> None:
     storage.load()
     (line,) = storage.torn
     assert line == (
-        f"{LAST.name}: offset {at(3)}: sector 1 of the batch is missing: never finished, and cut"
+        f"{LAST.name}: offset {at(3)}: sector 1 of the batch is missing: torn write, discarded"
     )
 
 
@@ -176,7 +176,7 @@ def test_first_batch_of_a_named_segment_is_never_torn() -> None:
     disk = log()
     zero(disk, LAST, BLOCK)
     zero(disk, FIRST, BLOCK)
-    with pytest.raises(DataDamaged, match="not one sound batch"):
+    with pytest.raises(DataDamaged, match="no valid batch"):
         load(disk)
     disk = log(*THREE)
     write(disk)
@@ -394,7 +394,7 @@ def test_changed_bit_in_a_segment_header_is_damage_that_the_next_segment_makes_g
     assert loaded.damage is not None
     assert not loaded.damage.hides_promise
     assert loaded.damage.unknown == ()
-    assert loaded.damage.findings == (f"{LAST.name}: offset 0: the segment's header is damaged",)
+    assert loaded.damage.findings == (f"{LAST.name}: offset 0: the segment's header is corrupt",)
     path = DIRECTORY / "segment-0000000003.log"
     newest.flip(path, offset, offset % 8)
     assert load(newest.copy()).records == loaded.records
@@ -419,7 +419,7 @@ def test_missing_segment_is_damage_that_is_named() -> None:
     disk.remove(LAST)
     found = damage(disk)
     assert found.unknown == ((1, 3),)
-    assert "segment-0000000003.log: the segment before it is missing" in found.findings
+    assert "segment-0000000003.log: the previous segment is missing" in found.findings
 
 
 def test_missing_first_segment_is_damage() -> None:
@@ -477,13 +477,13 @@ def test_batch_that_the_next_does_not_follow_from_is_damage() -> None:
     replaced(disk, 1, [accepted(2, 7)], sequence=3)
     found = damage(disk)
     assert found.unknown == ((1, 3),)
-    assert "does not follow" in found.findings[0]
+    assert "checksum chain from the previous batch is broken" in found.findings[0]
 
 
 def test_batch_with_a_sequence_number_of_the_past_is_damage() -> None:
     disk = log(*THREE)
     replaced(disk, 1, [accepted(2)], sequence=2)
-    assert any("once more" in finding for finding in damage(disk).findings)
+    assert any("is a duplicate" in finding for finding in damage(disk).findings)
 
 
 def test_batch_with_a_sequence_number_of_the_future_shows_that_others_are_missing() -> None:
@@ -516,7 +516,7 @@ def test_record_of_another_version_is_refused_and_not_called_damage() -> None:
         issued_round=0,
     )
     disk.overwrite(LAST, at(2), (sector + body).ljust(BLOCK, b"\0"))
-    with pytest.raises(StorageError, match="start the version that wrote it") as caught:
+    with pytest.raises(StorageError, match="run the version that wrote it") as caught:
         load(disk)
     assert not isinstance(caught.value, DataDamaged)
 
@@ -543,7 +543,7 @@ def test_headers_of_another_format_are_refused_and_not_called_damage() -> None:
         sector = disk.read(LAST)[offset : offset + SECTOR]
         fields = b"\x00\x03" + sector[10:]
         disk.overwrite(LAST, offset, sector[:4] + zlib.crc32(fields).to_bytes(4, "big") + fields)
-        with pytest.raises(StorageError, match=r"format 3.*start the version") as caught:
+        with pytest.raises(StorageError, match=r"format 3.*run the version") as caught:
             load(disk)
         assert not isinstance(caught.value, DataDamaged)
 
@@ -563,4 +563,4 @@ def test_bad_batch_with_a_sequence_number_of_the_past_is_damage() -> None:
     disk = log(*THREE)
     replaced(disk, 1, [accepted(2)], sequence=2)
     disk.flip(LAST, at(1) + SECTOR)
-    assert any("once more" in finding for finding in damage(disk).findings)
+    assert any("is a duplicate" in finding for finding in damage(disk).findings)

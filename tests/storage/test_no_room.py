@@ -74,10 +74,10 @@ def test_write_without_room_is_held_back_and_goes_to_a_new_segment(disk: ModelDi
     fill(disk)
     log.append([accepted(2)])
     for _ in range(3):
-        with pytest.raises(StorageFull, match="make room"):
+        with pytest.raises(StorageFull, match="free up space"):
             log.sync()
         assert log.room_bytes == 0
-        with pytest.raises(StorageFull, match="make room"):
+        with pytest.raises(StorageFull, match="free up space"):
             log.reserve()
     assert found(disk.copy()) == [accepted(1)]
     disk.capacity = None
@@ -97,7 +97,7 @@ def test_log_that_met_a_full_disk_asks_for_room_to_spare(disk: ModelDisk) -> Non
         log.sync()
     used = sum(disk.size(HERE / name) for name in disk.names(HERE))
     disk.capacity = used + SPARE_BYTES
-    with pytest.raises(StorageFull, match="to spare"):
+    with pytest.raises(StorageFull, match="spare bytes"):
         log.reserve()
     disk.capacity += SEGMENT_BYTES
     log.reserve()
@@ -149,7 +149,7 @@ def test_name_that_may_not_be_durable_is_fatal_whatever_the_reason() -> None:
         write(log, slot)
     log.append([accepted(5)])
     disk.fail_sync(2, errno.ENOSPC)  # the first batch of the next segment is durable, its name not
-    with pytest.raises(StorageFailed, match="this process must end"):
+    with pytest.raises(StorageFailed, match="this process must exit"):
         log.sync()
 
 

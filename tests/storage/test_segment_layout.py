@@ -178,7 +178,7 @@ def test_headers_of_another_format_say_which_program_to_start(number: int) -> No
     ):
         fields = struct.pack(">H", number) + whole[10:SECTOR]
         other = whole[:4] + struct.pack(">I", zlib.crc32(fields)) + fields
-        with pytest.raises(FormatUnknown, match=f"format {number}.*start the version"):
+        with pytest.raises(FormatUnknown, match=f"format {number}.*run the version"):
             read(other)
 
 

@@ -84,13 +84,13 @@ def test_identity_file_with_any_bit_changed_is_damaged(bit: int) -> None:
     for offset in range(len(GOLDEN_IDENTITY)):
         changed = bytearray(GOLDEN_IDENTITY)
         changed[offset] ^= 1 << bit
-        with pytest.raises(DataDamaged, match="identity file is damaged"):
+        with pytest.raises(DataDamaged, match="identity file is corrupt"):
             decode_identity(bytes(changed), Path("identity"))
 
 
 def test_identity_file_of_another_format_says_which_program_to_start() -> None:
     text = b"paxos identity format 2\nwhatever\n"
-    with pytest.raises(StorageError, match=r"identity format 2.*start the version"):
+    with pytest.raises(StorageError, match=r"identity format 2.*Run the version"):
         decode_identity(text + b"crc32 %08x\n" % zlib.crc32(text), Path("identity"))
 
 
@@ -127,7 +127,7 @@ def test_create_in_a_directory_with_something_in_it_is_refused() -> None:
 
 def test_directory_without_identity_warns_of_making_it_again(tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "absent"):
-        with pytest.raises(WrongIdentity, match="do not make it again under its old identity"):
+        with pytest.raises(WrongIdentity, match="do not recreate it under its old identity"):
             open_segments(directory)
     assert list(tmp_path.iterdir()) == []
 
@@ -167,7 +167,7 @@ def test_directory_of_another_node_names_what_is_there_and_what_was_expected() -
 def test_identity_without_a_batch_is_damage() -> None:
     disk = made()
     disk.remove(DIRECTORY / "segment-0000000001.log")
-    with pytest.raises(DataDamaged, match="not one sound batch"):
+    with pytest.raises(DataDamaged, match="no valid batch"):
         open_segments(DIRECTORY, disk=disk).load()
 
 
@@ -181,7 +181,7 @@ def test_log_takes_nothing_before_it_was_loaded_or_after_it_was_closed() -> None
         with pytest.raises(StorageError, match="load the log"):
             call()
     storage.load()
-    with pytest.raises(StorageError, match="load was called before"):
+    with pytest.raises(StorageError, match="load was already called"):
         storage.load()
     storage.close()
     storage.close()
@@ -246,7 +246,7 @@ def test_full_disk_leaves_no_temporary_file_and_what_is_staged_staged() -> None:
     disk = made()
     storage = opened(disk)
     disk.capacity = storage.disk_bytes + BLOCK  # fails half-way
-    with pytest.raises(StorageFull, match="make room on this disk"):
+    with pytest.raises(StorageFull, match="free up space on this disk"):
         storage.reserve()
     assert [name for name in disk.names(DIRECTORY) if name.endswith(".tmp")] == []
     for slot in (1, 2):
@@ -428,7 +428,9 @@ def test_failure_while_reserving_ends_the_log() -> None:
     disk = made()
     storage = opened(disk)
     disk.script_writes([-errno.EIO])
-    with pytest.raises(StorageFailed, match=r"reserving a segment failed: .*this process must end"):
+    with pytest.raises(
+        StorageFailed, match=r"reserving a segment failed: .*this process must exit"
+    ):
         storage.reserve()
     with pytest.raises(StorageFailed):
         storage.append(accepted(1))

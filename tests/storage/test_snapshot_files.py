@@ -118,7 +118,7 @@ def test_snapshot_of_a_later_format_is_refused_and_not_called_damage() -> None:
     fields = b"\x00\x02" + disk.read(path, PREFIX + 2, SECTOR - PREFIX - 2)
     disk.overwrite(path, 4, zlib.crc32(fields).to_bytes(4, "big") + fields)
     disk.kill()
-    with pytest.raises(StorageError, match=r"format 2.*start the version") as caught:
+    with pytest.raises(StorageError, match=r"format 2.*run the version") as caught:
         opened(disk)
     assert not isinstance(caught.value, DataDamaged)
 
@@ -141,7 +141,7 @@ def test_snapshot_under_the_name_of_another_is_not_believed() -> None:
     wrong = snapshot_file_name(name._replace(through=4))
     disk.rename(DIRECTORY / snapshot_file_name(name), DIRECTORY / wrong)
     (finding,) = findings(disk)
-    assert "tell of different snapshots" in finding
+    assert "the header does not match the file name" in finding
 
 
 def test_snapshot_whose_blocks_were_exchanged_is_spoilt() -> None:
@@ -166,7 +166,7 @@ def test_snapshot_of_sound_blocks_and_another_digest_is_found_by_a_scrub() -> No
     disk.rename(DIRECTORY / snapshot_file_name(name), DIRECTORY / snapshot_file_name(wrong))
     report = scrub(DIRECTORY, disk=disk)
     assert report.spoilt == (wrong,)
-    assert "the digest of all is another" in report.findings[0]
+    assert "the overall digest does not match" in report.findings[0]
 
 
 def test_spoilt_block_spoils_only_what_reads_it() -> None:
@@ -244,7 +244,7 @@ def test_write_of_a_snapshot_that_fails_ends_the_log(taken: list[int]) -> None:
 
 
 def test_snapshot_of_no_slot_is_refused() -> None:
-    with pytest.raises(ValueError, match="reflects a slot"):
+    with pytest.raises(ValueError, match="slot must be at least 1"):
         opened(made()).begin_snapshot(0)
 
 
@@ -403,7 +403,7 @@ def test_missing_segment_above_the_oldest_named_one_is_damage() -> None:
     for number in (first, second):
         damaged = disk.copy()
         damaged.remove(DIRECTORY / f"segment-{number:010d}.log")
-        wanted = f"segment-{number + 1:010d}.log: the segment before it is missing"
+        wanted = f"segment-{number + 1:010d}.log: the previous segment is missing"
         assert wanted in findings(damaged)
 
 

@@ -122,7 +122,7 @@ def test_database_of_another_format_says_which_program_to_start(directory: Path)
     with edited(directory) as connection:
         connection.execute("PRAGMA user_version=3")
     storage = open_sqlite(directory)
-    with pytest.raises(StorageError, match=r"format 3.*start the version"):
+    with pytest.raises(StorageError, match=r"format 3.*Run the version"):
         storage.load()
     storage.close()
 
@@ -137,7 +137,7 @@ def test_file_that_is_no_database_is_damaged(directory: Path) -> None:
 
 def test_directory_of_the_other_kind_is_told_apart(tmp_path: Path) -> None:
     segments.create(tmp_path / "node", IDENTITY)
-    with pytest.raises(DataDamaged, match="other kind of storage"):
+    with pytest.raises(DataDamaged, match="if the node uses segment files"):
         open_sqlite(tmp_path / "node")
     segments.open_segments(tmp_path / "node").close()  # and is not left locked
 
@@ -148,7 +148,7 @@ def test_log_refuses_to_be_loaded_twice_or_used_before(directory: Path) -> None:
         storage.append(accepted(4))
     assert storage.room_bytes == 0
     storage.load()
-    with pytest.raises(StorageError, match="load was called before"):
+    with pytest.raises(StorageError, match="load was already called"):
         storage.load()
     storage.close()
     storage.close()
@@ -163,7 +163,7 @@ def test_little_free_space_counts_as_none(directory: Path) -> None:
     assert storage.room_bytes == 2 * BLOCK
     assert storage.reserve_due
     free = SPARE_BYTES
-    with pytest.raises(StorageFull, match="make room"):
+    with pytest.raises(StorageFull, match="free up space"):
         storage.reserve()
     assert storage.room_bytes == 0
     free = SPARE_BYTES * 4
@@ -273,7 +273,7 @@ def test_damaged_word_on_what_was_removed_makes_the_log_useless(directory: Path,
     with edited(directory) as connection:
         connection.execute(edit)
     storage = open_sqlite(directory)
-    with pytest.raises(DataDamaged, match=r"removed.*replace the node"):
+    with pytest.raises(DataDamaged, match=r"summary of compacted batches.*replace the node"):
         storage.load()
     storage.close()
 
@@ -312,7 +312,7 @@ def test_memory_log_that_is_full_keeps_what_is_staged() -> None:
 def test_create_in_a_place_that_cannot_be_is_said(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
     for make in (create, segments.create):
-        with pytest.raises(StorageError, match="cannot be made"):
+        with pytest.raises(StorageError, match="cannot be created"):
             make(tmp_path / "file" / "node", IDENTITY)
 
 

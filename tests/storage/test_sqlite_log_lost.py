@@ -177,7 +177,7 @@ def test_batch_for_which_sqlite_has_no_room_is_held_back(directory: Path) -> Non
         if compacted:
             save(log, 1)
             log.compact(1)
-        with pytest.raises(StorageFull, match="make room"):
+        with pytest.raises(StorageFull, match="free up space"):
             log.sync()
         assert log.room_bytes == 0
     connection.execute(f"PRAGMA max_page_count={pages + 1000}")

@@ -67,7 +67,7 @@ def reopen_shared(storage: MemoryStorage, expected: Identity | None = None) -> M
     ("verb", "broken", "text"),
     [
         ("sync", MemoryStorage.write, "records are missing"),
-        ("sync", sync_retried, "believed"),
+        ("sync", sync_retried, "succeeded after a failed sync"),
         ("reopen", reopen_shared, "two logs opened one directory"),
     ],
 )
