@@ -49,7 +49,7 @@ def pack(configuration: Configuration) -> bytes:
         packed = _packed(configuration)
         unpack(packed)
     except (ConfigurationInvalid, OverflowError) as error:
-        raise ValueError(f"a configuration that cannot be put into bytes: {error}") from error
+        raise ValueError(f"the configuration cannot be encoded: {error}") from error
     return packed
 
 
@@ -61,7 +61,7 @@ def unpack(packed: bytes) -> Configuration:
             configuration. No other exception is raised for any input.
     """
     if len(packed) > CONFIGURATION_BYTES_MAX:
-        raise ConfigurationInvalid(f"{len(packed)} bytes are too many for a configuration")
+        raise ConfigurationInvalid(f"the configuration is too large: {len(packed)} bytes")
     try:
         configuration = _unpacked(packed)
     except (ValueError, UnpackException) as error:
@@ -69,7 +69,7 @@ def unpack(packed: bytes) -> Configuration:
             f"not a configuration: {error or type(error).__name__}"
         ) from error
     if _packed(configuration) != packed:
-        raise ConfigurationInvalid("a configuration that is not in its one form")
+        raise ConfigurationInvalid("the configuration is not in canonical encoding")
     return configuration
 
 
@@ -111,10 +111,10 @@ def _unpacked(packed: bytes) -> Configuration:
     unpacker.feed(packed)
     head, *rows = unpacker
     if type(head) is not tuple:
-        raise ValueError("its head is no array")
+        raise ValueError("the header is not an array")
     version, feature, next_node, count, phase1, phase2 = head
     if not 1 <= len(rows) <= NODES_MAX or len(rows) != _number(count):
-        raise ValueError(f"{len(rows)} members, of {count} announced; 1 to {NODES_MAX} may be")
+        raise ValueError(f"found {len(rows)} members, expected {count} (1 to {NODES_MAX} allowed)")
     members = tuple(map(_member, rows))
     return Configuration(
         _number(version),
@@ -127,10 +127,10 @@ def _unpacked(packed: bytes) -> Configuration:
 
 def _member(row: object) -> Member:
     if type(row) is not tuple:
-        raise ValueError("a member is no array")
+        raise ValueError("a member is not an array")
     node, incarnation, part, url, priority = row
     if type(url) is not str:
-        raise ValueError("a member's url is no text")
+        raise ValueError("a member's URL is not a string")
     return Member(_number(node), _number(incarnation), Part(_number(part)), url, _number(priority))
 
 
@@ -146,11 +146,11 @@ def _sets(named: bytes, members: Sequence[Member]) -> frozenset[frozenset[Voter]
     start = 0
     while start < len(named):
         if len(found) == QUORUM_SETS_MAX:
-            raise ValueError(f"more than {QUORUM_SETS_MAX} quorums are named for one phase")
+            raise ValueError(f"one phase lists more than {QUORUM_SETS_MAX} quorums")
         end = start + 1 + named[start]
         places = named[start + 1 : end]
         if any(place >= len(members) for place in places):
-            raise ValueError("a quorum names a member that is not there")
+            raise ValueError("a quorum refers to an unknown member")
         found.add(frozenset(members[place].voter for place in places))
         start = end
     return frozenset(found)

@@ -73,7 +73,9 @@ def governing_from(fields: Mapping[str, Any]) -> Governing:
         )
         return Governing(int(fields["first"]), configuration)
     except (AttributeError, KeyError, TypeError, ValueError) as error:
-        raise ConfigurationInvalid(f"a node described no configuration: {error!r}") from error
+        raise ConfigurationInvalid(
+            f"a node reported an invalid configuration: {error!r}"
+        ) from error
 
 
 def _quorums_from(fields: Mapping[str, Any], voters: Mapping[int, Voter]) -> QuorumSystem:

@@ -128,7 +128,7 @@ def check_bytes(found: Wire) -> bytes:
 def check_text(found: Wire) -> str:
     """Validate a string. The unpacker has already limited it to ``TEXT_BYTES_MAX`` bytes."""
     if type(found) is not str:
-        raise wrong_field("a text", found)
+        raise wrong_field("a string", found)
     return found
 
 
@@ -167,7 +167,7 @@ def check_value(found: Wire) -> Value:
         raise wrong_field("a value's commands as bytes", commands)
     if stamp is None:
         if commands:
-            raise ProtocolError("a no-op holds no commands")
+            raise ProtocolError("a no-op must not contain commands")
         return NOOP
     return Value(check_integer(stamp), commands)
 
@@ -177,7 +177,7 @@ def _extended(found: tuple[Wire, Wire, Wire]) -> Value:
     if stamp is not None:
         return Value(check_integer(stamp), check_bytes(commands), None, check_integer(packed))
     if len(check_bytes(commands)) > TEXT_BYTES_MAX:
-        raise ProtocolError("a change stands alone, with no more than the name of who asked for it")
+        raise ProtocolError("a membership change must not contain more than the requester's name")
     return Value(None, commands, Change(configuration_codec.unpack(check_bytes(packed))))
 
 
@@ -202,7 +202,7 @@ def check_name(found: Wire) -> SnapshotName:
         raise wrong_field("a snapshot's name", found)
     through, size, digest = found
     if len(check_bytes(digest)) != DIGEST_BYTES:
-        raise ProtocolError(f"a snapshot's digest of {len(digest)} bytes")
+        raise ProtocolError(f"invalid snapshot digest length: {len(digest)} bytes")
     return SnapshotName(check_positive(through), check_positive(size), digest)
 
 
@@ -212,7 +212,7 @@ def check_log_end(found: Wire) -> LogEnd:
         raise wrong_field("the end of a log", found)
     batch, place = found
     if not 1 <= len(check_bytes(place)) <= PLACE_BYTES_MAX:
-        raise ProtocolError(f"a place in a log named by {len(place)} bytes")
+        raise ProtocolError(f"invalid log location ID length: {len(place)} bytes")
     return LogEnd(check_positive(batch), place)
 
 
@@ -256,7 +256,7 @@ def read_objects(unpacker: Unpacker, body: memoryview) -> list[Wire]:
     unpacker.feed(NIL)
     objects = list(unpacker)
     if not objects or objects.pop() is not None:
-        raise ProtocolError("it is cut short")
+        raise ProtocolError("the data is truncated")
     return objects
 
 
@@ -292,7 +292,7 @@ def check_peer(found: Wire) -> Voter:
 def truncate_text(text: str) -> str:
     """Return ``text`` unchanged, or raise ``ValueError`` if it exceeds ``TEXT_BYTES_MAX``."""
     if len(text.encode()) > TEXT_BYTES_MAX:
-        raise ValueError(f"a text of at most {TEXT_BYTES_MAX} bytes was expected: {text:.40}...")
+        raise ValueError(f"expected a string of at most {TEXT_BYTES_MAX} bytes: {text:.40}...")
     return text
 
 
@@ -364,13 +364,13 @@ def decode_governing(packed: bytes) -> tuple[Governing, ...]:
             map(_governing, read_objects(new_unpacker(len(packed)), memoryview(packed)))
         )
     except NONSENSE as error:
-        raise ProtocolError(f"not a row of configurations: {error}") from error
+        raise ProtocolError(f"not a sequence of configurations: {error}") from error
     if not governing:
-        raise ProtocolError("a row of configurations with none in it")
+        raise ProtocolError("the sequence of configurations is empty")
     for before, after in pairwise(governing):
         follows = after.configuration.version == before.configuration.version + 1
         if not follows or after.first <= before.first:
-            raise ProtocolError("configurations that do not follow one another")
+            raise ProtocolError("the configurations are not consecutive")
     return governing
 
 

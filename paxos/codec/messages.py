@@ -108,7 +108,7 @@ PROTOCOL_VERSION = 1
 
 def _within(offset: Wire, name: SnapshotName) -> int:
     if check_integer(offset) > name.size:
-        raise ProtocolError(f"byte {offset} of a snapshot of {name.size} bytes")
+        raise ProtocolError(f"offset {offset} is beyond the end of a snapshot of {name.size} bytes")
     return int(offset)
 
 
@@ -153,7 +153,7 @@ def _state_digest(found: Wire) -> StateDigest:
         raise wrong_field("a state digest", found)
     slot, digest = found
     if not 1 <= len(check_bytes(digest)) <= STATE_DIGEST_BYTES_MAX:
-        raise ProtocolError(f"a state digest of {len(digest)} bytes")
+        raise ProtocolError(f"invalid state digest length: {len(digest)} bytes")
     return StateDigest(check_positive(slot), digest)
 
 
@@ -170,12 +170,14 @@ def _ranges(found: Sequence[Wire]) -> tuple[tuple[Slot, Slot], ...]:
         return ()
     (packed,) = found
     if not check_bytes(packed) or len(packed) % _RANGE.size:
-        raise ProtocolError(f"ranges of slots in {len(packed)} bytes")
+        raise ProtocolError(f"invalid length for slot ranges: {len(packed)} bytes")
     ranges = tuple(_RANGE.iter_unpack(packed))
     below = 0
     for first, last in ranges:
         if not below < first <= last <= INTEGER_MAX:
-            raise ProtocolError(f"slots {first} to {last} after {below}: not ranges in order")
+            raise ProtocolError(
+                f"slot range {first} to {last} is invalid or does not follow slot {below}"
+            )
         below = last
     return ranges
 
@@ -262,7 +264,7 @@ def _decode_promise(payload: bytes) -> Promise:
     fields, items = read_fields_and_items(payload)
     ballot, above, through, decided_through, compacted_through, clock, *doubt = fields
     if through is not None and check_integer(through) <= check_integer(above):
-        raise ProtocolError(f"a part of a promise that covers nothing above {above}")
+        raise ProtocolError(f"a partial promise covers no slot above {above}")
     return Promise(
         check_ballot(ballot),
         check_integer(above),
@@ -340,7 +342,9 @@ def _encode_decided(m: Decided) -> bytes:
 def _decode_decided(payload: bytes) -> Decided:
     (first, decided_through), items = read_fields_and_items(payload)
     if len(items) > INTEGER_MAX - check_positive(first):
-        raise ProtocolError(f"{len(items)} slots from {first} on are more than can be numbered")
+        raise ProtocolError(
+            f"{len(items)} slots starting at {first} exceed the maximum slot number"
+        )
     return Decided(first, tuple(map(check_value, items)), check_integer(decided_through))
 
 
@@ -359,7 +363,7 @@ def _decode_snapshot_request(payload: bytes) -> SnapshotRequest:
 
 def _encode_snapshot_chunk(m: SnapshotChunk) -> bytes:
     if len(m.data) > SNAPSHOT_CHUNK_BYTES_MAX:
-        raise ValueError(f"{len(m.data)} bytes are too many for a piece of a snapshot")
+        raise ValueError(f"the snapshot chunk is too large: {len(m.data)} bytes")
     return b"\x1d" + packer.pack((m.name, m.offset, m.data))
 
 
@@ -367,7 +371,7 @@ def _decode_snapshot_chunk(payload: bytes) -> SnapshotChunk:
     fields, offset, data = read_fields(payload)
     name = check_name(fields)
     if len(check_bytes(data)) > SNAPSHOT_CHUNK_BYTES_MAX:
-        raise ProtocolError(f"a piece of a snapshot of {len(data)} bytes")
+        raise ProtocolError(f"the snapshot chunk is too large: {len(data)} bytes")
     _within(check_integer(offset) + len(data), name)
     return SnapshotChunk(name, offset, data)
 
@@ -558,7 +562,7 @@ def decode_client(payload: bytes) -> ClientMessage:
     Raises:
         ProtocolError: The payload is invalid or is another kind of message.
     """
-    return decode_tagged(_DECODE_CLIENT, payload, "message of a client")
+    return decode_tagged(_DECODE_CLIENT, payload, "client request")
 
 
 def decode_answer(payload: bytes) -> ClientAnswer:
@@ -567,4 +571,4 @@ def decode_answer(payload: bytes) -> ClientAnswer:
     Raises:
         ProtocolError: The payload is invalid or is another kind of message.
     """
-    return decode_tagged(_DECODE_ANSWER, payload, "answer to a client")
+    return decode_tagged(_DECODE_ANSWER, payload, "response to a client")

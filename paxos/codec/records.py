@@ -84,7 +84,7 @@ def _value_in_record(payload: bytes, found: Wire) -> Value:
     # that it cannot decode by its number.
     value = check_value(found)
     if payload[0] >> 4 != _version_of(value):
-        raise ProtocolError(f"{value} does not belong into a record of this format")
+        raise ProtocolError(f"{value} is not allowed in a record of this format")
     return value
 
 

@@ -147,11 +147,11 @@ def _decode_head(body: bytes, version: int) -> SnapshotHead:
             (calendar,) = _CALENDAR.unpack_from(body, governing_at)
             governing_at += _CALENDAR.size
     except struct.error:
-        raise SnapshotInvalid("the head of the snapshot is too short") from None
+        raise SnapshotInvalid("the snapshot's header is too short") from None
     try:
         governing = decode_governing(body[governing_at:])
     except ProtocolError as error:
-        raise SnapshotInvalid(f"the head of the snapshot cannot be read: {error}") from error
+        raise SnapshotInvalid(f"the snapshot's header cannot be read: {error}") from error
     return SnapshotHead(through, time, log_bytes, digest, governing, calendar)
 
 
@@ -189,7 +189,7 @@ class _Reader:
     def head(self) -> SnapshotHead:
         magic = self._take(len(_MAGIC) + 1)
         if magic[:-1] != _MAGIC:
-            raise SnapshotInvalid("this is no snapshot: it does not begin like one")
+            raise SnapshotInvalid("not a snapshot: the magic bytes are missing")
         if magic[-1] not in _VERSIONS:
             known = " and ".join(map(str, _VERSIONS))
             raise SnapshotInvalid(
@@ -198,7 +198,7 @@ class _Reader:
         self._checksum = zlib.crc32(magic)
         kind, body = self._record(_HEAD_BYTES_MAX)
         if kind != _KIND_HEAD:
-            raise SnapshotInvalid("the snapshot does not begin with a head")
+            raise SnapshotInvalid("the snapshot does not start with a header")
         return _decode_head(body, magic[-1])
 
     def parts(self) -> Iterator[SnapshotPart]:
@@ -218,20 +218,20 @@ class _Reader:
                 yield SnapshotPart(section, b"".join(chunk))
                 chunk.clear()
             else:
-                raise SnapshotInvalid(f"the snapshot holds nothing known at byte {at}")
+                raise SnapshotInvalid(f"the snapshot has an unexpected record at byte {at}")
         if self._at < len(self._held) or any(self._pieces):
-            raise SnapshotInvalid(f"the snapshot goes on behind its end, at byte {self._offset}")
+            raise SnapshotInvalid(f"the snapshot has trailing data at byte {self._offset}")
 
     def _record(self, body_bytes_max: int) -> tuple[int, bytes]:
         at = self._offset
         kind, length, checksum = _RECORD.unpack(self._take(_RECORD.size))
         if length > body_bytes_max:
-            raise SnapshotInvalid(f"the snapshot is damaged at byte {at}")
+            raise SnapshotInvalid(f"the snapshot is corrupt at byte {at}")
         body = self._take(length)
         start = _UNSUMMED.pack(kind, length)
         self._checksum = zlib.crc32(body, zlib.crc32(start, self._checksum))
         if checksum != self._checksum:
-            raise SnapshotInvalid(f"the snapshot is damaged at byte {at}")
+            raise SnapshotInvalid(f"the snapshot is corrupt at byte {at}")
         self._records += 1
         self._bytes += length
         return kind, body
@@ -244,7 +244,7 @@ class _Reader:
                 piece = next(self._pieces, None)
                 if piece is None:
                     raise SnapshotInvalid(
-                        f"the snapshot ends early, in what begins at byte {self._offset}"
+                        f"the snapshot is truncated in the field that starts at byte {self._offset}"
                     )
                 pieces.append(piece)
                 missing -= len(piece)

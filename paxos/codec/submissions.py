@@ -58,7 +58,7 @@ def decode_open_session(payload: bytes) -> OpenSession:
     """Decode a request to open a session."""
     nonce, zero = submission_header(payload)
     if len(payload) != _HEADER.size or zero:
-        raise ProtocolError("a request for a session has nothing behind its nonce")
+        raise ProtocolError("an OpenSession has unexpected data after its nonce")
     return OpenSession(check_integer(nonce))
 
 
@@ -88,7 +88,9 @@ def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
     if not commands:
         raise ProtocolError("a Submit needs a command")
     if len(commands) > INTEGER_MAX - check_positive(first):
-        raise ProtocolError(f"{len(commands)} requests from {first} on cannot be numbered")
+        raise ProtocolError(
+            f"{len(commands)} requests starting at {first} exceed the maximum request number"
+        )
     if set(map(type, commands)) != BYTES_ONLY:
         other = next(each for each in commands if type(each) is not bytes)
         raise wrong_field("a command as bytes", other)

@@ -90,17 +90,17 @@ HEAD = (1, 2, 3, 2, 1, 2)
 
 WRONG: dict[str, tuple[list[Any], str]] = {
     "nothing": ([], "not enough values"),
-    "a head that is no array": ([7, ONE], "its head is no array"),
+    "a head that is no array": ([7, ONE], "the header is not an array"),
     "a head of five": ([HEAD[:5], ONE], "not enough values"),
     "a head of seven": ([(*HEAD, 1), ONE], "exceeds"),
     "no members": ([HEAD], "0 members"),
-    "a member too few": ([HEAD, ONE], "1 members, of 2"),
-    "a member too many": ([HEAD, ONE, TWO, (3, 103, 0, "", 0)], "3 members, of 2"),
+    "a member too few": ([HEAD, ONE], "1 members, expected 2"),
+    "a member too many": ([HEAD, ONE, TWO, (3, 103, 0, "", 0)], "3 members, expected 2"),
     "a number of members that is a float": ([(1, 2, 3, 2.0, 1, 2), ONE, TWO], "expected a number"),
-    "a member that is no array": ([HEAD, 7, TWO], "a member is no array"),
+    "a member that is no array": ([HEAD, 7, TWO], "a member is not an array"),
     "a member of four": ([HEAD, ONE[:4], TWO], "not enough values"),
-    "too many members": ([HEAD, *[ONE] * (NODES_MAX + 1)], "1 to 99 may be"),
-    "a url that is bytes": ([HEAD, (1, 1, 1, b"", 0), TWO], "url is no text"),
+    "too many members": ([HEAD, *[ONE] * (NODES_MAX + 1)], "1 to 99 allowed"),
+    "a url that is bytes": ([HEAD, (1, 1, 1, b"", 0), TWO], "URL is not a string"),
     "a url that is too long": ([HEAD, (1, 1, 1, "u" * (URL_BYTES_MAX + 1), 0), TWO], "exceeds"),
     "a part that is none": ([HEAD, (1, 1, 3, "", 0), TWO], "3 is not a valid Part"),
     "a node that is true": ([HEAD, (True, 1, 1, "", 0), TWO], "expected a number"),
@@ -113,7 +113,7 @@ WRONG: dict[str, tuple[list[Any], str]] = {
     "the same node twice": ([HEAD, ONE, (1, 102, 1, "", 0)], "share a node id"),
     "members out of order": ([HEAD, TWO, ONE], "in order"),
     "the next node a member's": ([(1, 2, 2, 2, 1, 2), ONE, TWO], "next_node must be above"),
-    "the next node left out": ([(1, 2, 0, 2, 1, 2), ONE, TWO], "not in its one form"),
+    "the next node left out": ([(1, 2, 0, 2, 1, 2), ONE, TWO], "not in canonical encoding"),
     "quorums that need not meet": ([(1, 2, 3, 2, 1, 1), ONE, TWO], "might not intersect"),
     "a size and names": ([(1, 2, 3, 2, b"\x01\x00", 2), ONE, TWO], "expected a number"),
     "no voters": ([(1, 2, 3, 1, 1, 1), (1, 1, 0, "", 0)], "at least one voter"),
@@ -121,22 +121,25 @@ WRONG: dict[str, tuple[list[Any], str]] = {
     "no named quorums": ([(1, 2, 3, 2, b"", b""), ONE, TWO], "at least one quorum"),
     "an empty quorum": ([(1, 2, 3, 2, b"\x00", b"\x01\x00"), ONE, TWO], "at least one voter"),
     "named quorums apart": ([(1, 2, 3, 2, b"\x01\x00", b"\x01\x01"), ONE, TWO], "do not intersect"),
-    "a quorum of nobody there": ([(1, 2, 3, 2, b"\x01\x02", b"\x01\x00"), ONE, TWO], "not there"),
+    "a quorum of nobody there": (
+        [(1, 2, 3, 2, b"\x01\x02", b"\x01\x00"), ONE, TWO],
+        "an unknown member",
+    ),
     "a quorum with a learner": (
         [(1, 2, 3, 2, b"\x01\x01", b"\x01\x01"), ONE, (2, 102, 0, "", 0)],
         "does not vote",
     ),
     "a quorum cut short": (
         [(1, 2, 3, 2, b"\x02\x00", b"\x01\x00"), ONE, TWO],
-        "not in its one form",
+        "not in canonical encoding",
     ),
     "a quorum named twice": (
         [(1, 2, 3, 2, b"\x01\x00\x01\x00", b"\x01\x00"), ONE, TWO],
-        "not in its one form",
+        "not in canonical encoding",
     ),
     "a quorum out of order": (
         [(1, 2, 3, 2, b"\x02\x01\x00", b"\x01\x00"), ONE, TWO],
-        "not in its one form",
+        "not in canonical encoding",
     ),
 }
 
@@ -161,12 +164,12 @@ def test_decode_configuration_with_something_wrong_raises_and_says_what(
 def test_decode_configuration_with_a_number_in_a_longer_form_raises() -> None:
     assert SMALL_CONFIGURATION.version == 5
     packed = configuration_codec.pack(SMALL_CONFIGURATION)
-    with pytest.raises(ConfigurationInvalid, match="not in its one form"):
+    with pytest.raises(ConfigurationInvalid, match="not in canonical encoding"):
         configuration_codec.unpack(packed.replace(b"\x96\x05", b"\x96\xcc\x05", 1))
 
 
 def test_decode_configuration_over_the_limit_raises_before_it_is_read() -> None:
-    with pytest.raises(ConfigurationInvalid, match="too many for a configuration"):
+    with pytest.raises(ConfigurationInvalid, match="configuration is too large"):
         configuration_codec.unpack(LARGE + bytes(CONFIGURATION_BYTES_MAX))
 
 
@@ -207,7 +210,7 @@ def test_configuration_with_the_most_members_and_longest_urls_comes_back() -> No
     ids=["quorums", "url", "priority", "next node"],
 )
 def test_encode_configuration_over_a_limit_blames_the_caller(configuration: Configuration) -> None:
-    with pytest.raises(ValueError, match="cannot be put into bytes"):
+    with pytest.raises(ValueError, match="cannot be encoded"):
         configuration_codec.pack(configuration)
 
 
@@ -215,19 +218,19 @@ ROW = (3, configuration_codec.pack(SMALL_CONFIGURATION))
 NEXT = configuration_codec.pack(replace(SMALL_CONFIGURATION, version=6))
 
 WRONG_ROWS: dict[str, tuple[bytes, str]] = {
-    "none": (b"", "none in it"),
+    "none": (b"", "configurations is empty"),
     "no array": (_bytes(7), "its first slot"),
     "one field": (_bytes((3,)), "not enough values"),
     "three fields": (_bytes((*ROW, 1)), "too many values"),
     "slot 0": (_bytes((0, ROW[1])), "from 1"),
     "a configuration that is a text": (_bytes((3, "x")), "expected bytes"),
-    "a configuration that is none": (_bytes((3, b"x")), "no array"),
-    "cut short": (_bytes(ROW)[:-1], "cut short"),
-    "the same slot twice": (_bytes(ROW, (3, NEXT)), "follow"),
-    "the same version twice": (_bytes(ROW, (4, ROW[1])), "follow"),
+    "a configuration that is none": (_bytes((3, b"x")), "not an array"),
+    "cut short": (_bytes(ROW)[:-1], "is truncated"),
+    "the same slot twice": (_bytes(ROW, (3, NEXT)), "not consecutive"),
+    "the same version twice": (_bytes(ROW, (4, ROW[1])), "not consecutive"),
     "a version left out": (
         _bytes(ROW, (4, configuration_codec.pack(replace(SMALL_CONFIGURATION, version=7)))),
-        "follow",
+        "not consecutive",
     ),
 }
 

@@ -49,5 +49,5 @@ def test_record_with_a_calendar_is_unchanged(record: Record, entry: str) -> None
 
 def test_value_with_a_calendar_belongs_into_a_record_of_the_third_format() -> None:
     for entry, tag in zip(ENTRIES, ("13", "24"), strict=True):
-        with pytest.raises(codec.ProtocolError, match="does not belong"):
+        with pytest.raises(codec.ProtocolError, match="is not allowed in a record"):
             codec.decode_record(bytes.fromhex(tag + entry[2:]))

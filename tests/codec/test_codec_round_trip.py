@@ -159,7 +159,7 @@ def test_encode_given_a_piece_of_a_snapshot_over_the_limit_blames_the_caller() -
     payload = codec.encode(largest)
     assert len(payload) < FRAME_BYTES_MAX
     assert codec.decode(payload) == largest
-    with pytest.raises(ValueError, match="too many for a piece"):
+    with pytest.raises(ValueError, match="chunk is too large"):
         codec.encode(SnapshotChunk(name, 7, bytes(codec.SNAPSHOT_CHUNK_BYTES_MAX + 1)))
 
 

@@ -127,7 +127,7 @@ def test_snapshot_that_is_cut_short_anywhere_is_found_out(end: int) -> None:
 
 def test_bytes_behind_the_end_or_missing_from_a_file_are_found_out() -> None:
     for pieces in ([BYTES, b"x"], [BYTES + b"x"], [BYTES, BYTES]):
-        with pytest.raises(SnapshotInvalid, match="behind its end"):
+        with pytest.raises(SnapshotInvalid, match="trailing data"):
             verify(pieces)
     short = read(len(BYTES) + 1, lambda offset, length: BYTES[offset : offset + length])
     with pytest.raises(SnapshotInvalid, match="not at"):
@@ -144,7 +144,7 @@ def test_parts_of_two_snapshots_do_not_make_one() -> None:
 
 
 def test_bytes_of_another_kind_or_version_are_refused_in_words() -> None:
-    with pytest.raises(SnapshotInvalid, match="no snapshot"):
+    with pytest.raises(SnapshotInvalid, match="not a snapshot"):
         opened(b"PK\x03\x04 something else")
     later = BYTES[:7] + bytes([SNAPSHOT_VERSION_CALENDAR + 1]) + BYTES[8:]
     with pytest.raises(SnapshotInvalid, match=r"format 3; this release reads 1 and 2"):
