@@ -64,10 +64,10 @@ def found(
     directory = Path(directory)
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise ClusterFileInvalid(
-            f"{directory}: is not an empty directory; name one that is empty or does not exist"
+            f"{directory}: is not an empty directory; choose one that is empty or does not exist"
         )
     if not 1 <= replicas <= FOUNDERS_MAX:
-        raise ClusterFileInvalid(f"replicas must lie between 1 and {FOUNDERS_MAX}, not {replicas}")
+        raise ClusterFileInvalid(f"replicas must be between 1 and {FOUNDERS_MAX}, not {replicas}")
     if secure:
         transport = transports.ENCRYPTED_AS[transport]
     where = [f"127.0.0.1:{base_port + node}" for node in range(replicas)]

@@ -34,8 +34,8 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
     def read() -> Credentials:
         if cluster.tls is None:
             raise CredentialsInvalid(
-                f"{cluster.path}: it names no certificates, and an encrypted connection needs them:"
-                " `paxos init --secure` writes a file whose [tls] does"
+                f"{cluster.path}: no certificates are configured, but a TLS connection needs them;"
+                " `paxos init --secure` creates a cluster file with a [tls] table"
             )
         token = os.environ.get(ENVIRONMENT, "").strip() if node is None else ""
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))

@@ -55,13 +55,13 @@ def check_machine(name: str, machine: StateMachine) -> None:
     if isinstance(machine, type):
         made = machine.__name__
         raise MachineInvalid(
-            f"state machine {name!r} is the class {made}, and an instance is wanted here: {made}()"
+            f"state machine {name!r} is the class {made}, but an instance is required: {made}()"
         )
     verbs = ("apply", "query", "snapshot", "restore")
     missing = [verb for verb in verbs if not callable(getattr(machine, verb, None))]
     if len(missing) == len(verbs) and callable(machine):
         raise MachineInvalid(
-            f"state machine {name!r} is a {type(machine).__name__}, and an instance is wanted here:"
+            f"state machine {name!r} is a {type(machine).__name__}, but an instance is required;"
             " if it is a factory, call it"
         )
     if missing:

@@ -50,67 +50,77 @@ PartName = Literal["voter", "witness", "learner"]
 
 KEYS: Mapping[str, Mapping[str, str]] = {
     "": {
-        "cluster": "32 hex digits, drawn once; keeps nodes of different clusters apart",
-        "alpha": "slots, default 64: how many may be in flight; the same on all nodes, for ever",
-        "feature": "what the founding nodes understood, default 1; never edited",
-        "storage": '"segments" or "sqlite", default "segments": what keeps each node\'s log',
+        "cluster": ("cluster ID, 32 random hex digits; keeps different clusters apart"),
+        "alpha": ("maximum slots in flight, default 64; must match on all nodes, never edit"),
+        "feature": ("feature level at bootstrap, default 1; never edit"),
+        "storage": ('storage back end: "segments" (default) or "sqlite"'),
     },
     "nodes": {
-        "id": "1, 2, 3, ... without a gap; never used again for another machine",
-        "url": "tcp://host:port, or tls://, ws://, wss://: replicas and clients connect here",
-        "data": "directory of the node's log, relative to this file",
-        "incarnation": "drawn when the directory was made; a copied or re-made one does not match",
-        "part": '"voter" (default), "witness" (votes, keeps no state) or "learner", at founding',
-        "http": "host:port of this node's pages for monitoring; default: what all nodes have",
+        "id": ("node ID: 1, 2, 3, ... without gaps; never reused for another node"),
+        "url": ("address for peers and clients: tcp://host:port, or tls://, ws://, wss://"),
+        "data": ("data directory, relative to this file"),
+        "incarnation": ("random ID of the data directory; a recreated directory does not match"),
+        "part": ('role at bootstrap: "voter" (default), "witness" (votes, no state) or "learner"'),
+        "http": ("host:port of this node's monitoring endpoints; default: serving.http"),
     },
     "joined": {
-        "id": "above those of [[nodes]]; given by 'paxos member add'",
-        "url": "where it listens, or where this node may look for it",
-        "data": "directory of its log, relative to this file",
-        "incarnation": "drawn when its directory was made",
-        "part": '"voter" (default, a learner first) or "witness": as which it joins',
-        "http": "host:port of this node's pages for monitoring; default: what all nodes have",
+        "id": ("node ID, above those in [[nodes]]; assigned by 'paxos member add'"),
+        "url": ("address on which the node listens"),
+        "data": ("data directory, relative to this file"),
+        "incarnation": ("random ID of the data directory"),
+        "part": ('role to join as: "voter" (default; starts as a learner) or "witness"'),
+        "http": ("host:port of this node's monitoring endpoints; default: serving.http"),
     },
     "limits": {
-        "command_bytes_max": "bytes, default 2 MiB: one command; larger ones are refused",
-        "submission_bytes_max": "bytes, default 4 MiB: one client frame of commands",
-        "batch_bytes_max": "bytes, default 1 MiB: one slot; bounds a disk write and a frame",
-        "pending_bytes_max": "bytes, default 64 MiB: what a leader holds before it says overloaded",
-        "promise_bytes_max": "bytes, default 1 MiB: values in one frame of an election or catch-up",
-        "sessions_max": "default 10,000, the same on all nodes: the least recently used goes first",
-        "session_requests_max": "default 10,000, the same on all nodes: one client's open requests",
-        "reads_max": "default 10,000: reads that wait, per client connection",
-        "watches_max": "default 1,000: watches that wait, per client connection",
-        "routes_max": "default 8: sessions whose results one client connection waits for",
-        "snapshot_log_bytes": "bytes, default 8 MiB, the same on all nodes: one snapshot for each",
-        "snapshot_entries": "slots, default 100,000, the same on all nodes: one snapshot for each",
-        "kept_entries": "slots, default 10,000: kept below a snapshot for nodes a little behind",
-        "kept_bytes": "bytes, default 8 MiB: the same in bytes; whichever is less",
-        "snapshot_chunk_bytes": "bytes, default 1 MiB: a snapshot goes to a peer in such pieces",
+        "command_bytes_max": ("maximum size of a command, default 2 MiB; larger ones are rejected"),
+        "submission_bytes_max": ("maximum size of a client's frame of commands, default 4 MiB"),
+        "batch_bytes_max": ("maximum batch size per slot, default 1 MiB; limits write size"),
+        "pending_bytes_max": ("leader's queue limit before it reports overload, default 64 MiB"),
+        "promise_bytes_max": ("maximum values per election or catch-up frame, default 1 MiB"),
+        "sessions_max": ("session limit (LRU), default 10,000; must match on all nodes"),
+        "session_requests_max": ("open requests limit, default 10,000; must match on all nodes"),
+        "reads_max": ("maximum pending reads per client connection, default 10,000"),
+        "watches_max": ("maximum pending watches per client connection, default 1,000"),
+        "routes_max": ("maximum sessions awaiting results per client connection, default 8"),
+        "snapshot_log_bytes": (
+            "log size between snapshots, default 8 MiB; keep equal on all nodes"
+        ),
+        "snapshot_entries": ("slots between snapshots, default 100,000; keep equal on all nodes"),
+        "kept_entries": ("slots retained below a snapshot for lagging nodes, default 10,000"),
+        "kept_bytes": ("like kept_entries, in bytes, default 8 MiB; the lower limit applies"),
+        "snapshot_chunk_bytes": ("chunk size for snapshot transfers, default 1 MiB"),
     },
     "timing": {
-        "heartbeat_interval_s": "seconds, default 0.1: several fit into an election timeout",
-        "election_timeout_s": "seconds, default 0.5: well above the slowest sync and round trip",
-        "resend_interval_s": "seconds, default 0.2: what was not answered is sent again",
-        "notice_interval_s": "seconds, default 0.02: followers of an idle leader learn this late",
+        "heartbeat_interval_s": ("seconds, default 0.1; several must fit in an election timeout"),
+        "election_timeout_s": ("seconds, default 0.5; well above the slowest fsync and round trip"),
+        "resend_interval_s": ("seconds before an unacknowledged message is resent, default 0.2"),
+        "notice_interval_s": ("seconds before an idle leader announces a decision, default 0.02"),
     },
     "serving": {
-        "sync": '"inline" (default) or "thread": a thread keeps a node with a slow disk answering',
-        "clients_max": "connections, default 1,000: one more is closed with a reason",
-        "client_unsent_bytes_max": "bytes, default 16 MiB: a client that reads slower is cut off",
-        "peer_unsent_bytes_max": "bytes, default 32 MiB: above it frames to that peer are dropped",
-        "disk_retry_s": "seconds, default 1: how often a full disk is looked at again",
-        "snapshot_slice_s": "seconds, default 0.002: a snapshot is made in slices of this length",
-        "snapshot_pause_s": "seconds, default 0.004: between two slices, left to clients and peers",
-        "snapshot_bytes_per_s": "bytes a second, default 512 MiB: snapshots served to all together",
-        "snapshot_unsent_bytes_max": "bytes, default 512 KiB: above it no piece leaves",
-        "unfinished_bytes_max": "bytes, default 128 MiB: clients' frames that have not come whole",
-        "frame_timeout_s": "seconds, default 30: a client whose frame takes longer is cut off",
-        "origins": 'web pages that may connect by ws://, like ["https://a.example"]; default none',
-        "http": '"host:port" of /metrics, /healthz, /readyz, like "127.0.0.1:9101"; default none',
-        "forwarded_by": 'proxies whose X-Forwarded-For counts, like ["10.0.0.5"]; default none',
-        "connect_proxy": '"http://user:password@host:port" to dial out through; default none',
-        "http_values": '"show" or "hide" stored values on the dashboard; "auto" hides if secure',
+        "sync": ('"inline" (default) or "thread"; a thread keeps a node responsive on a slow disk'),
+        "clients_max": ("maximum client connections, default 1,000"),
+        "client_unsent_bytes_max": ("send buffer, default 16 MiB; slower clients are disconnected"),
+        "peer_unsent_bytes_max": (
+            "send buffer per peer, default 32 MiB; further frames are dropped"
+        ),
+        "disk_retry_s": ("seconds between retries while the disk is full, default 1"),
+        "snapshot_slice_s": ("seconds per time slice when taking a snapshot, default 0.002"),
+        "snapshot_pause_s": ("seconds between slices, for clients and peers, default 0.004"),
+        "snapshot_bytes_per_s": (
+            "total rate limit for serving snapshots, default 512 MiB per second"
+        ),
+        "snapshot_unsent_bytes_max": ("unsent snapshot data per peer, default 512 KiB"),
+        "unfinished_bytes_max": ("total buffer for clients' partial frames, default 128 MiB"),
+        "frame_timeout_s": ("seconds allowed per client frame before disconnecting, default 30"),
+        "origins": ('browser origins allowed over ws://, like ["https://a.example"]; default none'),
+        "http": (
+            '"host:port" for /metrics, /healthz, /readyz, like "127.0.0.1:9101"; default none'
+        ),
+        "forwarded_by": ('proxies trusted to set X-Forwarded-For, like ["10.0.0.5"]; default none'),
+        "connect_proxy": ('outbound proxy, like "http://user:password@host:port"; default none'),
+        "http_values": (
+            '"show" or "hide" stored values on the dashboard; "auto" hides them with TLS'
+        ),
     },
     "machines": {},
 }
@@ -231,7 +241,7 @@ class ClusterFile:
             return url
         if url.strip().lower().startswith("unix:"):
             raise ClusterFileInvalid(
-                f"{url}: a Unix socket checks no certificates, and {self.path} requires them:"
+                f"{url}: a Unix socket cannot verify certificates, but {self.path} requires them;"
                 " use a tls:// or wss:// URL"
             )
         return encrypted(url)

@@ -59,11 +59,11 @@ def load(path: str | os.PathLike[str]) -> ClusterFile:
     try:
         text = read_text(path)
     except OSError as error:
-        advice = "make one with 'paxos init DIR --replicas 3'"
+        advice = "create one with 'paxos init DIR --replicas 3'"
         if os.path.isfile(path / FILE_NAME):
-            advice = f"name {path / FILE_NAME}"
+            advice = f"use {path / FILE_NAME}"
         elif re.fullmatch(r"[^/]+:\d+", str(path)):
-            advice = f"a replica is named by a URL, like tcp://{path}"
+            advice = f"to connect to a node, use a URL like tcp://{path}"
         raise ClusterFileInvalid(f"{path}: cannot be read ({error.strerror}); {advice}") from error
     except InputInvalid as error:
         raise ClusterFileInvalid(f"{path}: {error}") from error
@@ -119,13 +119,13 @@ def _check_parts(top: _Table, made: ClusterFile) -> None:
     for entry in made.nodes:
         if made.feature < FEATURE_MEMBERSHIP and entry.part != "voter":
             raise top.invalid(
-                f"node {entry.id} is a {entry.part}, which a cluster of feature {made.feature}"
-                " does not know"
+                f"node {entry.id} is a {entry.part}, which is not supported at feature level"
+                f" {made.feature}"
             )
     try:
         made.configurations()
     except ConfigurationInvalid as error:
-        raise top.invalid(f"the nodes cannot found a cluster: {error}") from error
+        raise top.invalid(f"the nodes do not form a valid cluster: {error}") from error
 
 
 _REQUIRED: Any = object()
@@ -148,7 +148,7 @@ class _Table:
         for key in self.values:
             if key not in names:
                 near = difflib.get_close_matches(key, names, n=1)
-                hint = f"did you mean {near[0]!r}?" if near else f"known are: {', '.join(names)}"
+                hint = f"did you mean {near[0]!r}?" if near else f"valid keys: {', '.join(names)}"
                 raise self.invalid(f"unknown key {key!r}; {hint}")
 
     def take(self, key: str, check: Callable[[Any], T], default: T = _REQUIRED) -> T:
@@ -162,7 +162,7 @@ class _Table:
             return check(value)
         except ValueError as error:
             if key in SECRET_KEYS:
-                raise self.invalid(f"key {key!r} cannot be used; {error}") from None
+                raise self.invalid(f"key {key!r} is invalid; {error}") from None
             raise self.invalid(f"key {key!r} is {value!r}; {error}") from error
 
     def table(self, key: str) -> _Table:
@@ -203,7 +203,7 @@ def _check_like(name: str, default: object) -> Callable[[Any], Any]:
 
 def _whole(value: object, at_least: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not at_least <= value < 2**63:
-        raise ValueError(f"it must be a whole number from {at_least} on")
+        raise ValueError(f"it must be an integer of at least {at_least}")
     return value
 
 
@@ -211,7 +211,7 @@ def _feature(value: object) -> int:
     feature = _whole(value, at_least=FEATURE_FIRST)
     if feature > FEATURE:
         raise ValueError(
-            f"this release understands features up to {FEATURE}: run a later release of it here"
+            f"this release supports feature levels up to {FEATURE}; upgrade to a later release"
         )
     return feature
 
@@ -238,18 +238,18 @@ def _seconds(value: object) -> float:
 
 def _text(value: object) -> str:
     if not isinstance(value, str) or not value:
-        raise ValueError("it must be a text that is not empty")
+        raise ValueError("it must be a non-empty string")
     return value
 
 
 def _origins(value: object) -> tuple[str, ...]:
-    wanted = 'it must be a list of origins as browsers name them, like ["https://console.example"]'
+    wanted = 'it must be a list of browser origins, like ["https://console.example"]'
     if not isinstance(value, list):
         raise ValueError(wanted)
     for each in value:
         scheme, _, host = each.partition("://") if isinstance(each, str) else ("", "", "")
         if not scheme or not host or "/" in host:
-            raise ValueError(f"{wanted}: scheme, host and port, nothing behind them")
+            raise ValueError(f"{wanted}: only scheme, host and port, without a path")
     return tuple(value)
 
 
@@ -265,7 +265,7 @@ def _forwarders(value: object) -> tuple[str, ...]:
 
 def _connect_proxy(value: object) -> str:
     if not isinstance(value, str):
-        raise ValueError("it must be a text")
+        raise ValueError("it must be a string")
     if value:
         parse_proxy(value)
     return value
@@ -281,7 +281,7 @@ def _one_of(kind: Any, value: object) -> Any:
 def _cluster_id(value: object) -> str:
     text = _text(value)
     if len(text) != 32 or any(c not in "0123456789abcdef" for c in text):
-        raise ValueError("it must be 32 lower-case hex digits, as 'paxos init' draws them")
+        raise ValueError("it must be 32 lowercase hex digits, as generated by 'paxos init'")
     return text
 
 
@@ -298,7 +298,7 @@ def _url(value: object) -> str:
     try:
         port = parts.port
     except ValueError as error:
-        raise ValueError(f"its port must lie between 1 and 65535: {wanted}") from error
+        raise ValueError(f"its port must be between 1 and 65535: {wanted}") from error
     if not parts.hostname or not (port or (is_web and port is None)):
         raise ValueError(f"it needs a host and a port from 1 to 65535: {wanted}")
     has_path = parts.path not in ("", "/") and not is_web
@@ -333,7 +333,7 @@ def _machine_class(value: object) -> str:
 def _nodes(top: _Table) -> tuple[NodeEntry, ...]:
     entries = top.values.get("nodes")
     if not isinstance(entries, list) or not entries:
-        raise top.invalid("it names no nodes: write one [[nodes]] table for each")
+        raise top.invalid("no nodes are defined: write one [[nodes]] table for each")
     if len(entries) > FOUNDERS_MAX:
         raise top.invalid(
             f"it has {len(entries)} nodes; more than {FOUNDERS_MAX} are not supported"
@@ -345,7 +345,7 @@ def _nodes(top: _Table) -> tuple[NodeEntry, ...]:
     missing = sorted(set(range(1, len(nodes) + 1)) - {node.id for node in nodes})
     if missing:
         raise top.invalid(
-            f"node {missing[0]} is missing: {len(nodes)} nodes need the ids 1 to {len(nodes)}"
+            f"node {missing[0]} is missing: {len(nodes)} nodes need the IDs 1 to {len(nodes)}"
         )
     return tuple(sorted(nodes, key=lambda node: node.id))
 
@@ -355,7 +355,7 @@ def _joined(top: _Table, nodes: Sequence[NodeEntry]) -> tuple[NodeEntry, ...]:
     if not isinstance(entries, list):
         raise top.invalid("'joined' must be tables: write [[joined]] on a line of its own")
     if len(nodes) + len(entries) > MEMBERS_MAX:
-        raise top.invalid(f"it names more than {MEMBERS_MAX} nodes")
+        raise top.invalid(f"it lists more than {MEMBERS_MAX} nodes")
     joined = [_node(top, "joined", position, entry) for position, entry in enumerate(entries, 1)]
     _refuse_same(top, "joined", "id", [node.id for node in joined])
     # A removed node's URL may be reused, but its data directory may not.
@@ -364,13 +364,13 @@ def _joined(top: _Table, nodes: Sequence[NodeEntry]) -> tuple[NodeEntry, ...]:
     for position, node in enumerate(joined, 1):
         if node.id <= len(nodes):
             raise top.invalid(
-                f"[[joined]] number {position} has the id {node.id} of a founding node;"
-                " an id is never used again"
+                f"[[joined]] number {position} has the ID {node.id} of an initial node; IDs are"
+                " never reused"
             )
         if os.path.normpath(node.data) in directories:
             raise top.invalid(
-                f"[[joined]] number {position} has the 'data' of a founding node, {node.data!r};"
-                " give it its own"
+                f"[[joined]] number {position} has the 'data' of an initial node, {node.data!r};"
+                " give it its own directory"
             )
     return tuple(sorted(joined, key=lambda node: node.id))
 
@@ -404,7 +404,7 @@ def _refuse_same(top: _Table, kind: str, key: str, values: list[Any]) -> None:
 def _machines(top: _Table) -> dict[str, str]:
     table = top.table("machines")
     if not table.values:
-        raise table.invalid('it names no state machine: write name = "module:Class"')
+        raise table.invalid('no state machine is defined: write name = "module:Class"')
     return {name: table.take(name, _machine_class) for name in table.values}
 
 
@@ -422,16 +422,16 @@ def _check_sizes(path: Path, limits: Limits) -> None:
         )
     if limits.submission_bytes_max < limits.command_bytes_max + FRAME_SLACK:
         raise invalid(
-            f"submission_bytes_max must be at least {FRAME_SLACK} bytes above command_bytes_max, so"
-            " that the largest command fits a submission; raise it"
+            f"submission_bytes_max must be at least {FRAME_SLACK} bytes above command_bytes_max,"
+            " so that the largest command fits in a submission; raise it"
         )
     if limits.pending_bytes_max < limits.submission_bytes_max:
         raise invalid(
-            "pending_bytes_max is below submission_bytes_max, so that the largest submission would"
-            " always be refused; raise it"
+            "pending_bytes_max is below submission_bytes_max, so the largest submission would"
+            " always be rejected; raise it"
         )
     if limits.snapshot_chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX:
         raise invalid(
-            f"snapshot_chunk_bytes is above {SNAPSHOT_CHUNK_BYTES_MAX}, the largest piece of a"
-            " snapshot that fits a frame; lower it"
+            f"snapshot_chunk_bytes is above {SNAPSHOT_CHUNK_BYTES_MAX}, the largest chunk that"
+            " fits in a frame; lower it"
         )

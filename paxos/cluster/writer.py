@@ -13,14 +13,14 @@ from paxos.security.settings import KEYS as TLS_KEYS
 from paxos.security.settings import TlsSettings, said
 from paxos.storage.disk import rename_durably, sync_written
 
-_TLS_TITLE = "# Certificates: files in PEM form, relative to this one."
+_TLS_TITLE = "# TLS certificates: paths of PEM files, relative to this file."
 
 
 def dump(cluster: ClusterFile) -> str:
     """Return the text of a cluster file, with a comment that documents every key."""
     lines = [
         "# A paxos cluster. Every node and every client reads this file.",
-        "# Every key of limits, timing and serving may be left out, and has its default then.",
+        "# Every key in the limits, timing and serving tables is optional. Sizes are in bytes.",
         "",
         *_entries("", {name: getattr(cluster, name) for name in KEYS[""]}),
     ]

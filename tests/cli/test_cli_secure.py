@@ -178,7 +178,7 @@ def test_plaintext_urls_of_restore_and_member_commands_become_tls(
     assert plain not in listed
     assert secure("member", "update", "3", "--priority", "0").exit_code == 0
     refused = secure("member", "add", "--url", "unix:///run/node", str(tmp_path / "node"))
-    assert "a Unix socket checks no certificates" in refused.output
+    assert "a Unix socket cannot verify certificates" in refused.output
     assert not (tmp_path / "node").exists()
 
 

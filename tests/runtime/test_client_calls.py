@@ -158,6 +158,6 @@ async def test_local_cluster_whose_replicas_would_share_one_instance_is_refused(
 
 @pytest.mark.parametrize("machine", [Counter, lambda: None], ids=["class", "function"])
 async def test_node_given_a_factory_asks_for_an_instance(machine: Any) -> None:
-    with pytest.raises(paxos.MachineInvalid, match="an instance is wanted"):
+    with pytest.raises(paxos.MachineInvalid, match="an instance is required"):
         async with paxos.open_node(paxos.memory_cluster(1), 1, machines={"counter": machine}):
             pass

@@ -133,8 +133,8 @@ def test_bound_with_a_unit_is_the_number_that_it_stands_for() -> None:
     ("old", "new", "why"),
     [
         ("kept_bytes = 8388608", 'kept_bytes = "much"', "write it like 64KiB"),
-        ("kept_bytes = 8388608", 'kept_bytes = "0B"', "a whole number from 1 on"),
-        ("kept_entries = 10000", 'kept_entries = "10KB"', "a whole number from 1 on"),
+        ("kept_bytes = 8388608", 'kept_bytes = "0B"', "an integer of at least 1"),
+        ("kept_entries = 10000", 'kept_entries = "10KB"', "an integer of at least 1"),
         ("election_timeout_s = 0.5", 'election_timeout_s = "soon"', "write it like 90, 90s"),
         ("election_timeout_s = 0.5", "election_timeout_s = nan", "a number of seconds"),
         ("election_timeout_s = 0.5", 'election_timeout_s = "2d"', "at most 86400"),
@@ -199,11 +199,11 @@ def test_cluster_file_with_joined_nodes_has_them_beside_the_founding_ones() -> N
         (
             "id = 5",
             "id = 3",
-            ["[[joined]] number 1", "id 3 of a founding node", "never used again"],
+            ["[[joined]] number 1", "ID 3 of an initial node", "never reused"],
         ),
         ("id = 5", "id = 7", ["[[joined]] number 1 and number 2", "'id', 7"]),
         ('"node-5"', '"./node-7"', ["[[joined]] number 1 and number 2", "'data'"]),
-        ('"node-5"', '"node-1/"', ["[[joined]] number 1", "'data' of a founding node"]),
+        ('"node-5"', '"node-1/"', ["[[joined]] number 1", "'data' of an initial node"]),
         ("tcp://127.0.0.1:7005", "7005", ["[[joined]] number 1", "'url'"]),
         ("incarnation = 105", "", ["[[joined]] number 1", "'incarnation' is missing"]),
         ("incarnation = 105", "incarnation = 105\nport = 1", ["[[joined]] number 1", "'port'"]),
@@ -237,12 +237,12 @@ def test_cluster_file_with_a_witness_founds_with_it() -> None:
 def test_cluster_file_whose_nodes_can_found_nothing_is_refused() -> None:
     text = cluster.dump(three_nodes())
     said = refusal(text.replace('part = "voter"', 'part = "witness"'))
-    assert "cannot found a cluster: the full voters" in said
+    assert "do not form a valid cluster: the full voters" in said
     said = refusal(text.replace('part = "voter"', 'part = "leader"', 1))
     assert "[[nodes]] number 1: key 'part' is 'leader'; it must be one of: 'voter', " in said
     old = text.replace(f"feature = {FEATURE}", "feature = 1")
     said = refusal(old.replace('part = "voter"', 'part = "witness"', 1))
-    assert "node 1 is a witness, which a cluster of feature 1 does not know" in said
+    assert "node 1 is a witness, which is not supported at feature level 1" in said
 
 
 def test_cluster_file_with_a_table_where_tables_belong_is_refused() -> None:
@@ -268,7 +268,7 @@ def test_cluster_file_absent_is_refused_with_the_command_that_makes_one(tmp_path
     [
         ("id = 2", "id = 1", ["number 1", "number 2", "'id'", "its own"]),
         ("id = 3", "id = 4", ["node 3 is missing", "1 to 3"]),
-        ("id = 3", "id = true", ["number 3", "'id'", "whole number"]),
+        ("id = 3", "id = true", ["number 3", "'id'", "an integer"]),
         ("id = 3", "", ["number 3", "'id' is missing"]),
         (":7002", ":7001", ["number 1", "number 2", "'url'"]),
         ('"node-2"', '"./node-1"', ["number 1", "number 2", "'data'"]),
@@ -277,20 +277,28 @@ def test_cluster_file_absent_is_refused_with_the_command_that_makes_one(tmp_path
         ("tcp://127.0.0.1:7002", "tcp://127.0.0.1:99999", ["'url'", "65535"]),
         ("tcp://127.0.0.1:7002", "tcp://127.0.0.1:0", ["'url'", "port"]),
         ("[timing]", "[[timing]]", ["'timing'", "table"]),
-        ('data = "node-3"', "data = 3", ["number 3", "'data'", "text"]),
+        ('data = "node-3"', "data = 3", ["number 3", "'data'", "non-empty string"]),
         ("batch_bytes_max = 1048576", "command_bytes_max = 4194304", ["TOML"]),
         ("command_bytes_max = 2097152", "command_bytes_max = 4194304", ["submission_bytes_max"]),
         ("tcp://127.0.0.1:7002", "http://127.0.0.1:7002", ["'url'", "tcp, unix, ws"]),
         ("tcp://127.0.0.1:7002", "tcp://127.0.0.1:7002/x", ["'url'", "nothing may follow"]),
         (CLUSTER, "xyz", ["'cluster'", "32"]),
-        ("alpha = 64", "alpha = 0", ["'alpha' is 0", "whole number"]),
-        (f"feature = {FEATURE}", "feature = 0", ["'feature' is 0", "whole number"]),
+        ("alpha = 64", "alpha = 0", ["'alpha' is 0", "an integer"]),
+        (f"feature = {FEATURE}", "feature = 0", ["'feature' is 0", "an integer"]),
         (f"feature = {FEATURE}", "feature = 99", ["'feature' is 99", f"up to {FEATURE}", "later"]),
-        ("snapshot_chunk_bytes = 1048576", "snapshot_chunk_bytes = 4194305", ["[limits]", "piece"]),
+        (
+            "snapshot_chunk_bytes = 1048576",
+            "snapshot_chunk_bytes = 4194305",
+            ["[limits]", "largest chunk"],
+        ),
         ("alpha = 64", "alpha = 64\nalfa = 3", ["'alfa'", "did you mean 'alpha'"]),
         ("sessions_max =", "session_max =", ["[limits]", "did you mean 'sessions_max'"]),
-        ("[serving]", "[serving]\nzzz = 1", ["[serving]", "'zzz'", "known are"]),
-        ("sessions_max = 10000", "sessions_max = 1.5", ["[limits]", "'sessions_max'", "whole"]),
+        ("[serving]", "[serving]\nzzz = 1", ["[serving]", "'zzz'", "valid keys"]),
+        (
+            "sessions_max = 10000",
+            "sessions_max = 1.5",
+            ["[limits]", "'sessions_max'", "an integer"],
+        ),
         ("batch_bytes_max = 1048576", "batch_bytes_max = 8000000", ["[limits]", "frame"]),
         ("pending_bytes_max = 67108864", "pending_bytes_max = 9", ["[limits]", "pending_bytes"]),
         ("election_timeout_s = 0.5", "election_timeout_s = 0.1", ["[timing]", "heartbeat"]),
@@ -313,7 +321,7 @@ def test_cluster_file_bad_key_is_refused_by_name(old: str, new: str, parts: list
 def test_cluster_file_without_nodes_is_refused() -> None:
     text = cluster.dump(three_nodes())
     start, end = text.index("[[nodes]]"), text.index("# The replicated state machines")
-    assert "names no nodes" in refusal(text[:start] + text[end:])
+    assert "no nodes are defined" in refusal(text[:start] + text[end:])
 
 
 def test_found_makes_the_file_and_every_data_directory(tmp_path: Path) -> None:

@@ -49,7 +49,7 @@ def test_file_with_an_unsound_proxy_is_refused_without_its_password(tmp_path: Pa
     text = cluster_file.dump(
         replace(file, serving=replace(file.serving, connect_proxy="https://u:secret@proxy:1"))
     )
-    with pytest.raises(ClusterFileInvalid, match="key 'connect_proxy' cannot be used") as caught:
+    with pytest.raises(ClusterFileInvalid, match="key 'connect_proxy' is invalid") as caught:
         cluster_file.parse(text, file.path)
     assert "secret" not in str(caught.value)
 
