@@ -131,7 +131,7 @@ def open_backup(path: Path) -> Backup:
         first = file.readline(len(_MAGIC))
         if first != _MAGIC:
             raise BackupInvalid(
-                f"{path}: is no backup of format {BACKUP_FORMAT}: it does not begin with"
+                f"{path}: is not a backup of format {BACKUP_FORMAT}: it does not begin with"
                 f" {_MAGIC.decode().strip()!r}"
             )
         line = file.readline(HEAD_BYTES_MAX)
@@ -141,10 +141,12 @@ def open_backup(path: Path) -> Backup:
         head = BackupHead(**json.loads(line))
         wanted = starts_at + head.size + DIGEST_BYTES
     except (TypeError, ValueError) as error:
-        raise BackupInvalid(f"{path}: its second line is damaged: {error}") from error
+        raise BackupInvalid(
+            f"{path}: the metadata on its second line is corrupt: {error}"
+        ) from error
     if whole != wanted:
         raise BackupInvalid(
-            f"{path}: has {whole} bytes instead of {wanted}: it was cut or added to"
+            f"{path}: has {whole} bytes instead of {wanted}: it is truncated or has trailing data"
         )
     return Backup(path, head, starts_at)
 
@@ -167,7 +169,7 @@ def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup,
             while done < backup.head.size:
                 piece = file.read(min(READ_BYTES, backup.head.size - done))
                 if not piece:
-                    raise BackupInvalid(f"{path}: ends early")
+                    raise BackupInvalid(f"{path}: is truncated")
                 total.update(piece)
                 state.update(piece)
                 done += len(piece)
@@ -178,13 +180,14 @@ def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup,
         try:
             head = verify(pieces())
         except SnapshotInvalid as error:
-            raise BackupInvalid(f"{path}: the state in it is damaged: {error}") from error
+            raise BackupInvalid(f"{path}: the state in it is corrupt: {error}") from error
         said = file.read(DIGEST_BYTES)
     if total.digest() != said or state.hexdigest() != backup.head.digest:
-        raise BackupInvalid(f"{path}: is not what was written: its checksum differs")
+        raise BackupInvalid(f"{path}: is corrupt: its checksum does not match")
     if head.through != backup.head.through:
         raise BackupInvalid(
-            f"{path}: says slot {backup.head.through} and holds the state of slot {head.through}"
+            f"{path}: its metadata has slot {backup.head.through}, but its state is at slot"
+            f" {head.through}"
         )
     return backup, head
 
@@ -234,8 +237,8 @@ class _Writer:
 def _refuse_existing(path: Path) -> None:
     if path.exists():
         raise DirectoryTaken(
-            f"{path} exists, and a backup is never written over another",
-            "Name a new file, or move that one away.",
+            f"{path} exists, and a backup never overwrites a file",
+            "Choose a new file name, or move the existing file.",
         )
 
 
@@ -281,7 +284,7 @@ async def take_backup(
             trouble = error
     if trouble is not None:
         raise trouble
-    raise NoReplicaReachable("no member that keeps the state answered")
+    raise NoReplicaReachable("no member that stores the state responded")
 
 
 def _sources(found: Survey, node: int | None) -> list[Member]:
@@ -306,8 +309,8 @@ async def _wanted(cluster: Source, found: Survey, node: int | None) -> Slot:
         )
     except RequestRefused as error:
         raise RequestRefused(
-            f"no leader can say what was acknowledged last ({error.reason}); wait for one, or take"
-            " what one node knows with --node"
+            f"no leader could confirm the last acknowledged write ({error.reason}); wait for a"
+            " leader, or use --node to back up one node's state"
         ) from error
 
 
@@ -330,7 +333,7 @@ async def _take_from(
             attempts -= 1
             if attempts == 0:
                 raise NoReplicaReachable(
-                    f"node {member.node} did not keep its snapshot long enough: {error}"
+                    f"node {member.node} deleted its snapshot before the download finished: {error}"
                 ) from error
         else:
             return head

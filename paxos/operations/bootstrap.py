@@ -86,7 +86,7 @@ def bootstrap_from(
     directory = founding.directory
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise DirectoryTaken(
-            f"{directory} is not an empty directory", "Name one that is empty or does not exist."
+            f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
         )
     nodes = tuple(
         NodeEntry(node, url, f"node-{node}", secrets.randbelow(2**62) + 1)
@@ -212,7 +212,7 @@ def _fill(cluster: ClusterFile, node: int, state: Snapshot) -> SnapshotName:
     storage = open_storage(cluster, node)
     try:
         loaded = storage.load()
-        ensure(not loaded.records and loaded.snapshot is None, "a fresh directory holds something")
+        ensure(not loaded.records and loaded.snapshot is None, "a new data directory is not empty")
         writer = storage.begin_snapshot(through)
         for piece in encode(state):
             writer.write(piece)

@@ -149,13 +149,14 @@ class Changes:
                 continue  # another change won the race; plan again
             except OutcomeUnknown as error:
                 waits_for = (await self._cluster.survey()).waits_for
-                told = f"; under way is the change {waits_for}" if waits_for else ""
+                told = (f"; still waiting for the change {waits_for}") if waits_for else ""
                 raise OutcomeUnknown(f"{error.reason}{told}") from error
             self._watcher.changed(wanted, done.text)
             return wanted
         raise PlanRefused(
-            f"the configuration was changed by others {RACES_MAX} times meanwhile",
-            "Agree on who changes it, and ask again: what was done stands.",
+            f"the change conflicted with other configuration changes {RACES_MAX} times",
+            "Coordinate with the other administrators, then retry. Completed steps remain in"
+            " effect.",
         )
 
     # --- joining ------------------------------------------------------------------------------
@@ -195,12 +196,14 @@ class Changes:
                     now = (await self._cluster.survey()).governing.configuration
                     if member not in now.members:
                         raise
-                    told = f"configuration {now.version} is decided, and not settled yet"
+                    told = f"configuration {now.version} is decided but not settled yet"
                 self._watcher.changed(wanted, told)
                 there = member
             self._watcher.joined(node)
             return there
-        raise PlanRefused(f"other nodes joined {RACES_MAX} times meanwhile", "Ask again.")
+        raise PlanRefused(
+            f"other nodes joined concurrently {RACES_MAX} times", "Run the command again."
+        )
 
     async def prepare_witness(
         self, file: ClusterFile, joining: Joining, instead_of: NodeId | None = None
@@ -234,17 +237,17 @@ class Changes:
                 file, latest, joining.directory, joining.url, is_witness=is_witness
             )
         if (node.member().part is Part.WITNESS) != is_witness:
-            article = "no" if is_witness else "a"
+            article = "not a" if is_witness else "a"
             raise PlanRefused(
-                f"{joining.directory} was made for a node that is {article} witness",
-                "Name an empty directory, or ask for the same as before.",
+                f"{joining.directory} was created for a node that is {article} witness",
+                "Choose an empty directory, or request the same role as before.",
             )
         if node.entry.url.rstrip("/") != joining.url.rstrip("/"):
             raise PlanRefused(
-                f"{joining.directory} was made for node {node.entry.id} at {node.entry.url}, "
-                f"not at {joining.url}",
-                "Give that URL to go on with it; or take it back (`paxos member remove"
-                f" {node.entry.id}`, if it has joined) and name an empty directory.",
+                f"{joining.directory} was created for node {node.entry.id} at {node.entry.url},"
+                f" not at {joining.url}",
+                f"Use that URL to resume. Otherwise run `paxos member remove {node.entry.id}` if"
+                " the node has joined, and choose an empty directory.",
             )
         there = latest.member(node.entry.id)
         if there is None or there.incarnation != node.entry.incarnation:
@@ -273,18 +276,20 @@ class Changes:
                 goal = await self._decided_through()
                 told = await self._cluster.status(member.url)
                 if goal is None:
-                    self._watcher.waiting(member, "no other replica answers")
+                    self._watcher.waiting(member, "no other replica responds")
                 elif isinstance(told, str):
                     self._watcher.waiting(member, told)
                 elif (told["node"], told["incarnation"]) != member.voter:
-                    other = "in another life " if told["node"] == member.node else ""
-                    self._watcher.waiting(member, f"node {told['node']} {other}answers there")
+                    other = ("(another incarnation) ") if told["node"] == member.node else ""
+                    self._watcher.waiting(
+                        member, f"node {told['node']} {other}responds at that URL"
+                    )
                 else:
                     appeared = True
                     if self._report_progress(member, told, goal):
                         return
                 await trio.sleep(POLL_S)
-        what = "caught up" if appeared else f"answered at {member.url}"
+        what = "caught up" if appeared else f"responded at {member.url}"
         text = f"node {member.node} has not {what} within {self._patience_s:g} s"
         late.append(NotInTime(text, appeared=appeared))
 
@@ -349,8 +354,8 @@ class Changes:
                 member = plans.the_member(latest, node)
                 if member.part is Part.WITNESS:
                     raise PlanRefused(
-                        f"node {node} is a witness, which has no state to vote with",
-                        "Add another node as a voter, and remove the witness then.",
+                        f"node {node} is a witness and has no state, so it cannot be promoted",
+                        "Add another node as a voter, then remove the witness.",
                     )
                 changed.append(
                     member._replace(
@@ -446,7 +451,7 @@ def _refuse_used_url(configuration: Configuration, url: str, instead_of: NodeId 
     for member in configuration.members:
         if member.url.rstrip("/") == url.rstrip("/") and member.node != instead_of:
             raise PlanRefused(
-                f"node {member.node} listens at {url} already",
-                "Give the new node a URL of its own; `paxos member replace` puts it in the place"
-                " of another.",
+                f"node {member.node} already listens at {url}",
+                "Give the new node a different URL, or use `paxos member replace` to replace the"
+                " existing node.",
             )

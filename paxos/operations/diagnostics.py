@@ -47,9 +47,8 @@ def different_states(document: Mapping[str, Any]) -> Diagnostic | None:
     if not difference:
         return None
     remedy = (
-        "A state machine must give equal results on every node: no clock, no random numbers, the"
-        " same release everywhere. Mend it, then replace the nodes that are wrong with"
-        " `paxos member replace`."
+        "A state machine must be deterministic: no clock, no random numbers, and the same release"
+        " on every node. Fix it, then replace the diverged nodes with `paxos member replace`."
     )
     return Diagnostic(f"STATES DIFFER: {difference}", remedy, is_urgent=True)
 
@@ -60,11 +59,11 @@ def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> I
     silent = {answer.node: answer for answer in answers if answer.document is None}
     if not any(node["role"] == "leader" for node in nodes):
         remedy = (
-            "a quorum of the voters must run: start those that do not answer"
+            "a quorum of voters is required: start the unreachable nodes"
             if silent
-            else "an election takes a moment; if it lasts, the replicas' logs say why"
+            else "an election may be in progress; if this persists, check the nodes' logs"
         )
-        yield Diagnostic("no replica leads, so writes wait", remedy, is_urgent=True)
+        yield Diagnostic("there is no leader, so writes are blocked", remedy, is_urgent=True)
     heard = {node["node"] for node in nodes}
     for node in sorted(members.keys() - heard):
         silent.setdefault(node, NodeAnswer(members[node].get("url", ""), node, None, ""))
@@ -102,13 +101,15 @@ def _silent(answer: NodeAnswer, part: str) -> Diagnostic:
     node, url = answer.node, answer.url
     who = url if node is None else f"{part or 'node'} {node}"
     why = answer.reason.removeprefix(f"{url}: ")
-    text = f"{who} does not answer" + (f" at {url}" * (node is not None) if url else "")
+    text = (f"{who} is unreachable") + (f" at {url}" * (node is not None) if url else "")
     return Diagnostic(
         f"{text}: {why}" if why else text,
         ""
         if node is None
-        else f"start it there: `paxos serve --node {node}`; if its machine or its data is lost:"
-        f" `paxos member replace {node} --url URL DIR`",
+        else (
+            f"start it on its host: `paxos serve --node {node}`; if its host or its data is lost:"
+            f" `paxos member replace {node} --url URL DIR`"
+        ),
         is_urgent=part in ("voter", "witness"),
     )
 
@@ -126,40 +127,46 @@ def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     node = document["node"]
     if document["disk_full"]:
         yield Diagnostic(
-            "its disk is full, so it takes no writes",
-            "make room there, and it goes on by itself; `paxos snapshot` frees part of its log",
+            "its disk is full, so it accepts no writes",
+            "free up disk space and it resumes automatically; `paxos snapshot` compacts its log",
             is_urgent=True,
         )
     if document.get("damage"):
         ranges = ", ".join(f"{first} to {last}" for first, last in document["unknown"])
-        doubt = f"; slots in doubt: {ranges}" if ranges else ""
+        doubt = (f"; affected slots: {ranges}") if ranges else ""
         places = len(document["damage"])
         yield Diagnostic(
-            f"damaged in {places} place{'s' * (places > 1)}, and being mended{doubt}",
-            f"`paxos scrub --node {node}` there names them; replace a disk that is damaged twice",
+            f"corruption in {places} place{'s' * (places > 1)}, repair in progress{doubt}",
+            f"run `paxos scrub --node {node}` on its host for details; replace the disk if this"
+            " recurs",
         )
     certificate = document.get("certificate")
     if certificate and certificate["warning"]:
-        yield Diagnostic(certificate["warning"], "`paxos cert renew` where the authority's key is")
+        yield Diagnostic(
+            certificate["warning"], "run `paxos cert renew` on the host with the CA key"
+        )
     if document.get("snapshot_trouble"):
         yield Diagnostic(
-            f"it took no snapshot: {document['snapshot_trouble']}",
-            f"its log grows until it can: mend that, then `paxos snapshot --node {node}`",
+            f"it could not take a snapshot: {document['snapshot_trouble']}",
+            "its log grows until a snapshot succeeds: fix the cause, then run `paxos snapshot"
+            f" --node {node}`",
         )
     for peer, why in (document.get("troubles") or {}).items():
         # Skip peers that are merely unreachable; the status table already shows them.
         is_refused = why.startswith(WENT_BACK) or why.endswith(MUST_BE_THE_SAME)
         if is_refused or int(peer) in document["peers"]:
-            yield Diagnostic(f"as to node {peer}: {why}")
+            yield Diagnostic(f"connection to node {peer}: {why}")
     fetching = document.get("fetching")
     if fetching:
         done = 100 * fetching["offset"] // max(1, fetching["size"])
-        yield Diagnostic(f"it fetches a snapshot from node {fetching['from']}: {done} %")
+        yield Diagnostic(f"downloading a snapshot from node {fetching['from']}: {done} %")
     if document.get("change"):
-        yield Diagnostic(f"a change of members is under way: {document['change']}")
+        yield Diagnostic(f"a membership change is in progress: {document['change']}")
     if document.get("removed"):
         is_done = document.get("may_be_deleted")
         then = (
-            "its directory may be deleted" if is_done else "it ends once nobody needs it any more"
+            "its directory may be deleted"
+            if is_done
+            else "it will exit once the cluster no longer needs it"
         )
         yield Diagnostic(f"it was removed from the cluster: {then}")

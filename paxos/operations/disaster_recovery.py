@@ -79,13 +79,14 @@ def read_survivors(file: ClusterFile, directories: Sequence[Path]) -> list[Survi
         identity, loaded = stored.identity, stored.loaded
         if stored.in_use_by is not None:
             raise PlanRefused(
-                f"{directory} is in use by process {stored.in_use_by}: the node still runs",
-                "If a quorum still runs there is nothing to recover. Else stop every node first.",
+                f"{directory} is in use by process {stored.in_use_by}: the node is still running",
+                "If a quorum is still running, no recovery is needed. Otherwise stop every node"
+                " first.",
             )
         if identity.cluster != file.cluster:
             raise PlanRefused(
-                f"{directory} is of cluster {identity.cluster}, not of {file.cluster}",
-                "Give --config the cluster.toml of that cluster.",
+                f"{directory} belongs to cluster {identity.cluster}, not to {file.cluster}",
+                "Pass that cluster's cluster.toml with --config.",
             )
         held = replay(loaded.records, compacted_through=loaded.compacted_through).held
         compacted_through = loaded.compacted_through
@@ -95,7 +96,7 @@ def read_survivors(file: ClusterFile, directories: Sequence[Path]) -> list[Survi
     nodes = [survivor.identity.node for survivor in survivors]
     for node in nodes:
         if nodes.count(node) > 1:
-            raise PlanRefused(f"two directories are of node {node}", "Give each node's once.")
+            raise PlanRefused(f"two directories belong to node {node}", "List each node only once.")
     return survivors
 
 
@@ -199,8 +200,8 @@ def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
             configurations.decide(through, best.value.change)
     if not through:
         raise PlanRefused(
-            "the directories hold no state: slot 1 is in none of them, and no snapshot",
-            "There is nothing to recover; `paxos init` founds an empty cluster.",
+            "the directories contain no state: none has slot 1 or a snapshot",
+            "There is nothing to recover; `paxos init` creates an empty cluster.",
         )
     return RecoveredState(
         survivors=tuple(survivors),

@@ -64,7 +64,7 @@ def make_directory(
     """
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise DirectoryTaken(
-            f"{directory} is not an empty directory", "Name one that is empty or does not exist."
+            f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
         )
     node = configuration.next_node
     part: PartName = "witness" if is_witness else "voter"
@@ -119,12 +119,12 @@ def take_up(file: ClusterFile, directory: Path, node: NodeId | None = None) -> N
     found = cluster_file.load(path)
     if found.cluster != file.cluster:
         raise DirectoryTaken(
-            f"{path} is of cluster {found.cluster}, not of {file.cluster}",
-            "Name an empty directory.",
+            f"{path} belongs to cluster {found.cluster}, not to {file.cluster}",
+            "Choose an empty directory.",
         )
     if not found.joined or (node is not None and found.joined[-1].id != node):
         raise DirectoryTaken(
-            f"{path} is not the file of a node that joins", "Name an empty directory."
+            f"{path} is not the cluster file of a joining node", "Choose an empty directory."
         )
     return NewNode(found, found.joined[-1])
 

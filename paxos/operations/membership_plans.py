@@ -78,9 +78,9 @@ def refuse_used_id(configuration: Configuration, joining: Member) -> None:
     """
     if joining.node != configuration.next_node:
         raise PlanRefused(
-            f"the next node of this cluster is node {configuration.next_node}, not"
-            f" {joining.node}: ids are never used again",
-            "Delete its directory, or name an empty one, so that a fresh one is made.",
+            f"the next node of this cluster is node {configuration.next_node}, not {joining.node}:"
+            " IDs are never reused",
+            "Delete its directory, or choose an empty one, to create a node with a new ID.",
         )
 
 
@@ -195,9 +195,9 @@ def with_feature(configuration: Configuration, feature: int) -> Configuration:
     """
     if feature < configuration.feature:
         raise PlanRefused(
-            f"this cluster has feature version {configuration.feature} already, and what it has"
-            f" written since cannot be read with {feature}",
-            "A feature version is only ever raised.",
+            f"this cluster is already at feature level {configuration.feature}, and its data"
+            f" cannot be read at level {feature}",
+            "The feature level cannot be lowered.",
         )
     return replace(configuration, version=configuration.version + 1, feature=feature)
 
@@ -213,12 +213,12 @@ def the_member(configuration: Configuration, node: NodeId) -> Member:
         known = ", ".join(str(each.node) for each in configuration.members)
         if was_removed(configuration, node):
             raise PlanRefused(
-                f"node {node} is no longer a member of this cluster; it has {known}",
-                f"A new node gets a new id. `paxos member remove {node}`, again, says once what is"
-                " left of it may be wiped.",
+                f"node {node} is no longer a member of this cluster; the members are {known}",
+                f"A new node gets a new ID. Run `paxos member remove {node}` again to confirm that"
+                " the old node's data can be deleted.",
             )
         raise PlanRefused(
-            f"node {node} is not a member of this cluster; it has {known}",
+            f"node {node} is not a member of this cluster; the members are {known}",
             "`paxos member list` shows them.",
         )
     return member
@@ -243,9 +243,9 @@ def _next(
     voters = frozenset(member.voter for member in members if member.part)
     if not voters:
         raise PlanRefused(
-            "nobody would be left who votes",
-            "Add and promote the members that are to stay first; or, to end a cluster, stop its"
-            " nodes.",
+            "the cluster would have no voters left",
+            "Add and promote other members first. To shut down the cluster, stop its nodes"
+            " instead.",
         )
     return replace(
         configuration,
@@ -269,9 +269,9 @@ def _quorums(before: QuorumSystem, voters: frozenset[Voter], choice: QuorumChoic
     if before.voters == voters:
         return before
     raise PlanRefused(
-        f"this cluster has quorums of its own ({quorums_text(before)}), and the voters would"
-        f" change to {', '.join(str(voter.node) for voter in sorted(voters))}",
-        "Say what a quorum is then: --majority, --phase1 N --phase2 N, or sets.",
+        f"this cluster has custom quorums ({quorums_text(before)}), and the voters would change to"
+        f" {', '.join(str(voter.node) for voter in sorted(voters))}",
+        "Specify the new quorums: --majority, --phase1 N --phase2 N, or explicit sets.",
     )
 
 
@@ -282,8 +282,8 @@ def _named(
         for node in quorum:
             if node not in voters:
                 raise PlanRefused(
-                    f"the quorum {','.join(map(str, quorum))} names node {node}, which would not"
-                    " vote",
+                    f"the quorum {','.join(map(str, quorum))} includes node {node}, which would"
+                    " not be a voter",
                     f"The voters would be {', '.join(map(str, sorted(voters)))}.",
                 )
     return frozenset(frozenset(voters[node] for node in quorum) for quorum in sets)

@@ -78,8 +78,9 @@ def _wrong_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator
     for node, host in hosts.items():
         if _is(host, "is_unspecified"):
             yield Diagnostic(
-                f"node {node} has the address {host}, which nobody can dial",
-                "name the machine; `paxos serve --url` says where it listens, if that is another",
+                f"node {node} has the wildcard address {host}, which other hosts cannot connect to",
+                "use the host's name or address; `paxos serve --url` sets a different listen"
+                " address",
             )
     local = [
         node for node, host in hosts.items() if host == "localhost" or _is(host, "is_loopback")
@@ -88,13 +89,15 @@ def _wrong_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Iterator
         return
     if local:
         yield Diagnostic(
-            f"only its own machine reaches node {', '.join(map(str, local))} at a loopback address",
-            "name the machine; in a cluster that has run: `paxos member update N --url URL`",
+            f"node {', '.join(map(str, local))} has a loopback address, which other hosts cannot"
+            " reach",
+            "use the host's name or address; for an existing cluster: `paxos member update N"
+            " --url URL`",
         )
     if any(urlsplit(entry.url).scheme not in ENCRYPTED for entry in cluster.nodes):
         yield Diagnostic(
-            "nothing is encrypted between the machines, and whoever reaches a node gets in",
-            "docs/security.md has the way to certificates, also for a cluster that runs",
+            "connections between hosts are not encrypted or authenticated",
+            "enable mutual TLS; docs/security.md also covers running clusters",
         )
 
 
@@ -113,10 +116,12 @@ def open_files(clients_max: int) -> Check:
     allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = clients_max + FILES_SPARE
     if allowed == resource.RLIM_INFINITY:
-        return Check("open files", "any number")
+        return Check("open files", "unlimited")
     finding = Diagnostic(
-        f"a process may open {allowed} files, and a node with all its clients needs {needed}",
-        f"`ulimit -n {needed}` where it starts, or LimitNOFILE={needed} in its systemd unit",
+        f"the open file limit is {allowed}, but a node with the maximum number of clients needs"
+        f" {needed}",
+        f"run `ulimit -n {needed}` before starting it, or set LimitNOFILE={needed} in its systemd"
+        " unit",
     )
     return Check("open files", f"{allowed} allowed", (finding,) * (allowed < needed))
 
@@ -130,28 +135,28 @@ def disk(what: str, directory: Path) -> Check:
     if kind in IN_MEMORY:
         found.append(
             Diagnostic(
-                "it is in memory: once the machine restarts, the node's data and votes are gone",
-                "put it on a disk",
+                "the file system is in memory, so a reboot loses the node's data and votes",
+                "move the data directory to a disk",
             )
         )
     if kind in OVER_A_NETWORK:
         found.append(
             Diagnostic(
-                "it is a network file system, which may lose what it said was written",
-                "use a disk of the machine",
+                "this is a network file system, which may lose acknowledged writes",
+                "use a local disk",
             )
         )
     if free < ROOM_MIN:
-        remedy = "make room: a node with a full disk takes no writes"
-        found.append(Diagnostic(f"{free >> 20} MiB are left", remedy))
+        remedy = "free up disk space: a node with a full disk accepts no writes"
+        found.append(Diagnostic(f"only {free >> 20} MiB are free", remedy))
     if sync_s > SYNC_SLOW_S:
         found.append(
             Diagnostic(
-                f"a sync takes {1000 * sync_s:.0f} ms, and every write waits for one",
-                "use a faster disk, or one that nothing else keeps busy",
+                f"an fsync takes {1000 * sync_s:.0f} ms, and every write waits for one",
+                "use a faster or dedicated disk",
             )
         )
-    told = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, a sync takes"
+    told = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, an fsync takes"
     return Check(what, f"{told} {1000 * sync_s:.1f} ms", tuple(found))
 
 
@@ -199,8 +204,8 @@ def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
     kinds = {release.rpartition(".")[0] for release in releases.values()}
     told = ", ".join(f"{release} on node {node}" for node, release in releases.items())
     finding = Diagnostic(
-        "the replicas run different releases of Python: only a node with the most common one leads",
-        "change node by node, without a long pause",
+        "the replicas run different Python versions; only a node with the most common one can lead",
+        "switch the remaining nodes one at a time, without long pauses",
     )
     return Check("Python", told, (finding,) * (len(kinds) > 1))
 
@@ -208,7 +213,7 @@ def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
 def certificate(own: Identity, now: float) -> Check:
     """Check whether a certificate expires soon."""
     told = warning(own, now)
-    finding = Diagnostic(told, "`paxos cert renew` where the authority's key is")
+    finding = Diagnostic(told, "run `paxos cert renew` on the host with the CA key")
     return Check(f"certificate of {own}", f"until {day(own.ends)}", (finding,) * bool(told))
 
 
@@ -221,7 +226,7 @@ def clocks(offsets: Mapping[int, float]) -> Check:
     found = [
         Diagnostic(
             f"the clock of node {node} differs from this machine's by {offset:+.1f} s",
-            "let a time service (chrony, systemd-timesyncd) set both",
+            "synchronize both clocks with NTP (chrony, systemd-timesyncd)",
         )
         for node, offset in offsets.items()
         if abs(offset) > CLOCKS_APART_S

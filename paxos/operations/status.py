@@ -101,7 +101,7 @@ def _of_members(
         here = [each for each in members if plain(each.url) == plain(answer.url)]
         for member in here:
             if member.node not in present:
-                why = answer.reason or f"node {answer.node} answers there"
+                why = answer.reason or f"node {answer.node} responds at that URL"
                 shown.append(NodeAnswer(answer.url, member.node, None, why))
         if given and not here and answer.document is None:
             shown.append(answer)
@@ -120,7 +120,10 @@ def differing(nodes: Sequence[dict[str, Any]]) -> str:
             ", ".join(f"{one} and {other}" for one, other in sorted(told)),
             min(told.values()),
         )
-        text = f"nodes {pairs} gave other results to the same commands, since slot {first}"
+        text = (
+            f"nodes {pairs} returned different results for the same commands, starting at slot"
+            f" {first}"
+        )
         return f"{text}{_first_difference(nodes, first)}"
     states: dict[int, dict[str, int]] = {}
     for node in nodes:
@@ -129,7 +132,7 @@ def differing(nodes: Sequence[dict[str, Any]]) -> str:
     for slot, found in states.items():
         if len(found) > 1:
             which = ", ".join(map(str, sorted(found.values())))
-            return f"nodes {which} have other states at slot {slot}"
+            return f"nodes {which} have different states at slot {slot}"
     return ""
 
 

@@ -54,7 +54,7 @@ def test_backup_is_not_written_over_a_file_and_a_missing_one_is_named(
     before = backup.read_bytes()
     told = tcp_cluster("backup", str(backup))
     assert told.exit_code == 2
-    assert "never written over another" in told.stderr
+    assert "never overwrites a file" in told.stderr
     assert backup.read_bytes() == before
     missing = paxos("backup", "--verify", str(tmp_path / "none"))
     assert missing.exit_code == 2
@@ -89,7 +89,7 @@ def test_recovery_is_refused_while_a_quorum_is_left_and_without_the_right_id(
         recover = ["recover", new, "--replicas", "1", "--config", str(cluster.config)]
         running = paxos(*recover, "--from", one)
         assert running.exit_code == 1
-        assert "still runs" in running.stderr
+        assert "is still running" in running.stderr
         cluster.kill(1, 2, 3)
         quorum = paxos(*recover, "--from", one, "--from", two)
         assert quorum.exit_code == 1

@@ -59,7 +59,7 @@ def test_status_without_a_quorum_says_that_nobody_leads(tmp_path: Path) -> None:
         cluster.start(1)
         told = cluster("status")
         assert told.exit_code == 0
-        assert "no replica leads" in told.stderr
+        assert "there is no leader" in told.stderr
 
 
 def test_status_of_another_cluster_is_refused_and_names_both(

@@ -42,7 +42,7 @@ def test_check_names_everything_that_is_wrong_and_ends_with_1(
     checked = check(monkeypatch, answers, "--check")
     assert checked.exit_code == 1
     last = checked.stderr.splitlines()[-1]
-    for wrong in ("no replica leads", "witness 2 does not answer", "node 1: its disk is full"):
+    for wrong in ("there is no leader", "witness 2 is unreachable", "node 1: its disk is full"):
         assert wrong in last
     assert "3" not in last.partition("attention")[2].replace("127.0.0.1:7003", "")
     assert check(monkeypatch, answers).exit_code == 0

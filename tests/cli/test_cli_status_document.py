@@ -97,21 +97,21 @@ def test_status_tells_the_latest_configuration_that_any_replica_knows() -> None:
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"disk_full": True}, "its disk is full, so it takes no writes"),
+        ({"disk_full": True}, "its disk is full, so it accepts no writes"),
         (
             {"damage": ["a", "b"], "unknown": [[3, 5]]},
-            "damaged in 2 places, and being mended; slots in doubt: 3 to 5",
+            "corruption in 2 places, repair in progress; affected slots: 3 to 5",
         ),
-        ({"damage": ["a"]}, "damaged in 1 place, and being mended"),
-        ({"snapshot_trouble": "no room"}, "it took no snapshot: no room"),
+        ({"damage": ["a"]}, "corruption in 1 place, repair in progress"),
+        ({"snapshot_trouble": "no room"}, "it could not take a snapshot: no room"),
         (
             {"fetching": {"through": 9, "size": 200, "offset": 50, "from": 2}},
-            "it fetches a snapshot from node 2: 25 %",
+            "downloading a snapshot from node 2: 25 %",
         ),
-        ({"change": "v3 at slot 9"}, "a change of members is under way: v3 at slot 9"),
+        ({"change": "v3 at slot 9"}, "a membership change is in progress: v3 at slot 9"),
         (
             {"removed": True},
-            "it was removed from the cluster: it ends once nobody needs it any more",
+            "it was removed from the cluster: it will exit once the cluster no longer needs it",
         ),
         (
             {"removed": True, "may_be_deleted": True},
@@ -178,7 +178,7 @@ def test_status_of_a_replica_with_a_full_disk_shows_it_and_why(
     lines = shown.stdout.splitlines()
     assert lines[2].endswith("1.0 KiB FULL")
     assert not lines[1].endswith("FULL")
-    assert "node 2: its disk is full, so it takes no writes" in shown.stderr
+    assert "node 2: its disk is full, so it accepts no writes" in shown.stderr
     told = CliRunner().invoke(main, ["status", "--endpoints", "tcp://127.0.0.1:7001", "--json"])
     assert [row["disk_full"] for row in json.loads(told.stdout)["nodes"]] == [False, True]
 
@@ -186,17 +186,17 @@ def test_status_of_a_replica_with_a_full_disk_shows_it_and_why(
 @pytest.mark.parametrize(
     ("fields", "said"),
     [
-        ({"digest": "ffff"}, "nodes 1, 2 have other states at slot 7"),
+        ({"digest": "ffff"}, "nodes 1, 2 have different states at slot 7"),
         ({"digest": "ffff", "applied_through": 6}, ""),  # at another slot it may
         ({"digest": "", "part": "witness"}, ""),
-        ({"differs": {"1": 5, "3": 4}}, "nodes 1 and 2, 2 and 3 gave other results"),
+        ({"differs": {"1": 5, "3": 4}}, "nodes 1 and 2, 2 and 3 returned different results"),
         (
             {"differs": {"1": 5}, "differences": {"1": DIFFERENCE}},
             "request 17.42 gave '4' on node 2 and '6' on node 1; the command was 'draw'",
         ),
         (
             {"differs": {"1": 5}, "differences": {"1": DIFFERENCE | UNNAMED}},
-            "since slot 5: a command gave '4' on node 2 and '6' on node 1",
+            "starting at slot 5: a command gave '4' on node 2 and '6' on node 1",
         ),
     ],
 )

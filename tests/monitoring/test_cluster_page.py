@@ -114,7 +114,7 @@ async def test_page_is_told_of_a_lost_voter_and_of_what_to_do(free_ports: list[i
     async with cluster(free_ports[0], running=2):
         told = await document(free_ports[0], lambda told: len(told["findings"]) == 1)
     (lost,) = told["findings"]
-    assert lost["text"].startswith("voter 3 does not answer at memory://")
+    assert lost["text"].startswith("voter 3 is unreachable at memory://")
     assert "paxos serve --node 3" in lost["remedy"]
     assert lost["is_urgent"]
 
@@ -158,7 +158,7 @@ async def test_browser_shows_the_page_and_texts_of_users_as_text(
         look = partial(Browser(tmp_path).visit, url, "--dump-dom", "--virtual-time-budget=10000")
         shown = await trio.to_thread.run_sync(look)
     table = shown.partition('<div id="tables">')[2].partition("<script>")[0]
-    assert "voter 3 does not answer" in shown.partition('<div id="tables">')[0]
+    assert "voter 3 is unreachable" in shown.partition('<div id="tables">')[0]
     assert ">leader</td>" in table
     assert table.count(HOSTILE.replace("<", "&lt;").replace(">", "&gt;")) == 2
     assert "<img" not in table

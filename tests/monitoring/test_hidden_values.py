@@ -143,7 +143,7 @@ async def test_exception_of_a_snapshot_is_shown_only_to_administrators(tmp_path:
         await client.config.put("key", 1)
         with pytest.raises(paxos.PaxosError):
             await client.take_snapshot()
-        assert "it took no snapshot" in await all_pages(port)
+        assert "it could not take a snapshot" in await all_pages(port)
         assert SECRET not in await all_pages(port)
         await Access(client).grant(Grant("admin", "administer"))
         assert SECRET in await trouble(file)

@@ -144,7 +144,7 @@ async def test_backup_whose_snapshot_is_superseded_is_taken_anew(tmp_path: Path)
     await backed_up(cluster, tmp_path / "b")
     verify_backup(tmp_path / "b")
     cluster.gone = 99
-    with pytest.raises(NoReplicaReachable, match="long enough"):
+    with pytest.raises(NoReplicaReachable, match="before the download finished"):
         await backed_up(cluster, tmp_path / "c")
     assert names(tmp_path) == ["b"]
 
@@ -160,7 +160,7 @@ async def test_backup_that_no_node_gives_leaves_nothing_and_says_why(tmp_path: P
 async def test_backup_is_never_written_over_another_file(tmp_path: Path) -> None:
     path = tmp_path / "b"
     path.write_text("mine")
-    with pytest.raises(DirectoryTaken, match="never written over"):
+    with pytest.raises(DirectoryTaken, match="never overwrites"):
         await backed_up(Giving(), path)
     assert path.read_text() == "mine"
 
@@ -187,5 +187,5 @@ async def test_backup_that_was_cut_or_added_to_is_found_out_at_once(tmp_path: Pa
         with pytest.raises(BackupInvalid):
             open_backup(path)
     path.write_bytes(whole + b"\0")
-    with pytest.raises(BackupInvalid, match="cut or added to"):
+    with pytest.raises(BackupInvalid, match="truncated or has trailing data"):
         open_backup(path)

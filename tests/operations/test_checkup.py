@@ -35,9 +35,12 @@ def said(check: preflight.Check) -> list[str]:
         (["tcp://127.0.0.1:1", "tcp://localhost:2"], []),
         (["tls://a.example:1", "tls://b.example:1"], []),
         (["tls://a.example:1", "tls://a.example:1"], ["2 nodes have the address tls://a.exa"]),
-        (["tls://a.example:1", "tls://127.0.0.1:1"], ["only its own machine reaches node 2"]),
-        (["tls://0.0.0.0:1", "tls://[::]:1"], ["node 1 has the address 0.0.0.0", "node 2 has"]),
-        (["tcp://10.0.0.1:1", "tcp://10.0.0.2:1"], ["nothing is encrypted between"]),
+        (["tls://a.example:1", "tls://127.0.0.1:1"], ["node 2 has a loopback address"]),
+        (
+            ["tls://0.0.0.0:1", "tls://[::]:1"],
+            ["node 1 has the wildcard address 0.0.0.0", "node 2 has"],
+        ),
+        (["tcp://10.0.0.1:1", "tcp://10.0.0.2:1"], ["connections between hosts are not encrypted"]),
     ],
 )
 def test_addresses_that_others_cannot_use_are_found(urls: list[str], wrong: list[str]) -> None:
@@ -67,9 +70,9 @@ server:/x {0}/Köln nfs4 rw 0 0
     ("where", "kind", "wrong"),
     [
         ("near", "ext4", []),
-        ("in memory/node-1", "tmpfs", ["it is in memory"]),
-        ("far/node-1", "nfs4", ["it is a network file system"]),
-        ("Köln/node-1", "nfs4", ["it is a network file system"]),
+        ("in memory/node-1", "tmpfs", ["the file system is in memory"]),
+        ("far/node-1", "nfs4", ["this is a network file system"]),
+        ("Köln/node-1", "nfs4", ["this is a network file system"]),
     ],
 )
 def test_disk_that_may_lose_data_is_found(
@@ -84,7 +87,7 @@ def test_disk_that_may_lose_data_is_found(
     directory = tmp_path / where
     directory.mkdir(parents=True)
     check = preflight.disk("disk", directory)
-    assert check.found == f"{kind}, 1024.0 GiB free, a sync takes 1.0 ms"
+    assert check.found == f"{kind}, 1024.0 GiB free, an fsync takes 1.0 ms"
     assert [text[: len(begin)] for text, begin in zip(said(check), wrong, strict=True)] == wrong
 
 
@@ -95,8 +98,8 @@ def test_disk_that_is_slow_or_almost_full_is_found_and_left_as_it_was(
     monkeypatch.setattr(preflight, "ROOM_MIN", 1 << 80)
     monkeypatch.setattr(preflight, "SYNC_SLOW_S", 0.0)
     few, slow = said(preflight.disk("disk", tmp_path))
-    assert few.endswith("MiB are left")
-    assert slow.startswith("a sync takes")
+    assert few.endswith("MiB are free")
+    assert slow.startswith("an fsync takes")
     assert list(tmp_path.iterdir()) == []
 
 

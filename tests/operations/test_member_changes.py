@@ -71,7 +71,7 @@ async def test_add_that_was_cut_short_goes_on_with_the_directory_it_made(
 ) -> None:
     stage = Stage()
     joining = Joining(URL_4, tmp_path / "node-4")
-    with pytest.raises(NotInTime, match="answered") as late:
+    with pytest.raises(NotInTime, match="responded") as late:
         await stage.changes.add(file, [joining])
     assert not late.value.appeared
     first = stage.cluster.latest.member(4)
@@ -104,7 +104,7 @@ async def test_node_is_not_taken_for_another_that_answers_at_its_url(
     stage.cluster.start(joined._replace(incarnation=5))
     with pytest.raises(NotInTime):
         await stage.changes.promote({4: (Part.VOTER, None)})
-    assert ("waiting", 4, "node 4 in another life answers there") in stage.told.events
+    assert ("waiting", 4, "node 4 (another incarnation) responds at that URL") in stage.told.events
 
 
 async def test_join_that_is_decided_and_not_settled_goes_on_to_replace_who_does_not_confirm(
@@ -159,13 +159,13 @@ async def test_join_at_a_members_url_or_in_a_used_directory_is_refused(
     file: ClusterFile, tmp_path: Path
 ) -> None:
     stage = Stage()
-    with pytest.raises(PlanRefused, match="node 2 listens at"):
+    with pytest.raises(PlanRefused, match="node 2 already listens at"):
         await stage.changes.add(file, [Joining(member(2).url, tmp_path / "n")])
     (tmp_path / "used").mkdir()
     (tmp_path / "used" / "file").touch()
     with pytest.raises(DirectoryTaken, match="not an empty directory"):
         await stage.changes.add(file, [Joining(URL_4, tmp_path / "used")])
-    with pytest.raises(DirectoryTaken, match="not the file of a node that joins"):
+    with pytest.raises(DirectoryTaken, match="not the cluster file of a joining node"):
         await stage.changes.add(file, [Joining(URL_4, file.path.parent)])
     assert stage.cluster.latest == THREE
 
@@ -177,7 +177,7 @@ async def test_join_with_the_directory_of_a_node_that_was_removed_is_refused(
     joining = Joining(URL_4, tmp_path / "n", Part.LEARNER)
     await stage.changes.add(file, [joining])
     await stage.changes.remove([4])
-    with pytest.raises(PlanRefused, match="ids are never used again"):
+    with pytest.raises(PlanRefused, match="IDs are never reused"):
         await stage.changes.add(file, [joining])
 
 
@@ -186,7 +186,9 @@ async def test_join_with_a_directory_that_was_made_for_another_url_is_refused(
 ) -> None:
     stage = Stage()
     await stage.changes.add(file, [Joining(URL_4, tmp_path / "n", Part.LEARNER)])
-    with pytest.raises(PlanRefused, match=f"made for node 4 at {URL_4}, not at tcp://elsewhere:1"):
+    with pytest.raises(
+        PlanRefused, match=f"created for node 4 at {URL_4}, not at tcp://elsewhere:1"
+    ):
         await stage.changes.add(file, [Joining("tcp://elsewhere:1", tmp_path / "n", Part.LEARNER)])
     assert [each.url for each in stage.cluster.latest.members][3:] == [URL_4]
 
@@ -221,7 +223,7 @@ async def test_removal_that_was_decided_already_is_only_waited_for_until_it_is_s
 
 async def test_removal_that_makes_no_sense_changes_nothing() -> None:
     stage = Stage()
-    with pytest.raises(PlanRefused, match="nobody would be left"):
+    with pytest.raises(PlanRefused, match="no voters left"):
         await stage.changes.remove([1, 2, 3])
     with pytest.raises(PlanRefused, match="not a member"):
         await stage.changes.remove([3, 8])
@@ -312,7 +314,7 @@ async def test_directory_made_for_a_witness_is_not_taken_for_another_part(
     stage = Stage()
     with pytest.raises(NotInTime):
         await stage.changes.add(file, [Joining(URL_4, tmp_path / "w", Part.WITNESS)])
-    with pytest.raises(PlanRefused, match="made for a node that is a witness"):
+    with pytest.raises(PlanRefused, match="created for a node that is a witness"):
         await stage.changes.add(file, [Joining(URL_4, tmp_path / "w")])
     assert stage.cluster.history == [THREE]
 

@@ -93,7 +93,7 @@ def test_joined_witness_votes_at_once_and_a_demoted_one_is_gone() -> None:
 
 def test_quorums_of_ones_own_are_not_guessed_when_the_voters_change() -> None:
     own = replace(THREE, quorums=Quorums(THREE.quorums.voters, 3, 1))
-    with pytest.raises(PlanRefused, match="quorums of its own") as refused:
+    with pytest.raises(PlanRefused, match="custom quorums") as refused:
         plans.demoted(own, [3])
     assert "--phase1" in refused.value.hint
     made = plans.demoted(own, [3], QuorumChoice(sizes=(2, 1)))
@@ -114,7 +114,7 @@ def test_quorums_by_name_are_those_voters() -> None:
 def test_quorums_that_need_not_meet_are_refused() -> None:
     with pytest.raises(ConfigurationInvalid, match="might not intersect"):
         plans.with_changed(THREE, (), QuorumChoice(sizes=(1, 1)))
-    with pytest.raises(PlanRefused, match="names node 9"):
+    with pytest.raises(PlanRefused, match="includes node 9"):
         plans.with_changed(THREE, (), QuorumChoice(phase1_sets=((9,),), phase2_sets=((1,),)))
 
 
@@ -127,14 +127,14 @@ def test_member_that_was_removed_is_told_apart_from_one_that_never_was() -> None
 
 
 def test_last_voter_cannot_be_removed() -> None:
-    with pytest.raises(PlanRefused, match="nobody would be left"):
+    with pytest.raises(PlanRefused, match="no voters left"):
         plans.without(THREE, [1, 2, 3])
-    with pytest.raises(PlanRefused, match="nobody would be left"):
+    with pytest.raises(PlanRefused, match="no voters left"):
         plans.demoted(THREE, [1, 2, 3])
 
 
 def test_feature_is_raised_and_never_lowered() -> None:
     old = replace(THREE, feature=1)
     assert plans.with_feature(old, 2).feature == 2
-    with pytest.raises(PlanRefused, match=f"feature version {FEATURE} already"):
+    with pytest.raises(PlanRefused, match=f"already at feature level {FEATURE}"):
         plans.with_feature(THREE, 1)

@@ -133,7 +133,7 @@ def test_snapshot_of_a_witness_is_not_taken_for_the_state(file: ClusterFile) -> 
     left = remains(file, 1, 3)
     assert (left.base_through, left.through, left.dropped) == (4, 6, (8, 9))
     assert digest(recovered_state(file, left)) == digest(state(6))
-    with pytest.raises(PlanRefused, match="hold no state"):
+    with pytest.raises(PlanRefused, match="contain no state"):
         remains(file, 3)
 
 
@@ -195,19 +195,19 @@ def test_changes_in_the_recovered_log_say_who_is_missing(file: ClusterFile) -> N
 def test_directories_that_hold_nothing_or_are_not_the_clusters_are_refused(
     file: ClusterFile, tmp_path: Path
 ) -> None:
-    with pytest.raises(PlanRefused, match="hold no state"):
+    with pytest.raises(PlanRefused, match="contain no state"):
         remains(file, 1, 2)
-    with pytest.raises(PlanRefused, match="two directories are of node 1"):
+    with pytest.raises(PlanRefused, match="two directories belong to node 1"):
         remains(file, 1, 1)
     other = cluster_file.found(tmp_path / "other", replicas=1, machines=MACHINES)
-    with pytest.raises(PlanRefused, match="is of cluster"):
+    with pytest.raises(PlanRefused, match="belongs to cluster"):
         read_survivors(file, [other.data_directory(1)])
 
 
 def test_directory_that_a_node_still_uses_is_refused(file: ClusterFile) -> None:
     storage = service.open_storage(file, 1)
     try:
-        with pytest.raises(PlanRefused, match="still runs"):
+        with pytest.raises(PlanRefused, match="is still running"):
             remains(file, 1)
     finally:
         storage.close()
