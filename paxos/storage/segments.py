@@ -37,7 +37,7 @@ from typing import NamedTuple, NoReturn
 from paxos.core.ballot import Ballot
 from paxos.core.errors import ensure
 from paxos.core.ids import Slot, Voter
-from paxos.core.messages import LogEnd, SnapshotName
+from paxos.core.messages import LogEnd
 from paxos.core.records import PeerLogRecord, Record
 from paxos.storage.base import (
     DataDamaged,
@@ -74,7 +74,7 @@ from paxos.storage.segment_format import (
     owner_digest,
 )
 from paxos.storage.snapshot_choice import loaded, resume
-from paxos.storage.snapshots import NO_ROOM, SnapshotFile, SnapshotFiles
+from paxos.storage.snapshots import NO_ROOM, SnapshotFiles, SnapshotFilesMixin
 
 __all__ = [
     "SEGMENT_BYTES",
@@ -169,7 +169,7 @@ class _Previous(NamedTuple):
     end: int
 
 
-class SegmentStorage:
+class SegmentStorage(SnapshotFilesMixin):
     """One node's log in segment files. Use ``open_segments`` to get an instance.
 
     ``append`` and ``sync`` must be called by one thread at a time. ``reserve`` may run concurrently
@@ -259,11 +259,6 @@ class SegmentStorage:
     def lacks(self, end: LogEnd) -> bool:
         """Return whether a batch that was once durable in this log is missing."""
         return self._past.lacks(end)
-
-    @property
-    def snapshots(self) -> tuple[SnapshotName, ...]:
-        """The durable snapshots that are not known to be corrupt, oldest first."""
-        return self._snapshots.names
 
     def load(self) -> Loaded:
         """Validate the snapshots and the log, discard a torn last batch, and start a new segment.
@@ -383,26 +378,6 @@ class SegmentStorage:
                 self._fail(f"removing {name}", error)
             self._removable.popleft()
 
-    def begin_snapshot(self, through: Slot) -> SnapshotFile:
-        """Start a snapshot file in the data directory.
-
-        Raises:
-            StorageFull: The disk is full.
-            StorageFailed: The disk failed. Fatal.
-        """
-        self._require_usable()
-        return self._snapshots.begin(through)
-
-    def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Read and verify part of a durable snapshot.
-
-        Raises:
-            LookupError: The snapshot does not exist or has been deleted.
-            DataDamaged: The requested bytes are corrupt. The snapshot is dropped from
-                ``snapshots``.
-        """
-        return self._snapshots.read(name, offset, length)
-
     def compact(self, through: Slot) -> None:
         """Make the next batch record that slots at or below ``through`` are compacted.
 
@@ -423,11 +398,6 @@ class SegmentStorage:
             if self._lock is not None:
                 self._lock.release()
                 self._lock = None
-
-    def _require_usable(self) -> None:
-        refusal = self._refusal
-        if refusal is not None:
-            raise type(refusal)(str(refusal))
 
     def _fail(self, doing: str, error: OSError) -> NoReturn:
         text = (

@@ -488,3 +488,44 @@ class SnapshotFile:
                     raise OSError(errno.EIO, "the write made no progress")
                 written += taken
         return length
+
+
+class SnapshotFilesMixin:
+    """The snapshot methods of ``Storage``, for back ends that keep snapshots in ``SnapshotFiles``.
+
+    The back end sets ``_snapshots``, and keeps ``_refusal`` set to the error that writes must
+    raise, or to None while the log is writable.
+    """
+
+    _snapshots: SnapshotFiles
+    _refusal: StorageError | None
+
+    @property
+    def snapshots(self) -> tuple[SnapshotName, ...]:
+        """The durable snapshots that are not known to be corrupt, oldest first."""
+        return self._snapshots.names
+
+    def begin_snapshot(self, through: Slot) -> SnapshotFile:
+        """Start a snapshot file in the data directory.
+
+        Raises:
+            StorageFull: The disk is full.
+            StorageFailed: The disk failed. Fatal.
+        """
+        self._require_usable()
+        return self._snapshots.begin(through)
+
+    def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
+        """Read and verify part of a durable snapshot.
+
+        Raises:
+            LookupError: The snapshot does not exist or has been deleted.
+            DataDamaged: The requested bytes are corrupt. The snapshot is dropped from
+                ``snapshots``.
+        """
+        return self._snapshots.read(name, offset, length)
+
+    def _require_usable(self) -> None:
+        refusal = self._refusal
+        if refusal is not None:
+            raise type(refusal)(str(refusal))

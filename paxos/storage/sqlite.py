@@ -36,7 +36,7 @@ from paxos.codec import ProtocolError
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import FEATURE_COPIES, FEATURE_FIRST
 from paxos.core.ids import Slot, Voter
-from paxos.core.messages import LogEnd, SnapshotName
+from paxos.core.messages import LogEnd
 from paxos.core.records import AcceptedRecord, DecidedRecord, PeerLogRecord, Record
 from paxos.storage.base import (
     SLOT_UNBOUNDED,
@@ -58,7 +58,7 @@ from paxos.storage.disk import Disk, Lock, RealDisk
 from paxos.storage.read_only import DATABASE_NAME, LOG_NAME
 from paxos.storage.segment_format import owner_digest
 from paxos.storage.snapshot_choice import loaded, resume
-from paxos.storage.snapshots import SnapshotFile, SnapshotFiles
+from paxos.storage.snapshots import SnapshotFiles, SnapshotFilesMixin
 
 __all__ = ["DATABASE_NAME", "SPARE_BYTES", "SqliteStorage", "create", "open_sqlite"]
 
@@ -180,7 +180,7 @@ def _format_of(record: Record) -> int:
     return FORMAT
 
 
-class SqliteStorage:
+class SqliteStorage(SnapshotFilesMixin):
     """One node's log in SQLite. Use ``open_sqlite`` to get an instance.
 
     The ``snapshots`` argument is the snapshot directory, if it is not the database's directory.
@@ -257,11 +257,6 @@ class SqliteStorage:
         if place < 0:
             return False
         return place >= len(rows) or rows[place].checksum != int.from_bytes(end.place, "big")
-
-    @property
-    def snapshots(self) -> tuple[SnapshotName, ...]:
-        """The durable snapshots that are not known to be corrupt, oldest first."""
-        return self._snapshots.names
 
     @property
     def room_bytes(self) -> int:
@@ -440,26 +435,6 @@ class SqliteStorage:
         self._compacted_durably = compacted
         while self._rows[0].sequence <= last.sequence:
             self._rows.popleft()
-
-    def begin_snapshot(self, through: Slot) -> SnapshotFile:
-        """Start a snapshot file in the data directory.
-
-        Raises:
-            StorageFull: The disk is full.
-            StorageFailed: The disk failed. Fatal.
-        """
-        self._require_usable()
-        return self._snapshots.begin(through)
-
-    def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
-        """Read and verify part of a durable snapshot.
-
-        Raises:
-            LookupError: The snapshot does not exist or has been deleted.
-            DataDamaged: The requested bytes are corrupt. The snapshot is dropped from
-                ``snapshots``.
-        """
-        return self._snapshots.read(name, offset, length)
 
     def compact(self, through: Slot) -> None:
         """Make the following syncs delete the batches with no slot above ``through``."""
@@ -669,7 +644,3 @@ class SqliteStorage:
 
     def _damaged(self, what: str) -> NoReturn:
         raise DataDamaged(f"{self._path}: {what}; replace the node with one that has a new ID")
-
-    def _require_usable(self) -> None:
-        if self._refusal is not None:
-            raise type(self._refusal)(str(self._refusal))
