@@ -204,8 +204,8 @@ class _Writer:
         self._progress = progress
         self._written = 0
         self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-        self._beside = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
-        self._file: BinaryIO = self._beside.open("xb")
+        self._temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
+        self._file: BinaryIO = self._temporary.open("xb")
         self._put(_MAGIC + json.dumps(asdict(head), separators=(",", ":")).encode() + b"\n")
 
     def _put(self, data: bytes) -> None:
@@ -224,14 +224,14 @@ class _Writer:
         self._file.write(self._digest.digest())
         sync_written(self._file)
         self._file.close()
-        verify_backup(self._beside)
+        verify_backup(self._temporary)
         _refuse_existing(self._path)
-        rename_durably(self._beside, self._path)
+        rename_durably(self._temporary, self._path)
 
     def discard(self) -> None:
         """Delete the temporary file, if it still exists."""
         self._file.close()
-        self._beside.unlink(missing_ok=True)
+        self._temporary.unlink(missing_ok=True)
 
 
 def _refuse_existing(path: Path) -> None:

@@ -70,7 +70,7 @@ class SegmentFile:
         is_named: Whether the file has its final name, which may not be durable yet.
     """
 
-    __slots__ = ("_beside", "_directory", "_disk", "_file", "id", "is_named", "number", "size")
+    __slots__ = ("_directory", "_disk", "_file", "_temporary", "id", "is_named", "number", "size")
 
     def __init__(self, disk: Disk, directory: Path, number: int, size: int) -> None:
         """Create a zero-filled file under a temporary name. On failure, delete it."""
@@ -79,13 +79,13 @@ class SegmentFile:
         self.size = size
         self._disk = disk
         self._directory = directory
-        self._beside = directory / f"segment-{number:010d}{TEMPORARY_SUFFIX}"
+        self._temporary = directory / f"segment-{number:010d}{TEMPORARY_SUFFIX}"
         self.is_named = False
         try:
-            self._file = disk.create(self._beside)
+            self._file = disk.create(self._temporary)
         except FileExistsError:  # left over from a failed deletion while the disk was full
-            disk.remove(self._beside)
-            self._file = disk.create(self._beside)
+            disk.remove(self._temporary)
+            self._file = disk.create(self._temporary)
         try:
             self._fill()
             self._file.sync()
@@ -102,7 +102,7 @@ class SegmentFile:
 
     def publish(self) -> None:
         """Durably rename the file to its final name. Its contents must already be durable."""
-        self._disk.rename(self._beside, self._directory / segment_name(self.number))
+        self._disk.rename(self._temporary, self._directory / segment_name(self.number))
         self.is_named = True
         self._disk.sync_directory(self._directory)
 
@@ -120,7 +120,7 @@ class SegmentFile:
         """Delete a file that has not been published."""
         self._file.close()
         try:
-            self._disk.remove(self._beside)
+            self._disk.remove(self._temporary)
         except OSError:
             pass  # harmless: a temporary file is ignored and deleted at startup
 

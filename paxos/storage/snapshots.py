@@ -340,7 +340,7 @@ class SnapshotFiles:
         with self._lock:
             self._bytes += by
 
-    def remove_beside(self, beside: Path) -> None:
+    def remove_temporary(self, beside: Path) -> None:
         """Delete an unfinished file. If that fails, it is deleted at the next startup."""
         try:
             self._disk.remove(beside)
@@ -387,7 +387,7 @@ class SnapshotFile:
     def __init__(self, files: SnapshotFiles, file: File, beside: Path, through: Slot) -> None:
         self._files = files
         self._file: File | None = file
-        self._beside = beside
+        self._temporary = beside
         self._through = through
         self._id = files.random_bytes(ID_BYTES)
         self._digest = hashlib.blake2b(digest_size=16)
@@ -441,7 +441,7 @@ class SnapshotFile:
             self._put(file, [self._files.header(name, self._id)], 0)
             self._files.grown(BLOCK)
             file.sync()
-            self._files.publish(self._beside, name, self._id)
+            self._files.publish(self._temporary, name, self._id)
         except OSError as error:
             self._files.raise_for("finishing a snapshot", error)
         file.close()
@@ -453,7 +453,7 @@ class SnapshotFile:
         if self._file is not None:
             self._file.close()
             self._file = None
-            self._files.remove_beside(self._beside)
+            self._files.remove_temporary(self._temporary)
             self._files.grown(BLOCK - self._offset)
 
     def _open_file(self) -> File:
