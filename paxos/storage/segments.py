@@ -298,7 +298,7 @@ class SegmentStorage(SnapshotFilesMixin):
                 " node must never vote again. Replace it with a node that has a new ID"
             )
         else:
-            self._begin_again(verdict)
+            self._rewrite_last_batch(verdict)
         return found
 
     def begin(self) -> None:
@@ -365,7 +365,7 @@ class SegmentStorage(SnapshotFilesMixin):
             self._require_usable()
             self._remove()
             if self._reserved is None:
-                self._reserved = self._zero_written()
+                self._reserved = self._preallocate()
 
     def _remove(self) -> None:
         while self._removable:
@@ -436,7 +436,7 @@ class SegmentStorage(SnapshotFilesMixin):
             self._peers_in |= dict.fromkeys(segment.peers, segment.number)
         return verdict, spoilt
 
-    def _begin_again(self, verdict: Verdict) -> None:
+    def _rewrite_last_batch(self, verdict: Verdict) -> None:
         """Start this run's first segment with a copy of the last valid batch."""
         last, written = verdict.last, verdict.last_header
         # The newest segment's first batch is valid; otherwise end_lost would be set.
@@ -459,11 +459,11 @@ class SegmentStorage(SnapshotFilesMixin):
         # The last batch may exceed the currently configured segment size.
         size = max(self._segment_bytes, BLOCK + header.span)
         self._refusal = None
-        self._reserved = self._zero_written(size)
+        self._reserved = self._preallocate(size)
         self._roll(again, _Previous(written.number, written.id, last.offset))
-        self._give_back(last)
+        self._truncate_previous(last)
 
-    def _give_back(self, last: Batch) -> None:
+    def _truncate_previous(self, last: Batch) -> None:
         """Truncate the unused tail of the previous segment to free disk space."""
         path = self._directory / segment_name(last.number)
         try:
@@ -478,7 +478,7 @@ class SegmentStorage(SnapshotFilesMixin):
 
     # --- writing --------------------------------------------------------------------------------
 
-    def _zero_written(self, size: int | None = None) -> SegmentFile:
+    def _preallocate(self, size: int | None = None) -> SegmentFile:
         size = self._segment_bytes if size is None else size
         try:
             if self._spare_bytes and self._disk.free_bytes(self._directory) < (
@@ -569,7 +569,7 @@ class SegmentStorage(SnapshotFilesMixin):
             segment.publish()
         except OSError as error:
             if error.errno in NO_ROOM and not segment.is_named:
-                self._give_up(segment)
+                self._discard_unpublished(segment)
                 raise self._full(segment.size) from error
             segment.close()
             self._fail(f"starting {segment_name(segment.number)}", error)
@@ -583,7 +583,7 @@ class SegmentStorage(SnapshotFilesMixin):
         self._past.enter(place_of(header, self._sequence + 1, self._headers))
         self._advance(batch, encoded)
 
-    def _give_up(self, segment: SegmentFile) -> None:
+    def _discard_unpublished(self, segment: SegmentFile) -> None:
         """Delete a segment whose first write hit a full disk, and any segment reserved after it."""
         self._spare_bytes = SPARE_BYTES
         with self._reserving:
@@ -610,7 +610,7 @@ class SegmentStorage(SnapshotFilesMixin):
 
     def _take_reserved(self) -> SegmentFile:
         with self._reserving:
-            segment = self._zero_written() if self._reserved is None else self._reserved
+            segment = self._preallocate() if self._reserved is None else self._reserved
             self._reserved = None
             self._number = segment.number
             return segment
