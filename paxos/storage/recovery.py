@@ -171,7 +171,7 @@ def judge(segments: Sequence[Segment], identity: Identity, *, keep: bool = True)
     """
     verdict = Verdict(Contents(identity.node, keep=keep))
     headers, damaged = _headers(segments, owner_digest(identity))
-    _read_last_word(segments, headers, verdict)
+    _read_compaction_point(segments, headers, verdict)
     oldest = verdict.oldest_segment
     verdict.left_over = [segment for segment in segments if segment.number < oldest]
     chain = _Chain(verdict)
@@ -284,7 +284,7 @@ def _header_by_first_batch(segment: Segment, owner: bytes) -> SegmentHeader | No
     return SegmentHeader(segment.number, id_, segment.size, 0, b"", 0, owner)
 
 
-def _read_last_word(
+def _read_compaction_point(
     segments: Sequence[Segment], headers: Sequence[SegmentHeader | None], verdict: Verdict
 ) -> None:
     """Read the compaction point and oldest segment from the last valid batch header."""
@@ -423,9 +423,9 @@ class _Chain:
             first.header.sequence == self._next_sequence
             and first.header.previous_checksum == self._checksum
         )
-        return follows or self._again(first.header, first.offset)
+        return follows or self._is_rewrite(first.header, first.offset)
 
-    def _again(self, mine: BatchHeader, offset: int) -> bool:
+    def _is_rewrite(self, mine: BatchHeader, offset: int) -> bool:
         """Return whether this batch is a new run's copy of the previous batch."""
         last = self._verdict.last
         if last is None or offset != BLOCK:
@@ -441,8 +441,8 @@ class _Chain:
     def take(self, batch: Batch) -> None:
         """Process the next valid batch."""
         verdict = self._verdict
-        if self._again(batch.header, batch.offset):
-            self._take_again(batch)
+        if self._is_rewrite(batch.header, batch.offset):
+            self._take_rewrite(batch)
             return
         if not self._header_found(batch.header, batch.segment, batch.offset):
             return
@@ -459,7 +459,7 @@ class _Chain:
         of.first_sequence = of.first_sequence or batch.header.sequence
         of.last_sequence = batch.header.sequence
 
-    def _take_again(self, batch: Batch) -> None:
+    def _take_rewrite(self, batch: Batch) -> None:
         # Earlier problems are irrelevant: they are in the abandoned tail of the previous segment,
         # where the original of this batch was stored.
         self._bad.clear()
@@ -472,9 +472,9 @@ class _Chain:
     def miss(self, bad: Bad) -> None:
         """Process a location where a valid batch was expected."""
         last, of = self._verdict.last, self._verdict.segments[-1]
-        if last is not None and bad.header is not None and self._again(bad.header, bad.offset):
+        if last is not None and bad.header is not None and self._is_rewrite(bad.header, bad.offset):
             self._verdict.findings.append(str(bad))
-            self._take_again(Batch(of.name, of.number, bad.offset, bad.header, last.body))
+            self._take_rewrite(Batch(of.name, of.number, bad.offset, bad.header, last.body))
             return
         if bad.header is not None and not self._header_found(bad.header, bad.segment, bad.offset):
             return
@@ -513,7 +513,7 @@ class _Chain:
                 verdict.findings.append(f"{place}: batch {header.sequence} is a duplicate")
                 self._gap(header, 1, header.highest)
                 return False
-            self._judge(header, absent, place)
+            self._check_gap(header, absent, place)
         verdict.findings += map(str, self._bad)
         self._bad.clear()
         for of in self._unsure:
@@ -535,7 +535,7 @@ class _Chain:
         elif bad or self._start_lost:
             self._gap(header, 1, header.highest)
 
-    def _judge(self, header: BatchHeader, absent: int, place: str) -> None:
+    def _check_gap(self, header: BatchHeader, absent: int, place: str) -> None:
         verdict = self._verdict
         lost = absent + sum(bad.header is not None for bad in self._bad)
         broken = absent == 0 and header.previous_checksum != self._checksum
