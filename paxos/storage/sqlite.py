@@ -219,7 +219,7 @@ class SqliteStorage(SnapshotFilesMixin):
         self._compacted_durably: Slot = 0
         self._format = FORMAT  # FORMAT_ENDED also represents FORMAT_RUNNING here
         self._format_due = FORMAT  # the format that the staged records need
-        self._says_running = False  # whether user_version is FORMAT_RUNNING
+        self._marked_running = False  # whether user_version is FORMAT_RUNNING
         self._disk = RealDisk() if disk is None else disk
         self._snapshots = SnapshotFiles(
             self._disk,
@@ -291,7 +291,7 @@ class SqliteStorage(SnapshotFilesMixin):
                     f"its write-ahead log, {self._log_path.name}, is missing or empty, so the"
                     " latest writes and votes are lost"
                 )
-            self._says_running = number == FORMAT_RUNNING
+            self._marked_running = number == FORMAT_RUNNING
             self._format = self._format_due = min(number, FORMAT_ENDED)
             (check,) = connection.execute("PRAGMA quick_check(1)").fetchone()
             if check != "ok":
@@ -306,12 +306,12 @@ class SqliteStorage(SnapshotFilesMixin):
                 self._damaged(finding or "the database contains no batch")
             # SQLite recovers its write-ahead log from the page cache without syncing it, so force a
             # checkpoint. The log is then not needed until this run starts writing.
-            if self._says_running:
-                self._say(connection, FORMAT_ENDED)
+            if self._marked_running:
+                self._set_format(connection, FORMAT_ENDED)
             (busy, _, _) = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
             if self._format == FORMAT_ENDED and finding is None and not busy:
-                self._say(connection, FORMAT_RUNNING)
-                self._move_log(connection)
+                self._set_format(connection, FORMAT_RUNNING)
+                self._checkpoint(connection)
         except (sqlite3.Error, OverflowError) as error:
             if _is_full(error):
                 raise self._full() from error
@@ -328,7 +328,7 @@ class SqliteStorage(SnapshotFilesMixin):
         self._refusal = None
         # SQLite's own sync of the WAL's name is too weak
         self._disk.sync_directory(self._directory)
-        self._look_at_room()
+        self._check_free_space()
         snapshot, self._compacted = resume(
             records, self.snapshots, spoilt, self._compacted_durably, self._removed.highest
         )
@@ -428,9 +428,9 @@ class SqliteStorage(SnapshotFilesMixin):
         if body:
             self._advance(body)
         self._removed = last
-        if number == FORMAT_RUNNING and not self._says_running:
-            self._says_running = True
-            self._move_log(connection)
+        if number == FORMAT_RUNNING and not self._marked_running:
+            self._marked_running = True
+            self._checkpoint(connection)
         self._format = self._format_due = format_
         self._compacted_durably = compacted
         while self._rows[0].sequence <= last.sequence:
@@ -448,7 +448,7 @@ class SqliteStorage(SnapshotFilesMixin):
             StorageFull: Too little space is free.
         """
         self._require_usable()
-        self._look_at_room()
+        self._check_free_space()
         if self._room <= 0:
             raise StorageFull(
                 f"{self._directory}: less than {SPARE_BYTES} bytes are free; free up space on this"
@@ -461,10 +461,10 @@ class SqliteStorage(SnapshotFilesMixin):
         self._refusal = StorageError(f"{self._directory}: this log is closed")
         connection, self._connection = self._connection, None
         if connection is not None:
-            if is_well and self._says_running:
+            if is_well and self._marked_running:
                 with suppress(sqlite3.Error):  # on failure, this looks like a crash
-                    self._say(connection, FORMAT_ENDED)
-            if self._says_running:
+                    self._set_format(connection, FORMAT_ENDED)
+            if self._marked_running:
                 self._close_and_keep_log(connection)
             else:
                 connection.close()
@@ -494,12 +494,12 @@ class SqliteStorage(SnapshotFilesMixin):
         except FileNotFoundError:
             return False
 
-    def _say(self, connection: sqlite3.Connection, format_: int) -> None:
+    def _set_format(self, connection: sqlite3.Connection, format_: int) -> None:
         """Durably set the format number. It stays in the write-ahead log until a checkpoint."""
         connection.execute(f"PRAGMA user_version={format_}")
-        self._says_running = format_ == FORMAT_RUNNING
+        self._marked_running = format_ == FORMAT_RUNNING
 
-    def _move_log(self, connection: sqlite3.Connection) -> None:
+    def _checkpoint(self, connection: sqlite3.Connection) -> None:
         """Checkpoint the format number into the database, so that a lost WAL can be detected.
 
         The write-ahead log file remains and is not emptied.
@@ -638,7 +638,7 @@ class SqliteStorage(SnapshotFilesMixin):
         self._refusal = StorageFailed(text)
         raise StorageFailed(text) from error
 
-    def _look_at_room(self) -> None:
+    def _check_free_space(self) -> None:
         # Each batch is written twice: to the write-ahead log, and again at a checkpoint.
         self._room = (self._free_bytes(self._directory) - SPARE_BYTES) // 2
 
