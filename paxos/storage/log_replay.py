@@ -34,7 +34,7 @@ class Contents:
             or compacted batches are included as records.
     """
 
-    __slots__ = ("_after", "_doubts", "_keep", "_node", "_unfinished", "records")
+    __slots__ = ("_after", "_keep", "_losses", "_node", "_unfinished", "records")
 
     def __init__(self, node: NodeId, *, keep: bool = True) -> None:
         self.records: list[Record] = []
@@ -42,7 +42,7 @@ class Contents:
         self._keep = keep
         self._unfinished = b""  # start of a record that continues in the next batch
         # For each loss: the length of _after at that point, and the lowest and highest lost slot.
-        self._doubts: list[tuple[int, Slot, Slot]] = []
+        self._losses: list[tuple[int, Slot, Slot]] = []
         self._after: list[Slot] = []  # slots accepted or decided after the first loss
 
     def take(self, header: BatchHeader, body: memoryview) -> set[Voter]:
@@ -62,7 +62,7 @@ class Contents:
             whole, self._unfinished = read_records(body)
         if self._keep:
             self.records += whole
-        if self._doubts:
+        if self._losses:
             self._after += [
                 record.slot
                 for record in whole
@@ -72,7 +72,7 @@ class Contents:
 
     def lose(self, lowest: Slot, highest: Slot) -> None:
         """Note that records for this slot range were lost at the current position."""
-        self._doubts.append((len(self._after), lowest, highest))
+        self._losses.append((len(self._after), lowest, highest))
         self._unfinished = b""
 
     def restate(self, header: BatchHeader) -> None:
@@ -90,7 +90,7 @@ class Contents:
         """
         parts = [
             part
-            for position, lowest, highest in self._doubts
+            for position, lowest, highest in self._losses
             for part in _still_unknown(
                 self._after[position:], max(lowest, covered_through + 1), highest
             )
