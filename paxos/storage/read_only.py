@@ -83,7 +83,7 @@ def read_directory(
     disk = RealDisk() if disk is None else disk
     identity = read_identity(disk, directory)
     read = _read_sqlite if DATABASE_NAME in disk.names(directory) else _read_segments
-    return _while_files_go(lambda: read(disk, directory, identity, keep))
+    return _retry_on_deletion(lambda: read(disk, directory, identity, keep))
 
 
 def read_snapshot_file(
@@ -110,7 +110,7 @@ def snapshot_names(disk: ReadableDisk, directory: Path) -> list[SnapshotName]:
     return sorted(name for name in found if name is not None)
 
 
-def _while_files_go(read: Callable[[], _T]) -> _T:
+def _retry_on_deletion(read: Callable[[], _T]) -> _T:
     for _ in range(TRIES - 1):
         try:
             return read()
