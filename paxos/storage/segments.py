@@ -74,7 +74,7 @@ from paxos.storage.segment_format import (
     owner_digest,
 )
 from paxos.storage.snapshot_choice import loaded, resume
-from paxos.storage.snapshots import NO_ROOM, SnapshotFiles, SnapshotFilesMixin
+from paxos.storage.snapshots import DISK_FULL_ERRNOS, SnapshotFiles, SnapshotFilesMixin
 
 __all__ = [
     "SEGMENT_BYTES",
@@ -469,7 +469,7 @@ class SegmentStorage(SnapshotFilesMixin):
         try:
             self._disk.truncate(path, last.offset)
         except OSError as error:
-            if error.errno in NO_ROOM:
+            if error.errno in DISK_FULL_ERRNOS:
                 return  # the file keeps its size
             self._fail("truncating the previous run's segment", error)
         for closed in (self._closed, self._removable):
@@ -487,7 +487,7 @@ class SegmentStorage(SnapshotFilesMixin):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             return SegmentFile(self._disk, self._directory, self._number + 1, size)
         except OSError as error:
-            if error.errno not in NO_ROOM:
+            if error.errno not in DISK_FULL_ERRNOS:
                 self._fail("reserving a segment", error)
             raise self._full(size) from error
 
@@ -506,7 +506,7 @@ class SegmentStorage(SnapshotFilesMixin):
             try:
                 segment.put(encoded.buffers, encoded.length, offset)
             except OSError as error:
-                if error.errno not in NO_ROOM:
+                if error.errno not in DISK_FULL_ERRNOS:
                     self._fail(f"writing a batch to {segment_name(segment.number)}", error)
                 self._ended, self._spare_bytes = True, SPARE_BYTES
             else:
@@ -568,7 +568,7 @@ class SegmentStorage(SnapshotFilesMixin):
             # Publish last: recovery treats a named segment without a first batch as corrupt.
             segment.publish()
         except OSError as error:
-            if error.errno in NO_ROOM and not segment.is_named:
+            if error.errno in DISK_FULL_ERRNOS and not segment.is_named:
                 self._discard_unpublished(segment)
                 raise self._full(segment.size) from error
             segment.close()
@@ -603,7 +603,7 @@ class SegmentStorage(SnapshotFilesMixin):
         try:
             self._disk.truncate(self._directory / segment_name(done.number), size)
         except OSError as error:
-            if error.errno in NO_ROOM:
+            if error.errno in DISK_FULL_ERRNOS:
                 return done.size  # only the detection of a lost next segment is affected
             self._fail(f"closing {segment_name(done.number)}", error)
         return size

@@ -41,7 +41,7 @@ PIECE_BYTES = 16 * PAYLOAD_BYTES
 SYNC_BYTES = 8 * PIECE_BYTES
 """Bytes written between fsyncs. Kept small so that an fsync does not delay the log for long."""
 
-NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT})
+DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 _MAGIC = b"MPXN"
 _HEADER = struct.Struct(">H16sQQ16s16s")
@@ -326,7 +326,7 @@ class SnapshotFiles:
 
     def raise_for(self, doing: str, error: OSError) -> NoReturn:
         """Raise the storage error that corresponds to an ``OSError`` from writing a snapshot."""
-        if error.errno in NO_ROOM:
+        if error.errno in DISK_FULL_ERRNOS:
             raise StorageFull(
                 f"{self._directory}: not enough disk space for a snapshot; free up space on this"
                 " disk"
