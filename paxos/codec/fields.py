@@ -77,7 +77,7 @@ _READ_BYTES = 64 * 1024
 """The initial buffer size of an Unpacker. The buffer grows with its input."""
 
 
-NONSENSE = (ProtocolError, ConfigurationInvalid, ValueError, UnpackException)
+DECODE_ERRORS = (ProtocolError, ConfigurationInvalid, ValueError, UnpackException)
 """The exceptions that malformed input can raise. A wrong field count raises ``ValueError``."""
 
 
@@ -340,7 +340,7 @@ def decode_tagged(table: Mapping[int, Callable[[bytes], _M]], payload: bytes, ki
         raise ProtocolError(f"not a {kind}: it begins with {payload[:1].hex() or 'nothing'}")
     try:
         return decoder(payload)
-    except NONSENSE as error:
+    except DECODE_ERRORS as error:
         raise ProtocolError(f"not a {kind} (tag {payload[0]:02x}): {error}") from error
 
 
@@ -363,7 +363,7 @@ def decode_governing(packed: bytes) -> tuple[Governing, ...]:
         governing = tuple(
             map(_governing, read_objects(new_unpacker(len(packed)), memoryview(packed)))
         )
-    except NONSENSE as error:
+    except DECODE_ERRORS as error:
         raise ProtocolError(f"not a sequence of configurations: {error}") from error
     if not governing:
         raise ProtocolError("the sequence of configurations is empty")

@@ -8,9 +8,9 @@ from msgpack import Unpacker
 
 from paxos.codec.fields import (
     BYTES_ONLY,
+    DECODE_ERRORS,
     INTEGER_MAX,
     NIL,
-    NONSENSE,
     ProtocolError,
     Wire,
     check_integer,
@@ -159,7 +159,7 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
             break
         try:
             found.append(_submission(payload, unpacker))
-        except NONSENSE:
+        except DECODE_ERRORS:
             found.append(_malformed(payload))
             unpacker = new_unpacker(len(commands))
     if is_named and type(found[-1]) is Proved:
@@ -202,7 +202,7 @@ def _payloads(commands: bytes) -> tuple[list[Wire], bool]:
         # If the batch is truncated inside an object, the nil is not decoded on its own.
         unpacker.feed(NIL)
         return payloads, list(unpacker) == [None]
-    except NONSENSE:
+    except DECODE_ERRORS:
         return payloads, False
 
 
