@@ -95,7 +95,7 @@ def found(
     text = dump(cluster)
     cluster = parse(text, cluster.path)
     if http and not hosts and replicas > 1:
-        text = dump(_with_pages_apart(cluster))
+        text = dump(_with_http_ports(cluster))
         cluster = parse(text, cluster.path)
     directory.mkdir(parents=True, exist_ok=True)
     try:
@@ -114,7 +114,7 @@ def found(
     return cluster
 
 
-def _with_pages_apart(cluster: ClusterFile) -> ClusterFile:
+def _with_http_ports(cluster: ClusterFile) -> ClusterFile:
     host, _, first = cluster.serving.http.rpartition(":")
     ports = enumerate(cluster.nodes, int(first))
     nodes = tuple(replace(entry, http=f"{host}:{port}") for port, entry in ports)

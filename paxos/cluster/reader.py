@@ -91,7 +91,7 @@ def parse(text: str, path: Path) -> ClusterFile:
         cluster=top.take("cluster", _cluster_id),
         nodes=nodes,
         machines=_machines(top),
-        alpha=top.take("alpha", partial(_whole, at_least=1), ALPHA),
+        alpha=top.take("alpha", partial(_integer, at_least=1), ALPHA),
         limits=limits,
         timing=top.dataclass("timing", Timing),
         serving=top.dataclass("serving", NodeOptions),
@@ -198,17 +198,17 @@ def _check_like(name: str, default: object) -> Callable[[Any], Any]:
         return _origins
     if isinstance(default, float):
         return _seconds
-    return _bytes if "bytes" in name else partial(_whole, at_least=1)
+    return _bytes if "bytes" in name else partial(_integer, at_least=1)
 
 
-def _whole(value: object, at_least: int) -> int:
+def _integer(value: object, at_least: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not at_least <= value < 2**63:
         raise ValueError(f"it must be an integer of at least {at_least}")
     return value
 
 
 def _feature(value: object) -> int:
-    feature = _whole(value, at_least=FEATURE_FIRST)
+    feature = _integer(value, at_least=FEATURE_FIRST)
     if feature > FEATURE:
         raise ValueError(
             f"this release supports feature levels up to {FEATURE}; upgrade to a later release"
@@ -222,7 +222,7 @@ def _bytes(value: object) -> int:
             value = parse_size(value)
         except QuantityInvalid as error:
             raise ValueError(str(error)) from error
-    return _whole(value, at_least=1)
+    return _integer(value, at_least=1)
 
 
 def _seconds(value: object) -> float:
@@ -382,10 +382,10 @@ def _node(top: _Table, kind: str, position: int, entry: object) -> NodeEntry:
     table = _Table(top.path, name, entry)
     table.refuse_unknown(KEYS[kind])
     return NodeEntry(
-        id=table.take("id", partial(_whole, at_least=1)),
+        id=table.take("id", partial(_integer, at_least=1)),
         url=table.take("url", _url),
         data=table.take("data", _text),
-        incarnation=table.take("incarnation", partial(_whole, at_least=0)),
+        incarnation=table.take("incarnation", partial(_integer, at_least=0)),
         part=table.take("part", partial(_one_of, PartName), "voter"),
         http=table.take("http", _http, ""),
     )
