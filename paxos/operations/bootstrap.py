@@ -136,12 +136,12 @@ def _write_state(
     head = state.head._replace(governing=(founding,))
     size = 0
     with path.open("xb") as file:
-        for piece in encode(Snapshot(head, lambda: _founding_parts(cluster, state, rights))):
+        for piece in encode(Snapshot(head, lambda: _initial_parts(cluster, state, rights))):
             size += file.write(piece)
     return size
 
 
-def _founding_parts(
+def _initial_parts(
     cluster: ClusterFile, state: Snapshot, rights: AccessControlList
 ) -> Iterator[SnapshotPart]:
     """Yield the parts of the initial snapshot. Newly added state machines start empty."""
@@ -153,14 +153,14 @@ def _founding_parts(
             name = ahead.pop(0)
             yield from _state(name, machines[name])
         if ahead and ahead[0] == section:
-            yield from _going_on(section, machines[ahead.pop(0)], parts)
+            yield from _skip_issued_numbers(section, machines[ahead.pop(0)], parts)
         else:
             yield from parts
     for name in ahead:
         yield from _state(name, machines[name])
 
 
-def _going_on(
+def _skip_issued_numbers(
     name: str, machine: StateMachine, parts: Iterator[SnapshotPart]
 ) -> Iterator[SnapshotPart]:
     """Return a restored state machine's parts, skipping numbers that it may have issued."""
