@@ -56,20 +56,20 @@ def different_states(document: Mapping[str, Any]) -> Diagnostic | None:
 def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> Iterator[Diagnostic]:
     nodes = [node for node in document["nodes"] if node["reachable"]]
     members = {each["node"]: each for each in (document["configuration"] or {}).get("members", ())}
-    silent = {answer.node: answer for answer in answers if answer.document is None}
+    unreachable = {answer.node: answer for answer in answers if answer.document is None}
     if not any(node["role"] == "leader" for node in nodes):
         remedy = (
             "a quorum of voters is required: start the unreachable nodes"
-            if silent
+            if unreachable
             else "an election may be in progress; if this persists, check the nodes' logs"
         )
         yield Diagnostic("there is no leader, so writes are blocked", remedy, is_urgent=True)
     heard = {node["node"] for node in nodes}
     for node in sorted(members.keys() - heard):
-        silent.setdefault(node, NodeAnswer(members[node].get("url", ""), node, None, ""))
-    for node, answer in silent.items():
+        unreachable.setdefault(node, NodeAnswer(members[node].get("url", ""), node, None, ""))
+    for node, answer in unreachable.items():
         part = members.get(node, {}).get("part", "")
-        yield _silent(answer, part)
+        yield _unreachable(answer, part)
 
 
 def _of_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
@@ -97,7 +97,7 @@ def _of_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             )
 
 
-def _silent(answer: NodeAnswer, part: str) -> Diagnostic:
+def _unreachable(answer: NodeAnswer, part: str) -> Diagnostic:
     node, url = answer.node, answer.url
     who = url if node is None else f"{part or 'node'} {node}"
     why = answer.reason.removeprefix(f"{url}: ")
