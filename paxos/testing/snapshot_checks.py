@@ -178,7 +178,7 @@ def check_unfinished_snapshot_leaves_nothing(make: Callable[[], Bench]) -> None:
         expect(storage.snapshots == (kept,), f"kept {storage.snapshots}")
 
 
-class _Life:
+class _History:
     """A generator of batches that remembers all records written to a log."""
 
     def __init__(self, rng: Random) -> None:
@@ -238,7 +238,7 @@ def expect_compacted(loaded: Loaded, written: Sequence[Record], when: str) -> No
 def check_compaction_keeps_what_no_snapshot_covers(make: Callable[[], Bench]) -> None:
     """Uncompacted records survive random writes, snapshots, compactions and crashes."""
     for seed in range(30, 36):
-        life = _Life(Random(seed))
+        life = _History(Random(seed))
         bench = make()
         through = 0
         for _ in range(6):
@@ -260,7 +260,7 @@ def check_compaction_keeps_what_no_snapshot_covers(make: Callable[[], Bench]) ->
 def check_compaction_gives_space_back(make: Callable[[], Bench]) -> None:
     """With regular compaction, disk usage stays bounded across many restarts."""
     bench = make()
-    life = _Life(Random(40))
+    life = _History(Random(40))
     sizes = []
     for _ in range(12):
         storage = bench.open()
@@ -278,7 +278,7 @@ def check_log_wholly_below_an_installed_snapshot_goes_on(make: Callable[[], Benc
     bench = make()
     storage = bench.open()
     storage.load()
-    life = _Life(Random(41))
+    life = _History(Random(41))
     write(storage, life.batches(9))
     far = life.highest + 1000
     name = save(storage, far)
@@ -319,7 +319,7 @@ def check_crash_anywhere_around_a_snapshot_loses_nothing(make: Callable[[], Benc
     The snapshot must be complete and the log must continue from it. Everything that recovery
     returns must be durable from then on.
     """
-    life = _Life(Random(42))
+    life = _History(Random(42))
     acts: list[Act] = []
     said: list[tuple[int, Slot, Slot]] = []  # after each act: record count, snapshot, compaction
     saved = compacted = 0
@@ -402,7 +402,7 @@ def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> Non
         storage.close()
         storage = bench.open()
         loaded = storage.load()
-        _expect_told(loaded, "the log reaches back to the older one")
+        _expect_reported(loaded, "the log reaches back to the older one")
         expect(loaded.snapshot == old, f"load returned {loaded.snapshot} instead of {old}")
         expect(loaded.compacted_through == 3, f"compacted through {loaded.compacted_through}")
         expect_compacted(loaded, written, "from the older one")
@@ -415,7 +415,7 @@ def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> Non
         storage.close()
         storage = bench.open()
         loaded = storage.load()
-        _expect_told(loaded, "the log does not reach back to the older one")
+        _expect_reported(loaded, "the log does not reach back to the older one")
         expect(loaded.snapshot is None, f"there is a gap from {loaded.snapshot} to slot 8")
         expect(loaded.compacted_through == 7, f"compacted through {loaded.compacted_through}")
         write(storage, [accepted(20)])
@@ -430,7 +430,7 @@ def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> Non
         expect_compacted(loaded, written, "from a fetched one")
 
 
-def _expect_told(loaded: Loaded, when: str) -> None:
+def _expect_reported(loaded: Loaded, when: str) -> None:
     damage = loaded.damage
     expect(damage is not None, f"{when}: a corrupt snapshot is not reported")
     assert damage is not None

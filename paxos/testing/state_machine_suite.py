@@ -54,7 +54,7 @@ _LENGTH_BYTES = 4
 _BATCH = 5
 _CHILD_TIMEOUT_S = 120
 _CUTS_MAX = 8
-_LATER_SHOWS = "a snapshot includes commands applied after snapshot() was called"
+_NOT_ISOLATED = "a snapshot includes commands applied after snapshot() was called"
 
 
 class StateMachineBroken(AssertionError):
@@ -114,12 +114,12 @@ def stamps() -> Iterator[Stamp]:
 def run(machine: StateMachine, command: bytes, at: Stamp) -> bytes:
     """Apply a command as a replica does, turning an exception into a result."""
     try:
-        return _told(machine.apply(command, at))
+        return _encode_result(machine.apply(command, at))
     except Exception as error:  # noqa: BLE001 - the executor reports the class of any exception
-        return _told(error)
+        return _encode_result(error)
 
 
-def _told(given: bytes | Exception) -> bytes:
+def _encode_result(given: bytes | Exception) -> bytes:
     if isinstance(given, CommandFailed):
         return b"failed " + str(given).encode()
     if isinstance(given, Exception):
@@ -156,7 +156,7 @@ def check_results_equal(factory: Factory, commands: Sequence[bytes]) -> None:
 
 def check_environment_ignored(name: str, commands: Sequence[bytes]) -> None:
     """Results and state do not depend on the hash seed, the locale or the time zone."""
-    outputs = [_run_elsewhere(name, commands, environment) for environment in _ENVIRONMENTS]
+    outputs = [_run_in_subprocess(name, commands, environment) for environment in _ENVIRONMENTS]
     lines = zip(*(output.splitlines() for output in outputs), strict=True)
     for number, (first, second) in enumerate(lines):
         what = f"command {number}" if number < len(commands) else "the state"
@@ -197,7 +197,7 @@ def check_batches_alike(factory: Factory, commands: Sequence[bytes]) -> None:
         at = Stamp(slot, 0, slot)
         given = together.apply_all(some, at)
         wanted = [run(single, command, at.moved_to(n)) for n, command in enumerate(some)]
-        found = [_told(each) for each in given]
+        found = [_encode_result(each) for each in given]
         _expect(
             found == wanted,
             f"the batch starting at command {first} gave {found!r}, but one by one {wanted!r}",
@@ -215,13 +215,13 @@ def check_snapshot_stands_still(factory: Factory, commands: Sequence[bytes]) -> 
     snapshots, and restores the state machine.
     """
     for cut in _cuts(len(commands)):
-        for deal in _DEALS:
+        for deal in _SCHEDULES:
             _check_still(factory, commands[:cut], commands[cut:], deal)
         _check_still_over_others(factory, commands[:cut], commands[cut:])
         _check_still_over_restore(factory, commands[:cut])
 
 
-_DEALS: Sequence[Callable[[int], int]] = (
+_SCHEDULES: Sequence[Callable[[int], int]] = (
     lambda _: sys.maxsize,
     lambda _: 1,
     lambda taken: sys.maxsize if taken else 0,
@@ -255,7 +255,7 @@ def _check_still(
         if chunk is None:
             break
         taken.append(chunk)
-    _expect(taken == right, _LATER_SHOWS)
+    _expect(taken == right, _NOT_ISOLATED)
     for command in rest:
         run(machine, command, next(at))
     twin = factory()
@@ -306,7 +306,7 @@ def _next_chunk(chunks: Iterator[bytes]) -> bytes | None:
     try:
         return next(chunks, None)
     except Exception as error:
-        text = f"reading a snapshot raised {error!r}: {_LATER_SHOWS}"
+        text = f"reading a snapshot raised {error!r}: {_NOT_ISOLATED}"
         raise StateMachineBroken(text) from error
 
 
@@ -396,7 +396,7 @@ def _expect(condition: bool, text: str) -> None:
 # --- in another process ---------------------------------------------------------------------------
 
 
-def _run_elsewhere(name: str, commands: Sequence[bytes], environment: dict[str, str]) -> str:
+def _run_in_subprocess(name: str, commands: Sequence[bytes], environment: dict[str, str]) -> str:
     packed = b"".join(len(data).to_bytes(_LENGTH_BYTES, "big") + data for data in commands)
     path = os.pathsep.join(entry or os.getcwd() for entry in sys.path)
     child = subprocess.run(
