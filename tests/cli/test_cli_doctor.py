@@ -25,6 +25,6 @@ def test_doctor_of_a_cluster_without_a_voter_names_it_and_ends_with_1(tmp_path: 
         cluster.leader()
         seen = cluster("doctor")
         assert seen.exit_code == 1
-        assert "replicas: voter 3 does not answer" in seen.stderr
+        assert "replicas: voter 3 is unreachable" in seen.stderr
         assert "2 of 3 answer" in seen.stdout
         assert "2 within 0.0 s of this one" in seen.stdout

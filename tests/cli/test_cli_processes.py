@@ -67,6 +67,6 @@ def test_process_that_does_not_start_is_reported_with_what_it_said(cluster: Repl
 
     with pytest.raises(ReplicaProcessFailed) as failure:
         trio.run(act)
-    assert "node 2 ended with status 2 before it was ready" in str(failure.value)
+    assert "node 2 exited with status 2 before it was ready" in str(failure.value)
     assert str(cluster.data(2)) in str(failure.value)
     assert processes_that_name(str(cluster.config)) == []
