@@ -235,7 +235,7 @@ async def test_snapshot_fetched_over_connections_that_break_goes_on_where_it_was
 async def test_snapshot_that_differs_from_its_name_is_void() -> None:
     async with scripted() as nodes:
         url = await nodes.node(1, serve(DATA[:-1] + b"x"))
-        with pytest.raises(LookupError, match="corrupt"):
+        with pytest.raises(LookupError, match="damaged"):
             await anywhere().fetch_snapshot(url, NAME, lambda _: None)
 
 
