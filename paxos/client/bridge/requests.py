@@ -15,7 +15,7 @@ import trio
 from paxos.client.client import Answer, Callback, Client
 from paxos.client.freshness import Freshness
 from paxos.client.pending_call import collector
-from paxos.core.client_events import Done, Outcome, Refused, Unknown
+from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
 from paxos.errors import OutcomeUnknown
 
 ResultCallback = Callable[[Any, BaseException | None], None]
@@ -174,7 +174,7 @@ def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> 
         elif is_read and isinstance(outcome, Unknown):
             single.tell(None, client.error(Refused(outcome.reason)))  # a read is safe to retry
         else:
-            assert not isinstance(outcome, Done)
+            assert isinstance(outcome, Failed | Refused | Unknown)
             single.tell(None, client.error(outcome))
 
     try:
