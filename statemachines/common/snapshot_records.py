@@ -72,7 +72,7 @@ def read_records(chunks: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
         body = chunk[_CHECKSUM_BYTES:]
         checksum = zlib.crc32(body, checksum)
         if ended or not body or chunk[:_CHECKSUM_BYTES] != checksum.to_bytes(4, "big"):
-            raise SnapshotDamaged(f"snapshot chunk {number} is damaged or out of place")
+            raise SnapshotDamaged(f"snapshot chunk {number} is corrupt or out of order")
         for record in _unpack_more(unpacker, body, number):
             if type(record) is tuple and not ended:
                 count += 1

@@ -757,11 +757,11 @@ def _state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Lease
     except SnapshotDamaged:
         raise
     except (ValueError, TypeError) as error:
-        raise SnapshotDamaged("the snapshot holds records of another form") from error
+        raise SnapshotDamaged("the snapshot has records in an unknown format") from error
     if store.revision != revision:
         raise SnapshotDamaged(f"the snapshot ends at {store.revision} instead of {revision}")
     if any(store.live(key) is None for key in leases.lease_of):
-        raise SnapshotDamaged("the snapshot holds a lease on a key that is not there")
+        raise SnapshotDamaged("the snapshot attaches a missing key to a lease")
     return store, leases, quota
 
 
@@ -770,5 +770,5 @@ def _replay(store: MvccStore, change: Fields) -> None:
     if revision == store.revision + 2:
         store.commit()
     if revision != store.revision + 1 or (value is None and store.live(key) is None):
-        raise SnapshotDamaged(f"the snapshot holds a change out of place, at revision {revision}")
+        raise SnapshotDamaged(f"the snapshot has a change out of order, at revision {revision}")
     store.stage(key, value, content_type, time)

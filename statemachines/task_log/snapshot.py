@@ -112,7 +112,7 @@ def load_state(
     except SnapshotDamaged:
         raise
     except (ValueError, TypeError, IndexError, KeyError, AttributeError) as error:
-        raise SnapshotDamaged("the snapshot holds records of another form") from error
+        raise SnapshotDamaged("the snapshot has records in an unknown format") from error
     if list(store.changes) != list(range(store.oldest + 1, store.revision + 1)):
         raise SnapshotDamaged("the snapshot lacks changes")
 

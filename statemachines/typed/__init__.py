@@ -163,7 +163,7 @@ class Machine(Generic[S]):
         self._commands = {name: each for name, each in named.items() if issubclass(each, Command)}
         self._queries = {name: each for name, each in named.items() if issubclass(each, Query)}
         if len(self._commands) + len(self._queries) != len(requests):
-            raise TypeError("each request is a Command or a Query, and has a name of its own")
+            raise TypeError("each request must be a Command or a Query, with a unique name")
         for each in named.values():  # validate now, not at the first request
             form_of(each)
             _result_form(each)
@@ -239,8 +239,8 @@ class Machine(Generic[S]):
                 found[name].append(self._parts[name].form.unpack(from_bytes(data)))
             except (KeyError, Mismatch):
                 raise ConfigurationInvalid(
-                    f"the snapshot's field {name!r} is not one of {self._made.__qualname__}: it was"
-                    " made by another release of the state machine"
+                    f"the snapshot's field {name!r} does not match {self._made.__qualname__}:"
+                    " it was written by another version of the state machine"
                 ) from None
         self.state = self._made(
             **{name: self._parts[name].gather(items) for name, items in found.items() if items}
@@ -259,7 +259,7 @@ def _parts_of(state: Any) -> dict[str, _Part]:
         try:
             if kind in (dict, list):
                 if type(value) is not kind or value:
-                    raise TypeError(f"make it field(default_factory={kind.__name__})")
+                    raise TypeError(f"declare it as field(default_factory={kind.__name__})")
                 if kind is dict:
                     parts[name] = _Part(form_of(GenericAlias(tuple, inner)), dict.items, dict, None)
                 else:

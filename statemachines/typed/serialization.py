@@ -71,7 +71,7 @@ def form_of(annotation: Any, within: tuple[type, ...] = ()) -> Form:
         return _optional(form_of(inner[0] if inner[1] is NoneType else inner[1], within))
     if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
         return _record(annotation, fields_of(annotation, within))
-    raise TypeError(f"{annotation} cannot be replicated; these can: {_ALLOWED}")
+    raise TypeError(f"{annotation} cannot be replicated; supported types: {_ALLOWED}")
 
 
 # These use closures, which are faster than methods, because they run for every snapshot value.
@@ -165,15 +165,17 @@ def fields_of(made: type, within: tuple[type, ...] = ()) -> list[_Field]:
     """Return the fields of a dataclass, or raise TypeError if it cannot be replicated."""
     name = made.__qualname__
     if made in within:
-        raise TypeError(f"{name} holds others of its kind: there would be no end to its depth")
+        raise TypeError(f"{name} is recursive, which is not supported")
     if not made.__dataclass_params__.frozen:  # type: ignore[attr-defined]
-        raise TypeError(f"{name} can be changed in place: make it @dataclass(frozen=True)")
+        raise TypeError(f"{name} is mutable: declare it with @dataclass(frozen=True)")
     annotations = annotations_of(made)
     fields = []
     for field in dataclasses.fields(made):
         if field.default_factory is not dataclasses.MISSING or not field.init:
             # A factory could return a different value on each replica.
-            raise TypeError(f"{name}.{field.name}: give it a plain default, or none")
+            raise TypeError(
+                f"{name}.{field.name}: use a plain default, not default_factory or init=False"
+            )
         try:
             form = form_of(annotations[field.name], (*within, made))
             if field.default is dataclasses.MISSING:
@@ -195,7 +197,7 @@ def annotations_of(made: type) -> dict[str, Any]:
     try:
         return get_type_hints(made)
     except NameError as error:
-        raise TypeError(f"{made.__qualname__}: {error} at the top of its module") from None
+        raise TypeError(f"{made.__qualname__}: {error} at module level") from None
 
 
 # --- bytes ----------------------------------------------------------------------------------------

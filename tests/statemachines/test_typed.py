@@ -202,7 +202,7 @@ def test_releases_have_equal_snapshots_until_the_new_fields_are_used() -> None:
     assert old.apply(command, AT) == new.apply(command, AT)
     assert list(old.snapshot()) == list(new.snapshot())
     new.state.season = "summer"
-    with pytest.raises(ConfigurationInvalid, match="'season' is not one of Stock"):
+    with pytest.raises(ConfigurationInvalid, match="'season' does not match Stock"):
         old.restore(new.snapshot())
     assert list(old.state.items) == ["nut"]
 
@@ -248,11 +248,11 @@ class Missing:
 @pytest.mark.parametrize(
     ("annotation", "text"),
     [
-        (list[int], r"list\[int\] cannot be replicated; these can: "),
+        (list[int], r"list\[int\] cannot be replicated; supported types: "),
         (int | str, "cannot be replicated"),
-        (Mutable, r"Mutable can be changed in place: make it @dataclass\(frozen=True\)"),
-        (Chain, "Chain.next: Chain holds others of its kind"),
-        (Drawn, "Drawn.tags: give it a plain default"),
+        (Mutable, r"Mutable is mutable: declare it with @dataclass\(frozen=True\)"),
+        (Chain, "Chain.next: Chain is recursive"),
+        (Drawn, "Drawn.tags: use a plain default"),
     ],
 )
 def test_annotation_that_cannot_be_replicated_is_refused_by_name(
@@ -265,11 +265,11 @@ def test_annotation_that_cannot_be_replicated_is_refused_by_name(
 @pytest.mark.parametrize(
     ("state", "requests", "text"),
     [
-        (Filled, (), r"Filled.counts: make it field\(default_factory=dict\)"),
+        (Filled, (), r"Filled.counts: declare it as field\(default_factory=dict\)"),
         (Nested, (), r"Nested.counts: list\[int\] cannot be replicated"),
-        (Missing, (), "'NoSuchType' is not defined at the top of its module"),
-        (Stock, (Find, Find), "a name of its own"),
-        (Stock, (Item,), "each request is a Command or a Query"),
+        (Missing, (), "'NoSuchType' is not defined at module level"),
+        (Stock, (Find, Find), "a unique name"),
+        (Stock, (Item,), "each request must be a Command or a Query"),
     ],
 )
 def test_machine_of_what_cannot_be_replicated_is_refused(
