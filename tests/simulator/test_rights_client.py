@@ -7,7 +7,7 @@ import pytest
 from jepsen_like.checkers.rights import ADMINISTER, Charter, Deed, Right, covers
 from jepsen_like.sim.plan import draw_plan_of
 from jepsen_like.sim.simulation import simulate
-from paxos.core import authorizer as judge
+from paxos.core import authorizer
 from paxos.core.acl import AccessControlList, Grant
 from paxos.core.state_machine import Need
 
@@ -44,7 +44,7 @@ class Stale(AccessControlList):
 
 @pytest.mark.slow
 def test_right_that_outlives_its_revocation_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(judge, "Rights", Stale)
+    monkeypatch.setattr(authorizer, "AccessControlList", Stale)
     outcomes = [simulate(seed, plan=draw_plan_of("rights", seed)) for seed in range(4)]
     assert 19 in [outcome.number for outcome in outcomes]
 
