@@ -23,8 +23,8 @@ from paxos.storage.scrub import ScrubReport
 from paxos.storage.scrub import scrub as scrub_directory
 
 REPAIR_HINT = (
-    "Start or restart the node: it repairs itself from its peers, and resumes voting when "
-    "that is safe. If the corruption recurs, replace the disk."
+    "Start the node, or restart it if it is running: it repairs itself from its peers, and "
+    "resumes voting when that is safe. If the corruption recurs, replace the disk."
 )
 
 EXAMPLES = [
