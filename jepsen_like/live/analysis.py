@@ -121,7 +121,7 @@ def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
             missing += [f"{name}: {each}" for each in shortfalls(evidence, BESIDE)]
     if run.trouble:
         missing.insert(0, run.trouble)
-    impossible = [f"senseless answer: {each}" for load in run.loads for each in load.senseless]
+    impossible = [f"invalid response: {each}" for load in run.loads for each in load.senseless]
     impossible += run.findings
     verdict, reason = _verdict(checks, impossible, missing)
     if verdict == "yes" and run.plan.workload.asks != "leader":
@@ -152,8 +152,10 @@ def _verdict(
         if each.verdict == "unknown":
             return "unknown", f"{each.history}: {each.reason}"
     if missing:
-        return "unknown", f"the run proved too little: {missing[0]}"
-    return worst(each.verdict for each in checks), "every answer is explained by one order"
+        return "unknown", f"insufficient coverage: {missing[0]}"
+    return worst(
+        each.verdict for each in checks
+    ), "all responses are consistent with one total order"
 
 
 def _quick(judged_by: Callable[[Sequence[Entry]], Judgement]) -> Judge:

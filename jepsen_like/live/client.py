@@ -106,7 +106,7 @@ def _ending(op: Op, reply: Callable[[], Reply]) -> Ending:
         happened, value, error = reply()
     except AnswerSenseless as senseless:
         # The operation took effect, but its result is unknown.
-        return Ending("info", op.value, f"senseless answer: {senseless}", senseless=True)
+        return Ending("info", op.value, f"invalid response: {senseless}", senseless=True)
     if happened:
         return Ending("ok", value)
     return Ending("fail", op.value, error)

@@ -206,7 +206,9 @@ class LiveCluster:
         self._lost[node] = self._last_words(node, status)
 
     def _last_words(self, node: NodeId, status: int) -> str:
-        return f"node {node} ended by itself with status {status}\n{self.processes.log_tail(node)}"
+        return (
+            f"node {node} exited unexpectedly with status {status}\n{self.processes.log_tail(node)}"
+        )
 
     async def leader(self) -> NodeId | None:
         """Return the self-reported leader with the highest ballot, or None."""
@@ -253,7 +255,7 @@ class LiveCluster:
                         break
                     return str(digests.pop())
                 await trio.sleep(POLL_S)
-        raise ClusterFailed(f"not the same state everywhere: {_described(statuses)}")
+        raise ClusterFailed(f"the nodes did not converge to one state: {_described(statuses)}")
 
 
 def leader_of(statuses: Mapping[NodeId, dict[str, Any] | None]) -> NodeId | None:
@@ -279,12 +281,12 @@ def _described(statuses: Mapping[NodeId, dict[str, Any] | None]) -> str:
     rows = []
     for node, status in statuses.items():
         if status is None:
-            rows.append(f"node {node} does not answer")
+            rows.append(f"node {node} does not respond")
         else:
             names = ("role", "ballot", "applied_through", "digest")
             told = ", ".join(f"{name} {str(status[name])[:16]}" for name in names)
             rows.append(f"node {node}: {told}, peers {status['peers']}")
-    return "; ".join(rows) or "nobody was asked"
+    return "; ".join(rows) or "no node was queried"
 
 
 class _SiteTransport:

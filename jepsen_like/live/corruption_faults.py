@@ -153,7 +153,7 @@ class _Rotten:
         with trio.move_on_after(FINISH_TIMEOUT_S):
             await self.recover()
         if not self.well:
-            raise ClusterFailed(f"{self.spell.target}: not well again: {self.trouble}")
+            raise ClusterFailed(f"{self.spell.target}: did not recover: {self.trouble}")
 
     async def _start(self) -> None:
         try:
@@ -164,10 +164,10 @@ class _Rotten:
                 return
             self.command = named_command(str(failure))
             if self.command is None:
-                raise ClusterFailed(f"the damaged {failure}") from failure
+                raise ClusterFailed(f"the corrupted {failure}") from failure
             if not self.may_stop:
                 raise ClusterFailed(
-                    f"no identity and no promise was in doubt, but {failure}"
+                    f"identity and promises were intact, but {failure}"
                 ) from failure
 
     async def _wait_mended(self) -> None:
@@ -183,7 +183,7 @@ class _Rotten:
         while (status := (await self.stage.cluster.statuses()).get(self.node)) is None or status[
             "applied_through"
         ] < goal:
-            self.trouble = f"it has not come to slot {goal}: {ailment(status)}"
+            self.trouble = f"the node has not applied slot {goal}: {ailment(status)}"
             await trio.sleep(POLL_S)
         self.spell.counts["mended"] += self.spell.effects
         self.well = True
@@ -248,9 +248,9 @@ class _Rotten:
 def ailment(status: dict[str, Any] | None) -> str:
     """Describe why a node is not a healthy voter, or return "" if it is one."""
     if status is None:
-        return "it does not answer"
+        return "the node does not respond"
     if status["damage"] or status["unknown"]:
-        return f"in doubt {status['unknown']}, {'; '.join(status['damage'])}"
+        return f"unknown slots {status['unknown']}, {'; '.join(status['damage'])}"
     if status["part"] != "voter" or not status["leader"]:
-        return f"part {status['part']}, leader {status['leader']}"
+        return f"member role {status['part']}, leader {status['leader']}"
     return ""

@@ -100,21 +100,23 @@ def shortfalls(evidence: Evidence, demands: Demands = USUAL) -> list[str]:
     missing = []
     wanted = max(demands.done_min, round(evidence.seconds * demands.done_per_second_min))
     if evidence.whole.answered < wanted:
-        missing.append(f"only {evidence.whole.answered} operations were done; {wanted} are asked")
+        missing.append(f"only {evidence.whole.answered} operations completed; {wanted} required")
     if evidence.whole.observed < demands.observed_min:
-        saw = f"only {evidence.whole.observed} operations saw a write"
-        missing.append(f"{saw}; {demands.observed_min} are asked")
+        saw = f"only {evidence.whole.observed} operations observed a write"
+        missing.append(f"{saw}; {demands.observed_min} required")
     missing += _calm_shortfalls(evidence.calm)
     for kind, effects in evidence.effects.items():
         if not effects:
             missing.append(f"the fault {kind} had no effect")
         elif not evidence.in_flight.get(kind, 0):
-            missing.append(f"the fault {kind} had no effect while operations were under way")
+            missing.append(f"the fault {kind} had no effect while operations were in flight")
     if "damage" in evidence.effects:
         missing += _damage_shortfalls(evidence.details.get("damage", {}), evidence.seconds)
     if "churn" in evidence.effects and evidence.seconds >= CHURN_ALL_S:
         told = evidence.details.get("churn", {})
-        missing += [f"no change was of this sort: {name}" for name in CHURN if not told.get(name)]
+        missing += [
+            f"no membership change of type {name!r}" for name in CHURN if not told.get(name)
+        ]
     if not evidence.keys or evidence.keys_settled < evidence.keys:
         missing.append(f"{evidence.keys_settled} of {evidence.keys} keys were read at the end")
     return missing
@@ -125,12 +127,12 @@ def _damage_shortfalls(told: Mapping[str, int], seconds: float) -> list[str]:
     damages, decided = told.get("damages", 0), told.get("inside decided records", 0)
     wanted = max(1, round(min(DAMAGES, seconds * DAMAGES_PER_SECOND)))
     if damages < wanted:
-        missing.append(f"only {damages} places were damaged; {wanted} are asked")
+        missing.append(f"only {damages} corruptions were injected; {wanted} required")
     if decided < DECIDED_SHARE_MIN * damages:
-        missing.append(f"only {decided} of {damages} damages were inside decided records")
+        missing.append(f"only {decided} of {damages} corruptions were inside decided records")
     cured = told.get("mended", 0) + told.get("lost with a node", 0)
     if cured < damages:
-        missing.append(f"only {cured} of {damages} damages were mended, or lost with a node")
+        missing.append(f"only {cured} of {damages} corruptions were repaired or on a replaced node")
     return missing
 
 
@@ -138,8 +140,8 @@ def _calm_shortfalls(calm: Counts | None) -> list[str]:
     if calm is None or not calm.operations:
         return ["no operation began in a calm phase"]
     if calm.answered <= CALM_SHARE_MIN * calm.operations:
-        done = f"only {calm.answered} of {calm.operations} operations in calm phases were done"
-        return [f"{done}; more than {CALM_SHARE_MIN:.0%} is asked"]
+        done = f"only {calm.answered} of {calm.operations} operations in calm phases completed"
+        return [f"{done}; more than {CALM_SHARE_MIN:.0%} required"]
     return []
 
 

@@ -45,7 +45,7 @@ class LiveEdges:
     def ended_alone(self) -> list[str]:
         """The exit status and log tail of each edge that exited unexpectedly."""
         return [
-            f"edge {edge} ended by itself with status {status}\n{self.processes.log_tail(edge)}"
+            f"edge {edge} exited unexpectedly with status {status}\n{self.processes.log_tail(edge)}"
             for edge in self.processes.running
             if (status := self.processes.ended(edge)) is not None
         ]

@@ -166,28 +166,26 @@ def refusal(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) 
     """Explain why these faults do not suit the network or cluster size, or return ""."""
     for kind in kinds:
         if kind not in DRAWS:
-            return f"no fault is called {kind!r}; there are: {', '.join(KINDS)}"
+            return f"unknown fault {kind!r}; choose from: {', '.join(KINDS)}"
         if kind in DIRECT_KINDS and network != "direct":
-            return f"{kind!r} cannot be had with this network: nodes cannot be added to it"
+            return f"{kind!r} is not supported on this network, which cannot add nodes"
         if kind in DIRECT_KINDS and nodes < NODES_MIN:
-            return f"{kind!r} needs {NODES_MIN} nodes: it takes what one of them holds away"
+            return f"{kind!r} needs {NODES_MIN} nodes: it destroys one node's data"
         if kind in LANES["links"] and network == "direct":
-            return (
-                f"{kind!r} cannot be had where nodes come and go: their links are not in our hands"
-            )
+            return f"{kind!r} cannot be combined with 'churn' or 'damage': nodes connect directly"
         if kind in PROXY_KINDS and network != "proxy":
-            return f"{kind!r} needs the proxy network: the packet filter cannot do it"
+            return f"{kind!r} needs the proxy network: the packet filter does not support it"
     return ""
 
 
 def misfit(workload: Workload, kinds: Sequence[str], network: NetworkKind) -> str:
     """Explain why the workload does not suit these faults or the network, or return ""."""
     if workload.is_timed and "clock-rate" in kinds:
-        return f"{workload.name!r} judges times, which 'clock-rate' makes wrong: leave that out"
+        return f"{workload.name!r} checks timing, which 'clock-rate' distorts; omit that fault"
     if workload.asks != "edges" and "edge-reboot" in kinds:
-        return "'edge-reboot' needs edges: take --workload edges"
+        return "'edge-reboot' needs edges: use --workload edges"
     if workload.asks == "edges" and network != "proxy":
-        return "edges need the proxy network: leave out --network, 'churn' and 'damage'"
+        return "edges need the proxy network: omit --network, 'churn' and 'damage'"
     return ""
 
 

@@ -132,7 +132,7 @@ class _Change:
     step: Step
     old: NodeId | None
     joining: Joining
-    trouble: str = field(default="no answer came", init=False)
+    trouble: str = field(default="no response", init=False)
 
     async def carry_out(self) -> None:
         """Retry the change until it completes."""
@@ -153,7 +153,7 @@ class _Change:
         with trio.move_on_after(FINISH_TIMEOUT_S):
             await self.carry_out()
         if not self.spell.effects:
-            raise ClusterFailed(f"{self.spell.target} came to no end: {self.trouble}")
+            raise ClusterFailed(f"{self.spell.target} did not complete: {self.trouble}")
 
     async def _try(self) -> None:
         cluster = self.stage.cluster

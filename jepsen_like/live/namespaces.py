@@ -40,7 +40,7 @@ _NAMES = re.compile(r"\bjl(\d+)(?:n\d+|b)\b")
 def missing() -> str:
     """Explain why this machine cannot use network namespaces, or return "" if it can."""
     if not sys.platform.startswith("linux"):
-        return "network namespaces are Linux's alone"
+        return "network namespaces require Linux"
     if os.geteuid() != 0:
         return "network namespaces need root"
     for tool in TOOLS:
@@ -152,7 +152,7 @@ class Namespaces:
         """See ``Network``. Only packet loss is supported; other faults require the proxy."""
         if weather.delay_s or weather.jitter_s or weather.bytes_per_s:
             raise NotHere(
-                "delay and narrow links need the proxy network: the packet filter can only lose"
+                "delay and bandwidth limits need the proxy network: iptables can only drop"
                 " packets, and the kernel's netem may be missing"
             )
         for link in links:

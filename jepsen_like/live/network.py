@@ -131,14 +131,14 @@ class Direct:
 
     def cut(self, links: Iterable[Link], how: Cut) -> None:
         """See ``Network``."""
-        raise NotHere("links cannot be cut where nodes talk to each other directly")
+        raise NotHere("the direct network cannot cut links")
 
     def mend(self, links: Iterable[Link], how: Cut) -> None:
         """See ``Network``."""
 
     def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
         """See ``Network``."""
-        raise NotHere("links have no weather where nodes talk to each other directly")
+        raise NotHere("the direct network cannot delay, drop or throttle traffic")
 
     def heal(self) -> None:
         """See ``Network``."""

@@ -28,16 +28,16 @@ def facts_of(run: Run, judged: Judged, replay: str) -> Facts:
         "info": judged.counts.info,
         "keys": judged.keys[0],
         "nodes": plan.replicas,
-        "processes at once": plan.threads,
+        "concurrent processes": plan.threads,
         "seconds": round(run.seconds, 1),
         "seed": plan.seed,
     }
     if judged.calm is not None:
-        counts["done in calm phases"] = f"{judged.calm.answered} of {judged.calm.operations}"
+        counts["completed in calm phases"] = f"{judged.calm.answered} of {judged.calm.operations}"
     for kind in plan.kinds:
-        counts[f"{kind}, operations under way"] = run.in_flight[kind]
+        counts[f"{kind}, operations in flight"] = run.in_flight[kind]
         if run.leader_effects[kind]:
-            counts[f"{kind}, of the leader"] = run.leader_effects[kind]
+            counts[f"{kind}, on the leader"] = run.leader_effects[kind]
         for name, count in run.details.get(kind, {}).items():
             counts[f"{kind}: {name}"] = count
     return Facts(
@@ -57,8 +57,8 @@ def facts_of(run: Run, judged: Judged, replay: str) -> Facts:
 
 def _sentence(judged: Judged, *, is_ordered: bool) -> str:
     words = {
-        "yes": "Linearizable" if is_ordered else "As promised",
-        "no": "Not linearizable" if is_ordered else "Not as promised",
-        "unknown": "Nothing wrong was found, and too little was shown",
+        "yes": "Linearizable" if is_ordered else "Guarantees hold",
+        "no": "Not linearizable" if is_ordered else "Guarantee violated",
+        "unknown": "Inconclusive",
     }
     return f"{words[judged.verdict]}: {judged.reason}."

@@ -242,7 +242,7 @@ class Run:
             members = status and [each["node"] for each in status["configuration"]["members"]]
             if members != list(cluster.nodes):
                 self.findings.append(
-                    f"node {node} says that the members are {members}, not {list(cluster.nodes)}"
+                    f"node {node} reports the members {members}, not {list(cluster.nodes)}"
                 )
 
     async def _all(self, step: Callable[[Load], Awaitable[None]]) -> None:

@@ -77,11 +77,11 @@ def _handling(text: str) -> str:
     """Describe an event that a node handles, including a message's decided watermark."""
     sent = _SENT.match(text)
     if sent is None:
-        return f"handles this: {text}"
+        return f"handles event: {text}"
     decided = _WATERMARK.search(sent["text"])
     through = int(decided[1]) if decided else 0
-    known = f", which says that all through slot {through} is decided" if through else ""
-    return f"handles this from {sent['sender']}: {sent['text']}{known}"
+    known = f" (slots through {through} are decided)" if through else ""
+    return f"handles a message from {sent['sender']}: {sent['text']}{known}"
 
 
 def _retries(arrows: Iterable[Arrow]) -> list[Step]:
@@ -94,7 +94,7 @@ def _retries(arrows: Iterable[Arrow]) -> list[Step]:
         Step(
             arrow.sent_s,
             client,
-            f"asks {arrow.to}{' again' * bool(number)}: {text}{_fate([arrow])}",
+            f"{'retries at' if number else 'submits to'} {arrow.to}: {text}{_fate([arrow])}",
         )
         for (client, text), sent in asked.items()
         if len(sent) > 1
@@ -135,10 +135,10 @@ def _say(text: str, slots: set[int], ballots: set[str]) -> str:
             return ""
         if vote["kind"] == "Accept":
             return f"proposes {vote['value']} for slot {vote['slot']} at ballot {vote['ballot']}"
-        return f"has accepted slot {vote['slot']} at ballot {vote['ballot']}, it says"
+        return f"reports that it accepted slot {vote['slot']} at ballot {vote['ballot']}"
     prepare = _PREPARE.match(text)
     if prepare is not None:
-        return f"asks for promises at ballot {prepare['ballot']}, slots above {prepare['after']}"
+        return f"prepares ballot {prepare['ballot']} for slots above {prepare['after']}"
     promise = _PROMISE.match(text)
     if promise is not None:
         reported = _reported(promise["reports"], slots)
@@ -147,7 +147,7 @@ def _say(text: str, slots: set[int], ballots: set[str]) -> str:
     if decided is not None and any(
         int(decided["first"]) <= s <= int(decided["last"]) for s in slots
     ):
-        return f"tells what is decided in slots {decided['first']} to {decided['last']}"
+        return f"sends the decided values of slots {decided['first']} to {decided['last']}"
     return ""
 
 
@@ -160,22 +160,22 @@ def _reported(reports: str, slots: set[int]) -> str:
     ]
     if about:
         return ", ".join(f"slot {report.replace(':', ' as ', 1)}" for report in about)
-    return f"nothing of slot {', '.join(map(str, sorted(slots)))}" if slots else "what it holds"
+    return f"no value for slot {', '.join(map(str, sorted(slots)))}" if slots else "its votes"
 
 
 def _fate(sent: Sequence[Arrow]) -> str:
     """Describe the delivery status of a message for each recipient."""
     reached = sorted({arrow.to for arrow in sent if arrow.received_s is not None})
     others = {arrow.to: arrow for arrow in sent if arrow.to not in reached}
-    under_way = sorted(to for to, arrow in others.items() if arrow.in_flight)
+    in_flight = sorted(to for to, arrow in others.items() if arrow.in_flight)
     lost = sorted(to for to, arrow in others.items() if not arrow.in_flight)
     parts = []
     if reached:
-        parts.append(f"reaches {', '.join(reached)}")
+        parts.append(f"delivered to {', '.join(reached)}")
     if lost:
-        parts.append(f"is lost to {', '.join(lost)}")
-    if under_way:
-        parts.append(f"is still under way to {', '.join(under_way)}")
+        parts.append(f"not delivered to {', '.join(lost)}")
+    if in_flight:
+        parts.append(f"in flight to {', '.join(in_flight)}")
     return f" ({'; '.join(parts)})" if parts else ""
 
 

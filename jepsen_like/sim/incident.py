@@ -48,7 +48,7 @@ class Fault:
 
     def __str__(self) -> str:
         who = " and ".join(map(str, self.nodes))
-        what = {DOWN: "was down", PAUSE: "stood still", CUT: "did not hear each other"}[self.kind]
+        what = {DOWN: "was down", PAUSE: "was paused", CUT: "were partitioned"}[self.kind]
         return f"node {who} {what} for {self.ended - self.began:.1f} s"
 
 
@@ -99,7 +99,7 @@ def understand(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
     for events in files:
         begun = [event for event in events if event["event"] == "began"]
         if not begun:
-            raise IncidentUnclear("a file does not say whose events it has: no node began there")
+            raise IncidentUnclear("cannot identify the node of an event log: no 'began' event")
         nodes[begun[-1]["node"]] = list(events)
     if not nodes:
         raise IncidentUnclear("there are no events")
@@ -132,7 +132,7 @@ def understand(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
     faults = sorted(found, key=lambda fault: fault.began)
     leaders = _leaders(nodes, since)
     if not leaders:
-        raise IncidentUnclear("no node led in that time, or none that was recorded heard of it")
+        raise IncidentUnclear("the event logs record no leader in that period")
     return Incident(tuple(sorted(facts["voters"])), timing, tuple(faults), leaders)
 
 

@@ -55,10 +55,10 @@ def from_json(text: str) -> Case:
     try:
         fields = parse_json(text)
         if fields["format"] != FORMAT:
-            raise CaseInvalid(f"format {fields['format']}, this program reads format {FORMAT}")
+            raise CaseInvalid(f"unsupported format {fields['format']}; expected format {FORMAT}")
         return Case(int(fields["seed"]), _plan(fields["plan"]), _schedule(fields["schedule"]))
     except (ValueError, TypeError, KeyError) as error:
-        raise CaseInvalid(f"no run of a simulation, or one of another version: {error}") from error
+        raise CaseInvalid(f"not a saved simulation run of this version: {error}") from error
 
 
 def load(path: Path) -> Case:

@@ -92,12 +92,12 @@ class Summary:
             ("kinds of fault with effect", self.faults, FAULTS_MIN),
         )
         short = [
-            f"{count / max(1, self.seeds):.1f} {name} per seed, of at least {least}"
+            f"{count / max(1, self.seeds):.1f} {name} per seed; at least {least} required"
             for name, count, least in wanted
             if count < least * self.seeds
         ]
         if self.seeds >= LONG_SEEDS and self.profile == PROFILES[0]:
-            short += [f"no fault had the effect: {name}" for name in self.idle_faults()]
+            short += [f"fault effect never occurred: {name}" for name in self.idle_faults()]
             short += [f"never reached: {name}" for name in never_hit(self.marks)]
         return short
 
@@ -132,7 +132,7 @@ def run_seeds(seeds: range, factory_name: str, profile: str) -> list[Outcome]:
         try:
             outcomes.append(simulate(seed, factory, plan=draw_plan_of(profile, seed)))
         except Exception as error:
-            error.add_note(f"seed {seed} of the profile {profile!r} made the simulator itself fail")
+            error.add_note(f"the simulator itself failed on seed {seed} of profile {profile!r}")
             raise
     return outcomes
 

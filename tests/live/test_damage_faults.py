@@ -29,10 +29,10 @@ def test_command_that_last_words_name_is_found_as_it_stands_there() -> None:
 @pytest.mark.parametrize(
     ("status", "text"),
     [
-        (None, "does not answer"),
+        (None, "does not respond"),
         (WELL | {"damage": ["segment-1: bad"]}, "segment-1: bad"),
         (WELL | {"unknown": [[3, 4]]}, "[[3, 4]]"),
-        (WELL | {"part": "learner"}, "part learner"),
+        (WELL | {"part": "learner"}, "member role learner"),
         (WELL | {"leader": 0}, "leader 0"),
     ],
 )
@@ -92,7 +92,7 @@ def test_damaged_node_that_stops_although_no_promise_is_in_doubt_is_told(
             rotten = spell.end.__self__  # type: ignore[attr-defined]
             assert rotten.may_stop
             rotten.may_stop = False
-            with pytest.raises(ClusterFailed, match="no identity and no promise was in doubt, but"):
+            with pytest.raises(ClusterFailed, match="identity and promises were intact, but"):
                 await spell.during()
 
     run(tmp_path, act, network="direct")

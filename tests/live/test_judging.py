@@ -64,7 +64,7 @@ def answer_nonsense(run: Run) -> None:
 
 
 def lose_a_node(run: Run) -> None:
-    run.findings.append("node 2 ended by itself with status -6")
+    run.findings.append("node 2 exited unexpectedly with status -6")
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def refuse_everything(run: Run) -> None:
         (interrupt, "interrupted by SIGTERM"),
         (strike_nothing, "the fault kill had no effect"),
         (skip_the_final_reads, "0 of 1 keys were read at the end"),
-        (refuse_everything, "more than 90% is asked"),
+        (refuse_everything, "more than 90% required"),
     ],
 )
 def test_run_that_proved_too_little_is_judged_unknown(

@@ -121,7 +121,7 @@ def test_change_that_no_quorum_can_decide_is_told(
         spell = await Churn("replace-wiped").begin(stage)
         assert spell is not None
         await cluster.processes.kill(cluster.nodes[0])
-        with pytest.raises(ClusterFailed, match=r"replace-wiped n. came to no end: .+"):
+        with pytest.raises(ClusterFailed, match=r"replace-wiped n. did not complete: .+"):
             await spell.end()
         assert spell.effects == 0
 

@@ -55,12 +55,16 @@ def test_lanes_together_hold_every_kind_once() -> None:
     [
         (["kill", "pause", "partition"], "proxy", ""),
         (["kill", "loss"], "namespaces", ""),
-        (["kill", "lightning"], "proxy", "no fault is called 'lightning'; there are: kill, "),
+        (["kill", "lightning"], "proxy", "unknown fault 'lightning'; choose from: kill, "),
         (["delay"], "namespaces", "'delay' needs the proxy network"),
         (["churn", "damage", "kill", "failed-sync"], "direct", ""),
-        (["churn"], "proxy", "'churn' cannot be had with this network"),
-        (["damage"], "namespaces", "'damage' cannot be had with this network"),
-        (["churn", "partition"], "direct", "'partition' cannot be had where nodes come and go"),
+        (["churn"], "proxy", "'churn' is not supported on this network"),
+        (["damage"], "namespaces", "'damage' is not supported on this network"),
+        (
+            ["churn", "partition"],
+            "direct",
+            "'partition' cannot be combined with 'churn' or 'damage'",
+        ),
     ],
 )
 def test_refusal_of_kinds_says_what_is_wrong(
@@ -72,7 +76,7 @@ def test_refusal_of_kinds_says_what_is_wrong(
 
 def test_refusal_of_damage_to_so_few_nodes_that_one_is_no_minority_says_so() -> None:
     assert refusal(["damage"], "direct", 2) == (
-        "'damage' needs 3 nodes: it takes what one of them holds away"
+        "'damage' needs 3 nodes: it destroys one node's data"
     )
     assert refusal(["kill"], "direct", 2) == ""
 

@@ -175,7 +175,7 @@ def test_heal_all_ends_what_needs_health_after_everything_else() -> None:
 
 def test_nemesis_asked_for_a_fault_that_is_not_there_is_refused() -> None:
     async def act() -> None:
-        with pytest.raises(ValueError, match="no fault is called 'lightning'"):
+        with pytest.raises(ValueError, match="unknown fault 'lightning'"):
             Nemesis(_nobody(), ["lightning"], 1)
 
     _on_virtual_time(act)
@@ -232,7 +232,7 @@ def test_node_that_ends_by_itself_is_told_with_its_last_words(tmp_path: Path) ->
                 while not cluster.ended_alone:
                     await cluster.statuses()
         text = cluster.ended_alone[1]
-        assert text.startswith("node 1 ended by itself with status 1")
+        assert text.startswith("node 1 exited unexpectedly with status 1")
         assert "StorageFailed" in text
         await nemesis.heal_all(LEADER_TIMEOUT_S)
         assert list(cluster.ended_alone) == [1]

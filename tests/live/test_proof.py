@@ -53,20 +53,20 @@ def test_run_without_faults_needs_none() -> None:
 @pytest.mark.parametrize(
     ("evidence", "text"),
     [
-        (replace(ENOUGH, whole=Counts()), "only 0 operations were done"),
-        (replace(ENOUGH, whole=replace(ENOUGH.whole, answered=299)), "300 are asked"),
+        (replace(ENOUGH, whole=Counts()), "only 0 operations completed"),
+        (replace(ENOUGH, whole=replace(ENOUGH.whole, answered=299)), "300 required"),
         (
             replace(ENOUGH, seconds=1.0, whole=replace(ENOUGH.whole, answered=USUAL.done_min - 1)),
-            "100 are asked",
+            "100 required",
         ),
         (
             replace(ENOUGH, whole=replace(ENOUGH.whole, observed=USUAL.observed_min - 1)),
-            "only 19 operations saw a write",
+            "only 19 operations observed a write",
         ),
         (replace(ENOUGH, effects={"kill": 3, "pause": 0}), "the fault pause had no effect"),
         (
             replace(ENOUGH, in_flight={"kill": 3}),
-            "the fault pause had no effect while operations were under way",
+            "the fault pause had no effect while operations were in flight",
         ),
         (replace(ENOUGH, calm=None), "no operation began in a calm phase"),
         (replace(ENOUGH, calm=Counts()), "no operation began in a calm phase"),
@@ -104,23 +104,26 @@ def _damaged(**told: int) -> Evidence:
 def test_run_with_enough_churn_and_damage_misses_nothing() -> None:
     assert shortfalls(YEARS) == []
     short = replace(YEARS, seconds=9.0, details={"damage": {"damages": 3, "mended": 3}})
-    assert shortfalls(short) == ["only 0 of 3 damages were inside decided records"]
+    assert shortfalls(short) == ["only 0 of 3 corruptions were inside decided records"]
 
 
 @pytest.mark.parametrize("name", CHURN)
 def test_long_run_that_lacks_a_sort_of_change_names_it(name: str) -> None:
     told = {sort: count for sort, count in CHURNED.items() if sort != name}
     lacking = replace(YEARS, details={"churn": told, "damage": DAMAGED})
-    assert shortfalls(lacking) == [f"no change was of this sort: {name}"]
+    assert shortfalls(lacking) == [f"no membership change of type {name!r}"]
 
 
 @pytest.mark.parametrize(
     ("evidence", "text"),
     [
-        (_damaged(damages=19, mended=17), "only 19 places were damaged; 20 are asked"),
-        (_damaged(inside_decided_records=9), "only 9 of 20 damages were inside decided records"),
-        (_damaged(mended=17), "only 19 of 20 damages were mended, or lost with a node"),
-        (replace(YEARS, seconds=30.0, details={}), "only 0 places were damaged; 10 are asked"),
+        (_damaged(damages=19, mended=17), "only 19 corruptions were injected; 20 required"),
+        (
+            _damaged(inside_decided_records=9),
+            "only 9 of 20 corruptions were inside decided records",
+        ),
+        (_damaged(mended=17), "only 19 of 20 corruptions were repaired or on a replaced node"),
+        (replace(YEARS, seconds=30.0, details={}), "only 0 corruptions were injected; 10 required"),
     ],
 )
 def test_run_whose_damage_proves_too_little_says_so(evidence: Evidence, text: str) -> None:

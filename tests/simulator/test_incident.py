@@ -93,9 +93,9 @@ def test_only_the_time_asked_for_counts_and_begins_with_who_led_then() -> None:
     ("files", "why"),
     [
         ([], "there are no events"),
-        ([[{"at": 1.0, "event": "ready"}]], "whose events"),
+        ([[{"at": 1.0, "event": "ready"}]], "cannot identify the node"),
         ([events(1)], "most nodes are missing: 2, 6"),
-        ([events(1), events(2)], "no node led"),
+        ([events(1), events(2)], "record no leader"),
     ],
 )
 def test_events_that_do_not_tell_enough_are_refused(files: list[Any], why: str) -> None:
@@ -126,8 +126,8 @@ def test_replay_command_tells_the_incident_and_saves_its_run(tmp_path: Path) -> 
     directories = [str(tmp_path / f"node-{number}") for number in range(3)]
     told = paxos("replay", *directories, "--save", str(tmp_path / "case.json"))
     assert told.exit_code == 0, told.output
-    assert "node 6 stood still for 4.0 s" in told.stdout
     assert "leaders: node 6, then 1" in told.stdout
+    assert "node 6 was paused for 4.0 s" in told.stdout
     assert replay.load(tmp_path / "case.json").schedule.spells
     (document,) = objects(paxos("replay", *directories, "--json"))
     assert (document["leaders"], document["found"], document["needed"]) == ([6, 1], True, 1)

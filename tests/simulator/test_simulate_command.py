@@ -121,7 +121,7 @@ def test_simulate_one_node_alone_exits_two_because_it_proves_too_little() -> Non
         (["--seeds", "9:9"], "is an empty range"),
         (["--seeds", "0:2", "--trace", "trace"], "takes one seed"),
         (["--seeds", "0:1", "--replica", "paxos.core.replica:Nobody"], "cannot load"),
-        (["--replay", __file__], "no run of a simulation"),
+        (["--replay", __file__], "not a saved simulation run"),
         (["--seeds", "0:1", "--replica", "no.such.module:Replica"], "cannot load"),
     ],
 )

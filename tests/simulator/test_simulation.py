@@ -253,7 +253,7 @@ def test_long_sweep_in_which_a_fault_or_mark_stays_at_zero_proves_too_little() -
     summary.marks = dict.fromkeys(EXPECTED, 1) | {"no-op was chosen": 0}
     summary.deliveries = summary.commands = summary.leader_changes = 10**9
     assert summary.shortfalls() == [
-        "no fault had the effect: pause",
+        "fault effect never occurred: pause",
         "never reached: no-op was chosen",
     ]
 

@@ -29,8 +29,8 @@ def test_story_of_a_watermark_names_the_message_that_told_it() -> None:
         "0.8735 VIOLATION I5 (the log has no gap): n3 holds nothing in decided slot 3",
     )
     assert story[-2] == (
-        "n3 handles this from n2: Heartbeat(#7 leads=1.2 decided=4),"
-        " which says that all through slot 4 is decided"
+        "n3 handles a message from n2: Heartbeat(#7 leads=1.2 decided=4)"
+        " (slots through 4 are decided)"
     )
 
 
@@ -50,10 +50,10 @@ def test_story_of_a_command_tells_that_it_was_asked_again() -> None:
         "0.4 c1 . -> Submit(s1 1+1 registers)",
         "0.5 VIOLATION I9 (exactly once): n2 runs in slot 3 what ran in slot 2 already: b'a'",
     )
-    asked = [line.partition(" (")[0] for line in story if "asks" in line]
+    asked = [line.partition(" (")[0] for line in story if "Submit(" in line]
     assert asked == [
-        "c1 asks n1: Submit(s1 1+1 registers)",
-        "c1 asks n2 again: Submit(s1 1+1 registers)",
+        "c1 submits to n1: Submit(s1 1+1 registers)",
+        "c1 retries at n2: Submit(s1 1+1 registers)",
     ]
 
 
