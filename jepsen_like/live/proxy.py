@@ -36,7 +36,7 @@ PACKET_BYTES = 1400
 _RESET = struct.pack("ii", 1, 0)  # SO_LINGER with timeout 0: close sends a TCP RST
 
 
-class _Way:
+class _DirectedLink:
     """A directed link: its cuts, conditions and counters."""
 
     def __init__(self, rng: random.Random) -> None:
@@ -92,7 +92,9 @@ class _Way:
 class _Flow:
     """One direction of a connection, with a buffer of undelivered data."""
 
-    def __init__(self, way: _Way, source: trio.SocketStream, sink: trio.SocketStream) -> None:
+    def __init__(
+        self, way: _DirectedLink, source: trio.SocketStream, sink: trio.SocketStream
+    ) -> None:
         self._way = way
         self._source = source
         self._sink = sink
@@ -158,7 +160,11 @@ class _Door:
     """The proxy listener for one pair of parties, with its connections and both links."""
 
     def __init__(
-        self, there: _Way, back: _Way, listener: trio.SocketListener, target: tuple[str, int]
+        self,
+        there: _DirectedLink,
+        back: _DirectedLink,
+        listener: trio.SocketListener,
+        target: tuple[str, int],
     ) -> None:
         self._there = there
         self._back = back
@@ -236,15 +242,15 @@ class FaultProxy:
     def __init__(self, nodes: Mapping[NodeId, tuple[str, int]], rng: random.Random) -> None:
         self._nodes = dict(nodes)
         self._rng = rng
-        self._ways: dict[Link, _Way] = {}
+        self._links: dict[Link, _DirectedLink] = {}
         self._doors: dict[tuple[Party, NodeId], _Door] = {}
 
     async def _open(self, dialler: Party, node: NodeId) -> _Door:
         there, back = Link(dialler, node_party(node)), Link(node_party(node), dialler)
         for link in (there, back):
-            self._ways[link] = _Way(random.Random(self._rng.getrandbits(64)))
+            self._links[link] = _DirectedLink(random.Random(self._rng.getrandbits(64)))
         listeners = await trio.open_tcp_listeners(0, host=HOST)
-        door = _Door(self._ways[there], self._ways[back], listeners[0], self._nodes[node])
+        door = _Door(self._links[there], self._links[back], listeners[0], self._nodes[node])
         self._doors[dialler, node] = door
         return door
 
@@ -253,7 +259,7 @@ class FaultProxy:
     def cut(self, links: Iterable[Link], how: Cut) -> None:
         """See ``Network``."""
         for link in links:
-            way = self._ways[link]
+            way = self._links[link]
             way.cuts[how] += 1
             way.change()
             if how == "reset":
@@ -262,25 +268,25 @@ class FaultProxy:
     def mend(self, links: Iterable[Link], how: Cut) -> None:
         """See ``Network``."""
         for link in links:
-            way = self._ways[link]
+            way = self._links[link]
             way.cuts[how] = max(0, way.cuts[how] - 1)
             way.change()
 
     def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
         """See ``Network``."""
         for link in links:
-            self._ways[link].weather = weather
+            self._links[link].weather = weather
 
     def heal(self) -> None:
         """See ``Network``."""
-        for way in self._ways.values():
+        for way in self._links.values():
             way.cuts.clear()
             way.weather = FAIR
             way.change()
 
     def seen(self, links: Iterable[Link]) -> Seen:
         """See ``Network``."""
-        ways = [self._ways[link] for link in links]
+        ways = [self._links[link] for link in links]
         return Seen(
             sum(way.withheld for way in ways),
             sum(way.broken for way in ways),

@@ -62,7 +62,7 @@ class _Pair:
         self.epoch = 0
 
 
-class _Way:
+class _DirectedLink:
     """One direction of a link: its buffered frames, faults and random streams."""
 
     def __init__(self, seed: int, sender: int, to: int, pair: _Pair) -> None:
@@ -118,7 +118,7 @@ class Network:
         self._garbler = garbler
         self._nodes: dict[int, SimNode] = {}
         self._pairs: dict[Link, _Pair] = {}  # by (lower, higher)
-        self._ways: dict[Link, _Way] = {}
+        self._links: dict[Link, _DirectedLink] = {}
 
     def add(self, node: SimNode) -> None:
         """Attach a node to the network."""
@@ -127,14 +127,14 @@ class Network:
             pair = _Pair(other, number, stream(seed, "connections", other, number))
             self._pairs[other, number] = pair
             for way in (other, number), (number, other):
-                self._ways[way] = _Way(seed, *way, pair)
+                self._links[way] = _DirectedLink(seed, *way, pair)
         self._nodes[number] = node
 
     # --- frames ---
 
     def send(self, sender: int, to: int, messages: Sequence[PeerMessage]) -> None:
         """Send the messages that one event loop iteration produced for one peer."""
-        way = self._ways[sender, to]
+        way = self._links[sender, to]
         if not way.pair.up:
             return
         if self._plan.codec:
@@ -149,14 +149,14 @@ class Network:
                     return
         self._carry(way, messages)
 
-    def _carry(self, way: _Way, messages: Sequence[PeerMessage]) -> None:
+    def _carry(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         """Transmit frames immediately, or queue them if the link has a bandwidth limit."""
         if way.bytes_per_s:
             self._queue(way, messages)
         else:
             self._depart(way, messages)
 
-    def _depart(self, way: _Way, messages: Sequence[PeerMessage]) -> None:
+    def _depart(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         world, plan = self._world, self._plan
         shortest, mean = plan.latency_s
         arrival = world.now + shortest + mean * way.latency() * 2
@@ -178,13 +178,13 @@ class Network:
         way.arrival = arrival
         world.at(arrival, self._arrive, way, sender, epoch, messages)
 
-    def _garble(self, way: _Way, sender: Voter, messages: Sequence[PeerMessage]) -> None:
+    def _garble(self, way: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage]) -> None:
         """Corrupt a frame. The receiver closes the connection, so the frames are not delivered."""
         self._world.effects["corruption"] += 1
         self._garbler.peer_frame(way.corruption, sender, way.corruption.choice(messages))
         self.break_pair(way.sender, way.to)
 
-    def _queue(self, way: _Way, messages: Sequence[PeerMessage]) -> None:
+    def _queue(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         """Queue frames on a slow link, or drop them if the send buffer is full."""
         if way.held_bytes > self._plan.outbox_bytes:
             self._world.effects["full outbox"] += len(messages)
@@ -199,7 +199,7 @@ class Network:
             delay = _size(messages) / way.bytes_per_s
             self._world.after(delay, self._drain, way, way.pair.epoch)
 
-    def _drain(self, way: _Way, epoch: int) -> None:
+    def _drain(self, way: _DirectedLink, epoch: int) -> None:
         """Transmit the first queued frames of a slow link, and schedule the next."""
         if epoch != way.pair.epoch:
             return
@@ -215,27 +215,27 @@ class Network:
         else:
             way.draining = False
 
-    def _let_go(self, way: _Way) -> None:
+    def _let_go(self, way: _DirectedLink) -> None:
         """Release the held frames if the link is no longer blocked."""
         if not way.cuts:
             held, way.held, way.held_bytes = way.held, [], 0
             for messages in held:
                 self._carry(way, messages)
 
-    def _lose(self, way: _Way, messages: Sequence[PeerMessage]) -> Sequence[PeerMessage]:
+    def _lose(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> Sequence[PeerMessage]:
         rate = max(self._plan.loss, way.flaky)
         kept = [message for message in messages if way.loss() >= rate]
         self._world.effects["loss"] += len(messages) - len(kept)
         return kept
 
-    def _spike(self, way: _Way) -> float:
+    def _spike(self, way: _DirectedLink) -> float:
         if way.delay.random() >= self._plan.spikes:
             return 0.0
         self._world.effects["delay"] += 1
         return way.delay.random() * 2 * self._plan.timing.election_timeout_s
 
     def _repeat(
-        self, way: _Way, sender: Voter, messages: Sequence[PeerMessage], arrival: float
+        self, way: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage], arrival: float
     ) -> None:
         plan, world, epoch = self._plan, self._world, way.pair.epoch
         if way.duplication.random() < plan.duplication:
@@ -248,7 +248,7 @@ class Network:
             world.at(later, self._arrive, way, sender, None, messages)
 
     def _arrive(
-        self, way: _Way, sender: Voter, epoch: int | None, messages: Sequence[PeerMessage]
+        self, way: _DirectedLink, sender: Voter, epoch: int | None, messages: Sequence[PeerMessage]
     ) -> None:
         if epoch is not None and epoch != way.pair.epoch:
             return  # frames in flight are lost with their connection
@@ -262,7 +262,7 @@ class Network:
         if node.up:
             node.receive(sender, messages)
 
-    def _blocked(self, way: _Way, messages: Sequence[PeerMessage]) -> None:
+    def _blocked(self, way: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         cut = way.cuts[-1]
         self._world.effects["clogged link" if cut.mode == "clog" else "partition"] += len(messages)
         cut.episode.effects += len(messages)
@@ -309,7 +309,7 @@ class Network:
     def _close(self, pair: _Pair) -> None:
         pair.up = False
         pair.epoch += 1
-        for way in self._both_ways(pair):
+        for way in self._both_directions(pair):
             way.arrival = 0.0
             way.draining = False
             way.held.clear()
@@ -324,7 +324,7 @@ class Network:
         lower, higher = self._nodes[pair.low], self._nodes[pair.high]
         if pair.up or not (lower.up and higher.up):
             return
-        if any(way.cuts for way in self._both_ways(pair)):
+        if any(way.cuts for way in self._both_directions(pair)):
             self._world.after(RETRY_S * (0.5 + pair.rng.random()), self._connect, pair)
             return
         lower.hear_of_itself(higher)
@@ -334,8 +334,8 @@ class Network:
         lower.peer_connected(higher.voter)
         higher.peer_connected(lower.voter)
 
-    def _both_ways(self, pair: _Pair) -> tuple[_Way, _Way]:
-        return self._ways[pair.low, pair.high], self._ways[pair.high, pair.low]
+    def _both_directions(self, pair: _Pair) -> tuple[_DirectedLink, _DirectedLink]:
+        return self._links[pair.low, pair.high], self._links[pair.high, pair.low]
 
     def _pairs_of(self, number: int) -> list[_Pair]:
         return [pair for link, pair in self._pairs.items() if number in link]
@@ -345,7 +345,7 @@ class Network:
     def cut(self, links: Iterable[Link], cut: Cut) -> None:
         """Block ``links`` until ``mend`` is called."""
         for link in links:
-            self._ways[link].cuts.append(cut)
+            self._links[link].cuts.append(cut)
             if cut.mode == "break" and self.break_pair(*link):
                 self._world.effects["disconnect"] += 1
                 cut.episode.effects += 1
@@ -353,7 +353,7 @@ class Network:
     def mend(self, links: Iterable[Link], cut: Cut) -> None:
         """Undo one ``cut``, and deliver the held frames if no other cut remains."""
         for link in links:
-            way = self._ways[link]
+            way = self._links[link]
             if cut in way.cuts:
                 way.cuts.remove(cut)
             self._let_go(way)
@@ -361,20 +361,20 @@ class Network:
     def slow(self, links: Iterable[Link], bytes_per_s: float, episode: Episode | None) -> None:
         """Limit the bandwidth of ``links``. 0 removes the limit."""
         for link in links:
-            way = self._ways[link]
+            way = self._links[link]
             way.bytes_per_s, way.slowed = bytes_per_s, episode
             if not bytes_per_s:
                 self._let_go(way)
 
     def lose(self, sender: int, rate: float) -> None:
         """Set the fraction of a node's outgoing messages that is dropped."""
-        for way in self._ways.values():
+        for way in self._links.values():
             if way.sender == sender:
                 way.flaky = rate
 
     def heal(self, nodes: Collection[int]) -> None:
         """Disable all faults on the links among ``nodes``. Other links are unchanged."""
-        for link, way in self._ways.items():
+        for link, way in self._links.items():
             if way.sender in nodes and way.to in nodes:
                 for cut in list(way.cuts):
                     self.mend([link], cut)
