@@ -1,6 +1,6 @@
 """A fault-injecting TCP proxy for all links of a live run. It needs no root privileges.
 
-Each pair of communicating parties has one listening socket (``_Door``) and two directed links. Like
+Each pair of communicating parties has one listening socket (``_LinkListener``) and two directed links. Like
 TCP, the proxy never drops or reorders bytes within a connection. It does not inspect the data, and
 it counts the bytes and connections that each fault affects.
 """
@@ -156,7 +156,7 @@ class _Flow:
         await self._rung.wait()
 
 
-class _Door:
+class _LinkListener:
     """The proxy listener for one pair of parties, with its connections and both links."""
 
     def __init__(
@@ -243,15 +243,15 @@ class FaultProxy:
         self._nodes = dict(nodes)
         self._rng = rng
         self._links: dict[Link, _DirectedLink] = {}
-        self._doors: dict[tuple[Party, NodeId], _Door] = {}
+        self._listeners: dict[tuple[Party, NodeId], _LinkListener] = {}
 
-    async def _open(self, dialler: Party, node: NodeId) -> _Door:
+    async def _open(self, dialler: Party, node: NodeId) -> _LinkListener:
         there, back = Link(dialler, node_party(node)), Link(node_party(node), dialler)
         for link in (there, back):
             self._links[link] = _DirectedLink(random.Random(self._rng.getrandbits(64)))
         listeners = await trio.open_tcp_listeners(0, host=HOST)
-        door = _Door(self._links[there], self._links[back], listeners[0], self._nodes[node])
-        self._doors[dialler, node] = door
+        door = _LinkListener(self._links[there], self._links[back], listeners[0], self._nodes[node])
+        self._listeners[dialler, node] = door
         return door
 
     # --- faults -----------------------------------------------------------------------------------
@@ -263,7 +263,7 @@ class FaultProxy:
             way.cuts[how] += 1
             way.change()
             if how == "reset":
-                way.broken += self._door(link).break_all()
+                way.broken += self._listener_for(link).break_all()
 
     def mend(self, links: Iterable[Link], how: Cut) -> None:
         """See ``Network``."""
@@ -301,15 +301,15 @@ class FaultProxy:
 
     def address(self, dialler: Party, node: NodeId) -> tuple[str, int]:
         """See ``Network``."""
-        door = self._doors.get((dialler, node))
+        door = self._listeners.get((dialler, node))
         return (HOST, door.port) if door is not None else self._nodes[node]
 
     def listen_address(self, node: NodeId) -> tuple[str, int]:
         """See ``Network``."""
         return self._nodes[node]
 
-    def _door(self, link: Link) -> _Door:
-        for (dialler, node), door in self._doors.items():
+    def _listener_for(self, link: Link) -> _LinkListener:
+        for (dialler, node), door in self._listeners.items():
             if {dialler, node_party(node)} == set(link):
                 return door
         raise KeyError(link)
