@@ -62,7 +62,7 @@ class Damage(OfOneNode):
         """Corrupt the data, and return a function that completes the recovery."""
         spell.target += f": {', '.join(dict.fromkeys(self.aims))}"
         spell.needs_health = True
-        rotten = _Rotten(stage, spell, node)
+        rotten = _CorruptedNode(stage, spell, node)
         spell.during, spell.end = rotten.recover, rotten.finish
         await stage.strike_under_load(spell)
         await rotten.rot(self.aims)
@@ -70,7 +70,7 @@ class Damage(OfOneNode):
 
 
 @dataclass(slots=True)
-class _Rotten:
+class _CorruptedNode:
     """A corrupted node, tracked until it is repaired or replaced."""
 
     stage: Stage

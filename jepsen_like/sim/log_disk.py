@@ -97,7 +97,7 @@ class LogDisk:
         self._unwritten: list[Record] = []  # staged or in flight
         self._in_doubt: list[Record] = []  # staged or in flight at the last crash
         self._told = NO_LOG_END  # log position reported by a peer
-        self._rotten = False  # corruption was injected
+        self._corrupted = False  # corruption was injected
         self._storage: SegmentStorage | None = None
         self._writer: Writer | None = None
         self._sync: _Sync | None = None
@@ -118,7 +118,9 @@ class LogDisk:
             self.close()
             raise
         except StorageError as error:
-            require(self._rotten, 10, "n{}: a mere crash is damage: {}", self._identity.node, error)
+            require(
+                self._corrupted, 10, "n{}: a mere crash is damage: {}", self._identity.node, error
+            )
             self.close()
             raise
         if storage.lacks(self._told):
@@ -142,7 +144,7 @@ class LogDisk:
     def _compare(self, loaded: Loaded) -> Sequence[Record]:
         """Check the loaded records against the durable ones, and return any extra records."""
         node, damage = self._identity.node, loaded.damage
-        require(damage is None or self._rotten, 10, "n{}: a crash is damage: {}", node, damage)
+        require(damage is None or self._corrupted, 10, "n{}: a crash is damage: {}", node, damage)
         survived = self._survived(loaded.records)
         kept = loaded.records[: len(loaded.records) - len(survived)]
         text = "n{} finds {} records, and not the {} that were durable"
@@ -324,7 +326,7 @@ class LogDisk:
             for offset in range(start, min(start + rng.choice((1, 1, 100)), len(data))):
                 self._disk.flip(path, offset, rng.randrange(8))
                 flips += 1
-        self._rotten = self._rotten or flips > 0
+        self._corrupted = self._corrupted or flips > 0
         return flips
 
     def refuses_second(self) -> bool:
