@@ -113,14 +113,14 @@ class Nemesis:
             ReplicaProcessFailed: A node could not be restarted.
         """
         with plain_errors():
-            await self._torment_all()
+            await self._run_lanes()
 
-    async def _torment_all(self) -> None:
+    async def _run_lanes(self) -> None:
         async with trio.open_nursery() as nursery:
             for lane, kinds in LANES.items():
                 asked = [kind for kind in kinds if kind in self._kinds]
                 if asked:
-                    nursery.start_soon(self._torment, lane, asked)
+                    nursery.start_soon(self._inject_faults, lane, asked)
 
     async def strike(self, fault: Fault, length_s: float) -> Spell | None:
         """Inject one fault and end it after ``length_s``. Return None if it had no target."""
@@ -159,7 +159,7 @@ class Nemesis:
             await self._end(spell)
         return await cluster.wait_leader(timeout)
 
-    async def _torment(self, lane: str, kinds: Sequence[str]) -> None:
+    async def _inject_faults(self, lane: str, kinds: Sequence[str]) -> None:
         rng = random.Random(f"{self._seed}/{lane}")
         stage = self._new_stage(rng)
         deck: list[tuple[str, Draw]] = []

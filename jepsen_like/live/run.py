@@ -189,7 +189,7 @@ class Run:
         with self._phase(CALM):
             await self._all(partial(Load.go_on, seconds=plan.calm_s))
         if plan.kinds:
-            await self._torment(cluster)
+            await self._inject_faults(cluster)
             with self._phase(CALM_AGAIN):
                 await self._all(partial(Load.go_on, seconds=plan.calm_s))
         with self._phase(FINAL), trio.move_on_after(FINAL_TIMEOUT_S):
@@ -198,7 +198,7 @@ class Run:
                 await cluster.edges.wait_level()
                 self.loads[0].recorder.note(ARRIVED, await cluster.edges.arrived())
 
-    async def _torment(self, cluster: LiveCluster) -> None:
+    async def _inject_faults(self, cluster: LiveCluster) -> None:
         plan, recorder = self.plan, self.loads[0].recorder
         nemesis = Nemesis(
             cluster,
