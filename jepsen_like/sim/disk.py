@@ -136,7 +136,7 @@ class SimDisk:
     def __init__(self) -> None:
         self.durable: list[Record] = []
         self._staged: list[Persist] = []
-        self._under_way: list[Persist] = []
+        self._in_flight: list[Persist] = []
         self._released: list[Send] = []  # messages whose writes are durable
         self._fails = False
         self._full = False
@@ -156,14 +156,14 @@ class SimDisk:
     def write(self) -> tuple[list[Send], bool]:
         """Release messages and start a write. A write without records completes immediately."""
         released = self._released
-        if self._under_way or not self._staged:
+        if self._in_flight or not self._staged:
             if released:
                 self._released = []
             return released, False
         self._released = []
         group, self._staged = self._staged, []
         if any(persist.records for persist in group):
-            self._under_way = group
+            self._in_flight = group
             return released, True
         for persist in group:
             released.extend(persist.then)
@@ -174,10 +174,10 @@ class SimDisk:
         if self._fails:
             raise StorageFailed("the sync failed")
         records: list[Record] = []
-        for persist in self._under_way:
+        for persist in self._in_flight:
             records.extend(persist.records)
             self._released.extend(persist.then)
-        self._under_way = []
+        self._in_flight = []
         self._batches += 1
         self.durable.extend(records)
         if self._compacting > self._compacted_through:
@@ -199,10 +199,10 @@ class SimDisk:
 
     def crash(self, rng: random.Random, power_cut: bool) -> tuple[Sequence[Record], int]:
         """Keep a prefix of the in-flight write, or none of it after a power failure."""
-        kept = 0 if power_cut else rng.choice((0, rng.randint(0, len(self._under_way))))
-        survived = _records(self._under_way[:kept])
-        lost = len(_records(self._under_way[kept:])) + len(_records(self._staged))
-        self._under_way, self._staged, self._released = [], [], []
+        kept = 0 if power_cut else rng.choice((0, rng.randint(0, len(self._in_flight))))
+        survived = _records(self._in_flight[:kept])
+        lost = len(_records(self._in_flight[kept:])) + len(_records(self._staged))
+        self._in_flight, self._staged, self._released = [], [], []
         self._fails = False
         self._compacting = self._compacted_through
         self._batches += bool(survived)
@@ -241,7 +241,7 @@ class SimDisk:
 
     def become_a_copy(self) -> None:
         """Discard volatile state, and use location IDs that differ from the original's."""
-        self._staged, self._under_way, self._released = [], [], []
+        self._staged, self._in_flight, self._released = [], [], []
         self._fails = False
         self._compacting = self._compacted_through
         self._name += b"'"

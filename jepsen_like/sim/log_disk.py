@@ -369,7 +369,7 @@ class _Sync:
     def __init__(self, storage: SegmentStorage) -> None:
         self._storage = storage
         self._records: list[Record] = []  # covered by the in-flight fsync
-        self._under_way = False
+        self._in_flight = False
 
     @property
     def room_bytes(self) -> int:
@@ -383,16 +383,16 @@ class _Sync:
 
     def begin(self) -> None:
         """Mark the fsync as in flight until ``complete`` is called."""
-        self._under_way = True
+        self._in_flight = True
 
     def finished(self) -> bool:
         """Return whether no fsync is in flight."""
-        return not self._under_way
+        return not self._in_flight
 
     def complete(self) -> list[Record]:
         """Fsync the log and return the records that became durable."""
         self._storage.sync()
-        self._under_way = False
+        self._in_flight = False
         records, self._records = self._records, []
         return records
 
