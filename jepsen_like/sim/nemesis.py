@@ -53,7 +53,7 @@ class Nemesis:
         self._site = site
         self._world = site.world
         self._schedule = schedule
-        self._under_way: dict[int, tuple[Episode, Undo]] = {}  # by fault number
+        self._active: dict[int, tuple[Episode, Undo]] = {}  # by fault number
 
     @property
     def effective(self) -> tuple[int, ...]:
@@ -80,11 +80,11 @@ class Nemesis:
         if undo is None:
             episode.stop_s = self._world.now
         else:
-            self._under_way[spell.number] = (episode, undo)
+            self._active[spell.number] = (episode, undo)
             self._world.after(spell.length_s, self._end, spell.number)
 
     def _end(self, number: int) -> None:
-        episode, undo = self._under_way.pop(number, (None, None))
+        episode, undo = self._active.pop(number, (None, None))
         if episode is None or undo is None:
             return
         if self._world.tracing:
@@ -96,9 +96,9 @@ class Nemesis:
         """End all faults among the ``healed`` nodes. Faults on other nodes remain."""
         site = self._site
         site.active = False
-        for episode, _ in self._under_way.values():
+        for episode, _ in self._active.values():
             episode.stop_s = self._world.now
-        self._under_way.clear()
+        self._active.clear()
         site.network.heal([node.voter.node for node in healed])
         for node in healed:
             node.mend()
