@@ -128,7 +128,7 @@ class _Flow:
             self._last_due = max(due, self._last_due)
             self._queue.append((self._last_due, data))
             self._bytes += len(data)
-            self._ring()
+            self._notify()
             if not data:
                 return
 
@@ -146,9 +146,9 @@ class _Flow:
                 return
             await self._sink.send_all(data)
             self._bytes -= len(data)
-            self._ring()
+            self._notify()
 
-    def _ring(self) -> None:
+    def _notify(self) -> None:
         self._rung.set()
         self._rung = trio.Event()
 
