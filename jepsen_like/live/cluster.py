@@ -373,10 +373,10 @@ async def open_cluster(
     logs = directory / "logs"
     logs.mkdir(parents=True, exist_ok=True)
     async with AsyncExitStack() as stack:
-        warden = stack.enter_context(Reaper())
+        reaper = stack.enter_context(Reaper())
         rng = rng or random.Random(secrets.randbits(64))
         if network == "namespaces":
-            namespaces = stack.enter_context(_guarded_namespaces(tuple(file.urls), warden))
+            namespaces = stack.enter_context(_guarded_namespaces(tuple(file.urls), reaper))
             file = _listening(file, namespaces)
             between: Network = namespaces
         elif network == "direct":
@@ -390,7 +390,7 @@ async def open_cluster(
             replica_processes(
                 _command(program, files, between),
                 logs,
-                started=warden.guard,
+                started=reaper.guard,
                 asked=program == "node",
             )
         )
@@ -398,15 +398,15 @@ async def open_cluster(
         cluster = LiveCluster(file, processes, between, network, sites, files)
         if with_edges:
             doors = [_SiteTransport(cluster, site).doors for site in cluster.sites]
-            opening = open_edges(file, doors, logs / "edges", warden.guard)
+            opening = open_edges(file, doors, logs / "edges", reaper.guard)
             cluster.edges = await stack.enter_async_context(opening)
         yield cluster
 
 
 @contextmanager
-def _guarded_namespaces(nodes: Sequence[NodeId], warden: Reaper) -> Iterator[Network]:
+def _guarded_namespaces(nodes: Sequence[NodeId], reaper: Reaper) -> Iterator[Network]:
     with open_namespaces(nodes) as namespaces:
-        warden.at_end(namespaces.removal())
+        reaper.at_end(namespaces.removal())
         yield namespaces
 
 
