@@ -101,13 +101,13 @@ class Machine(StepOrder, ABC):
         """Make the disk full. ``told`` is called when the node detects it."""
         self.fills = told
         self.disk.fill(True)
-        self._look_for_room(self.life)
+        self._check_disk_space(self.life)
 
     def clear_disk(self) -> None:
         """Free the disk space again."""
         self.fills = None
         self.disk.fill(False)
-        self._look_for_room(self.life)
+        self._check_disk_space(self.life)
 
     # --- disk ---
 
@@ -159,7 +159,7 @@ class Machine(StepOrder, ABC):
         self._staged, self._released = False, True
         self._let_all_leave()
         self._pass()
-        self._look_for_room(life)
+        self._check_disk_space(life)
 
     def _sync_failed(self) -> None:
         """Crash the process, because the disk contents are unknown after a failed fsync."""
@@ -170,7 +170,7 @@ class Machine(StepOrder, ABC):
         self.facts.failed = True
         self.crash(power_cut=False)
 
-    def _look_for_room(self, life: int) -> None:
+    def _check_disk_space(self, life: int) -> None:
         """Notify the replica when the disk becomes full or has free space again."""
         if not self.up or life != self.life:
             return
