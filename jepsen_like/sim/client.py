@@ -224,7 +224,7 @@ class SimClient(Pacer):
     # --- outcomes ---
 
     def _command_ended(self, op: Operation, outcome: Outcome) -> None:
-        self._command_judged(op.words, op.floor, outcome)
+        self._report_outcome(op.words, op.floor, outcome)
         self._ended(op, outcome)
         if op.final and not isinstance(outcome, Done | Failed):
             self._submit([self._command(self._finals)], self._patience_s, self._finals, final=True)

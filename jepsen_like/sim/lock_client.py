@@ -119,7 +119,7 @@ class LockClient(Pacer):
         told: Callable[[Outcome], None],
         outcome: Outcome,
     ) -> None:
-        self._command_judged(command, floor, outcome)
+        self._report_outcome(command, floor, outcome)
         self._end(outcome)
         told(outcome)
         if turn:

@@ -132,7 +132,7 @@ class Pacer(ABC):
         self.waiting -= 1
         self.answered += isinstance(outcome, Done | Failed)
 
-    def _command_judged(self, words: bytes, floor: Slot, outcome: Outcome) -> None:
+    def _report_outcome(self, words: bytes, floor: Slot, outcome: Outcome) -> None:
         """Report a command's outcome to the checker."""
         if isinstance(outcome, Done | Failed):
             self.completed += 1

@@ -142,7 +142,7 @@ class RightsClient(Pacer):
         if isinstance(outcome, Failed):
             self.completed += 1  # denied, so it never reached the state machine
         else:
-            self._command_judged(command, floor, outcome)
+            self._report_outcome(command, floor, outcome)
         self._told(needed, turn, outcome)
 
     def _told(self, needed: Right | None, turn: int, outcome: Outcome) -> None:

@@ -172,7 +172,7 @@ class TaskClient(Pacer):
     def _command_ended(
         self, asked: Asked, command: bytes, number: int | None, outcome: Outcome
     ) -> None:
-        self._command_judged(command, asked.floor, outcome)
+        self._report_outcome(command, asked.floor, outcome)
         self._ended(asked, number, outcome)
 
     def _ended(self, asked: Asked, number: int | None, outcome: Outcome) -> None:
