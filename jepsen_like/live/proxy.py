@@ -1,8 +1,8 @@
 """A fault-injecting TCP proxy for all links of a live run. It needs no root privileges.
 
-Each pair of communicating parties has one listening socket (``_LinkListener``) and two directed links. Like
-TCP, the proxy never drops or reorders bytes within a connection. It does not inspect the data, and
-it counts the bytes and connections that each fault affects.
+Each pair of communicating parties has one listening socket and two directed links. Like TCP, the
+proxy never drops or reorders bytes within a connection. It does not inspect the data, and it counts
+the bytes and connections that each fault affects.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class _Flow:
         self._queue: deque[tuple[float, bytes]] = deque()
         self._bytes = 0
         self._last_due = 0.0
-        self._rung = trio.Event()
+        self._progress = trio.Event()
 
     async def run(self) -> None:
         """Forward data until the sender closes, then send EOF to the receiver.
@@ -149,11 +149,11 @@ class _Flow:
             self._notify()
 
     def _notify(self) -> None:
-        self._rung.set()
-        self._rung = trio.Event()
+        self._progress.set()
+        self._progress = trio.Event()
 
     async def _wait(self) -> None:
-        await self._rung.wait()
+        await self._progress.wait()
 
 
 class _LinkListener:
