@@ -72,7 +72,7 @@ def lose_a_node(run: Run) -> None:
     [
         (forget, "history.jsonl: "),
         (answer_nonsense, "read was answered 'a'"),
-        (lose_a_node, "node 2 ended by itself"),
+        (lose_a_node, "node 2 exited unexpectedly"),
     ],
 )
 def test_run_with_something_impossible_is_judged_no_even_if_interrupted(
