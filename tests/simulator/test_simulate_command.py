@@ -138,7 +138,7 @@ def test_simulate_broken_harness_exits_three_and_names_the_seed(last: int) -> No
     done = run_simulate("--seeds", f"4:{last}", "--replica", "tests.simulator.variants:no_replica")
     assert done.returncode == 3
     assert "TypeError" in done.stderr
-    assert "seed 4 of the profile 'swarm'" in done.stderr
+    assert "seed 4 of profile 'swarm'" in done.stderr
 
 
 def test_simulate_profile_tasks_finds_nothing_and_is_told_in_the_sums() -> None:
