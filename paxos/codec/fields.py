@@ -289,7 +289,7 @@ def check_peer(found: Wire) -> Voter:
     return Voter(check_positive(node), check_integer(incarnation))
 
 
-def truncate_text(text: str) -> str:
+def check_text_length(text: str) -> str:
     """Return ``text`` unchanged, or raise ``ValueError`` if it exceeds ``TEXT_BYTES_MAX``."""
     if len(text.encode()) > TEXT_BYTES_MAX:
         raise ValueError(f"expected a string of at most {TEXT_BYTES_MAX} bytes: {text:.40}...")
@@ -298,7 +298,7 @@ def truncate_text(text: str) -> str:
 
 _WRITE: dict[_Check, Callable[[Any], object]] = {
     check_configuration: configuration_codec.pack,
-    check_text: truncate_text,
+    check_text: check_text_length,
 }
 """Encoders for fields that msgpack cannot serialize directly or that have a size limit."""
 

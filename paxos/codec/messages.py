@@ -25,6 +25,7 @@ from paxos.codec.fields import (
     check_positive,
     check_status,
     check_text,
+    check_text_length,
     check_truth,
     check_value,
     decode_tagged,
@@ -34,7 +35,6 @@ from paxos.codec.fields import (
     read_fields_and_items,
     table_decoders,
     table_encoders,
-    truncate_text,
     wire_value,
     wrong_field,
 )
@@ -377,7 +377,7 @@ def _decode_snapshot_chunk(payload: bytes) -> SnapshotChunk:
 
 
 def _encode_read(m: Read) -> bytes:
-    fields = (m.number, m.level, truncate_text(m.machine), m.query, m.at_least)
+    fields = (m.number, m.level, check_text_length(m.machine), m.query, m.at_least)
     return b"\x03" + packer.pack(fields)
 
 
@@ -393,7 +393,7 @@ def _decode_read(payload: bytes) -> Read:
 
 
 def _encode_fresh_read(m: FreshRead) -> bytes:
-    fields = (m.number, m.max_age, truncate_text(m.machine), m.query, m.at_least)
+    fields = (m.number, m.max_age, check_text_length(m.machine), m.query, m.at_least)
     return b"\x0a" + packer.pack(fields)
 
 

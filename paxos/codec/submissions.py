@@ -16,10 +16,10 @@ from paxos.codec.fields import (
     check_integer,
     check_positive,
     check_text,
+    check_text_length,
     new_unpacker,
     pack_items,
     read_objects,
-    truncate_text,
     wrong_field,
 )
 from paxos.codec.packer import packer
@@ -69,7 +69,7 @@ def encode_submit(m: Submit) -> bytes:
         (
             head,
             packer.pack(m.acked_through),
-            packer.pack(truncate_text(m.machine)),
+            packer.pack(check_text_length(m.machine)),
             pack_items(m.commands),
         )
     )
@@ -135,7 +135,7 @@ def name_mark(name: str) -> bytes:
     Raises:
         ValueError: The name exceeds ``TEXT_BYTES_MAX``.
     """
-    return packer.pack(truncate_text(name))
+    return packer.pack(check_text_length(name))
 
 
 def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved]:
