@@ -202,7 +202,7 @@ async def test_backup_of_a_snapshot_that_is_gone_says_so(
         await cluster.start(1)
         url = cluster.file.urls[1]
         gone = SnapshotName(5, 100, b"d" * 16)
-        with pytest.raises(LookupError, match="any more"):
+        with pytest.raises(LookupError, match="does not exist on the node"):
             await LiveCluster([url], "", 10).fetch_snapshot(url, gone, lambda _: None)
 
 
