@@ -55,7 +55,7 @@ def result(directory: Path) -> dict[str, Any]:
             "'partition' cannot be combined",
         ),
         (("--workload", "register", "--nemesis", "damage", "--nodes", "2"), "needs 3 nodes"),
-        (("--workload", "register", "--nemesis", "edge-reboot"), "take --workload edges"),
+        (("--workload", "register", "--nemesis", "edge-reboot"), "use --workload edges"),
         (("--workload", "edges", "--nemesis", "churn"), "edges need the proxy network"),
         (("--workload", "ages", "--nemesis", "clock-rate"), "'ages' checks timing"),
         (("--workload", "register", "--time", "1"), "--time"),
