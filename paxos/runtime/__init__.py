@@ -1,5 +1,5 @@
-"""The trio shell: runs a replica, and clients, on real time, disks and networks.
+"""The runtime: runs one replica on trio, with real clocks, disks and networks.
 
-Owns every task, clock reading and blocking call. Imports the core, the codec and the ports; which
-transport, storage or state machine is used is decided outside (``paxos.service``).
+All tasks, clock reads and blocking calls of a node are in this package. It depends only on the
+transport, storage and state machine interfaces; ``paxos.service`` chooses the implementations.
 """

@@ -1,8 +1,8 @@
-"""What a node tells its operator of commands: what machines raise, who may not, and what differs.
+"""Logging of state machine exceptions, ACL denials and divergence between replicas.
 
-Owns which of it was told, so that one mistake in a state machine makes one line and not one for
-each command. It decides nothing: an exception is a command's result, and whether a node must stop
-because its state is another one, the core judges.
+Reports are deduplicated, so a bug in a state machine logs one line rather than one per command.
+This module only logs. The core turns an exception into the command's result, and decides whether a
+diverged node must stop.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
 
 KINDS_MAX = 100
-"""Kinds of exceptions that are told. A machine that raises more has told enough."""
+"""Maximum number of distinct exceptions that are logged."""
 
 NOTHING: Mapping[Voter, Difference] = MappingProxyType({})
 
 
 class CommandErrors:
-    """What was told so far.
+    """Logs command errors, and remembers which were already logged.
 
     Args:
-        log: Where to.
+        log: The node's logger.
     """
 
     def __init__(self, log: NodeLog) -> None:
@@ -41,9 +41,10 @@ class CommandErrors:
         self._differences: Mapping[Voter, Difference] = {}
 
     def note_exception(self, machine: str, slot: Slot, error: Exception) -> None:
-        """Tell what a state machine raised beside CommandFailed, once per kind, and who may not.
+        """Log an ACL denial, or an exception other than ``CommandFailed`` from a state machine.
 
-        A kind is the machine, the class, and the line that raised it.
+        Denials are rate limited. An exception is logged once for each combination of state machine,
+        exception class and line number.
         """
         if isinstance(error, NotAllowed):
             self._refusals.warn("refused", str(error), time.monotonic(), slot=slot)
@@ -62,11 +63,11 @@ class CommandErrors:
     def look(
         self, differing: Mapping[Voter, Slot], differences: Mapping[Voter, Difference] = NOTHING
     ) -> None:
-        """Tell of nodes whose results are not this node's, when there is news of them.
+        """Log divergence from other nodes, if anything changed since the last call.
 
         Args:
-            differing: Those nodes, each with the first slot known to differ.
-            differences: The first command that gave another result, where that is known.
+            differing: For each diverged node, the first slot known to differ.
+            differences: For each node, the first command whose result differed, if known.
         """
         self._refusals.tell(time.monotonic())
         for voter, found in differences.items():
@@ -89,7 +90,7 @@ class CommandErrors:
 
 
 def difference_fields(found: Difference) -> dict[str, Any]:
-    """Return which command gave what here, and on the other node, for people to read."""
+    """Return a command and its results on this node and the other, as readable log fields."""
     here, there = format_pair(found.here, found.there)
     return {
         "slot": found.slot,
@@ -101,7 +102,7 @@ def difference_fields(found: Difference) -> dict[str, Any]:
 
 
 def difference_text(fields: Mapping[str, Any], here: NodeId, there: NodeId) -> str:
-    """Say in words what ``difference_fields`` of node ``here`` has about node ``there``."""
+    """Describe the ``difference_fields`` that node ``here`` reported about node ``there``."""
     what = "a command" if fields["request"] is None else f"request {fields['request']}"
     command = f"; the command was {fields['command']}" if fields["command"] else ""
     answers = f"{fields['here']} on node {here} and {fields['there']} on node {there}"

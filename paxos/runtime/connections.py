@@ -1,14 +1,13 @@
-"""A node's connections: who is at the other end of each, and one way to reach every peer.
+"""The connection manager of a node: one connection per peer, and all client connections.
 
-Owns dialling, the handshake, reconnection, bounded outboxes and the limits on clients, once, above
-every transport. Carries frames and never reads one after the handshake. It guards invariant 8: what
-``take`` calls a voter is the (node, incarnation) that a handshake proved, and at most one live
-process per node id is believed. Whose votes count is decided elsewhere; here it is only decided
-with whom to talk, which is told by ``follow`` whenever members come or go.
+It dials and reconnects to peers, limits send buffers, and carries frames over any transport without
+decoding them. It upholds invariant 8: the ``Voter`` that ``take`` reports is the (node,
+incarnation) established by the handshake, and at most one process per node ID is connected.
+``follow`` sets which nodes may connect; the core decides whose votes count.
 
-The node's one task drives it: ``take`` for each channel that rang, then ``take_events``. There is
-no task per connection. One task per peer that this node dials, and one that watches over silence,
-only ever connect, close and ring.
+The node's main task calls ``take`` with the ready channels, then ``take_events``. There is no task
+per connection. The background tasks, one per dialed peer and one for timeouts, only connect, close
+and wake the poller.
 """
 
 from __future__ import annotations
@@ -51,61 +50,84 @@ if TYPE_CHECKING:
     from paxos.storage.base import Identity as StoredIdentity
 
 RETRY_FIRST_S = 0.05
-"""Before the first new attempt after a connection broke: most breaks are short."""
+"""Delay before the first reconnection attempt. Most interruptions are short."""
 
 RETRY_MAX_S = 0.25
-"""The pause between attempts doubles up to this. Only one side of a pair dials, so that a node that
-returns waits so long for the others: much of a restart, where there is little log to apply."""
+"""Maximum of the exponential backoff between connection attempts.
+
+Only one node of a pair dials, so a restarted node may wait this long for its peers, which can be
+much of its restart time.
+"""
 
 RETRY_REFUSED_MAX_S = 1.0
-"""The same where the peer is there and refuses: each attempt costs it a handshake and a line of its
-log, and it is rarely of another mind soon."""
+"""Maximum backoff when the peer is reachable but refuses the handshake.
+
+Each attempt costs the peer a handshake and a log line, and a refusal rarely clears quickly.
+"""
 
 HANDSHAKE_TIMEOUT_S = 3.0
-"""A connection that has not said who it is by then is closed."""
+"""A connection that has not completed the handshake within this time is closed."""
 
 GREETINGS_MAX = 256
-"""Connections that have not said who they are yet; one more ends one of the party that has most.
-Each may hold one frame."""
+"""Maximum number of inbound connections with a pending handshake.
+
+Each may buffer one frame. At the limit, a connection of the address or name that has the most is
+evicted.
+"""
 
 SILENCE_TIMEOUTS = 10
-"""Election timeouts without a frame from a peer until its connection is made anew.
+"""Idle timeout of a peer connection, in election timeouts.
 
-Replicas send heartbeats all the time. A network that swallows packets never says so.
+Replicas send heartbeats continuously, so this detects a network that silently drops packets.
 """
 
 CHECK_INTERVAL_S = 0.25
-"""How often silence and unfinished handshakes are looked for; less often, up to every 2.5 s, if
-an election timeout is long."""
+"""Minimum interval between checks for idle and handshake timeouts.
+
+With a long election timeout, the interval grows to at most 2.5 s.
+"""
 
 LEAVING_TIMEOUTS = 20
-"""Election timeouts for which a node that is no member any more is still talked to: by then it has
-heard so itself, and those that removed it have heard of each other that they know."""
+"""How long a removed node stays connected, in election timeouts.
+
+This gives it time to learn of its removal, and gives the members time to confirm the change to each
+other.
+"""
 
 STRANGERS_MAX = 16
-"""Connections to nodes that no configuration known here names. Each may be a node that joins, or a
-member of a configuration that this node has yet to hear of."""
+"""Maximum number of connections from nodes that are in no known configuration.
+
+Such a node may be joining, or may be a member of a configuration that this node has not learned
+yet.
+"""
 
 OPERATORS_MAX = 16
-"""Connections of operators beside ``clients_max``: who is to mend a crowded node must get in."""
+"""Operator connections allowed beyond ``clients_max``, so that a full node can be administered."""
 
 IDLE_S = 1.0
-"""A client that was answered, waits for nothing and has said nothing for this long has to make room
-when there is none: it connects again once it has something to ask."""
+"""At the connection limit, a client that has been idle for this long may be evicted.
+
+This applies only if it has its responses and waits for nothing. It reconnects when it needs to.
+"""
 
 UNANSWERED_S = 20.0
-"""The same for one that was not answered: no client waits for so long without asking elsewhere."""
+"""Like ``IDLE_S``, for a client that has received no response.
+
+Clients fail over to another node sooner than this.
+"""
 
 PARTY_OUTBOXES = 4
-"""So many times ``client_unsent_bytes_max`` may all connections of one address, or of one name that
-was proved, leave unread together."""
+"""Limit on the unsent bytes of all connections from one address or authenticated name.
+
+The unit is ``client_unsent_bytes_max``.
+"""
 
 Origin = Voter | ClientId | None
-"""Whom frames came from: a replica, a client connection, or nobody that may speak (no frames)."""
+"""The sender of frames: a replica, a client connection, or None if there are no frames to use."""
 
 
 class Member(NamedTuple):
-    """Where another replica listens, and the incarnation its data directory must have."""
+    """A replica's URL, and the incarnation that its data directory must have."""
 
     url: str
     incarnation: int
@@ -113,39 +135,39 @@ class Member(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PeerUp:
-    """A connection to a replica is up. What was sent before may be lost."""
+    """A connection to a replica was established. Frames sent earlier may have been lost."""
 
     peer: Voter
     feature: int = field(default=FEATURE_FIRST, compare=False)
-    """The highest feature version that it understands."""
+    """The highest feature level that the peer supports."""
     python: str = field(default="", compare=False)
-    """The release of Python that it runs, if that is another than here."""
+    """The peer's Python version if it differs from this node's, otherwise empty."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerDown:
-    """The connection to a replica broke, or was replaced (then PeerUp follows)."""
+    """The connection to a replica was lost, or was replaced, in which case ``PeerUp`` follows."""
 
     peer: Voter
 
 
 @dataclass(frozen=True, slots=True)
 class ClientUp:
-    """A client connected; ``client`` was never used before by this node's process."""
+    """A client connected. The ID ``client`` is never reused within this process."""
 
     client: ClientId
 
 
 @dataclass(frozen=True, slots=True)
 class ClientDown:
-    """A client's connection is gone. No frame of it comes after this."""
+    """A client disconnected. No more frames from it follow."""
 
     client: ClientId
 
 
 @dataclass(frozen=True, slots=True)
 class WentBack:
-    """This node's log lacks ``end``, which ``peer`` knows it held: nothing may leave any more."""
+    """Rollback detected: ``peer`` saw this log reach ``end``. The node must send nothing more."""
 
     peer: Voter
     end: LogEnd
@@ -153,7 +175,7 @@ class WentBack:
 
 @dataclass(frozen=True, slots=True)
 class PeerWentBack:
-    """The same of a peer, which says so itself."""
+    """A peer reported that its own data directory was rolled back."""
 
     peer: Voter
 
@@ -162,7 +184,7 @@ ConnectionEvent = PeerUp | PeerDown | ClientUp | ClientDown | WentBack | PeerWen
 
 
 class Taken(NamedTuple):
-    """Frames that arrived together on a channel, and whom they are from."""
+    """Frames received together on one channel, and their sender."""
 
     channel: Channel
     origin: Origin
@@ -171,15 +193,15 @@ class Taken(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PeerConnection:
-    """One peer, as this node's connection to it stands.
+    """The state of the connection to one peer.
 
     Attributes:
-        node: Its id.
-        connected: Whether there is a connection that a handshake opened.
-        remote: Where that connection leads; empty if there is none.
-        unsent_bytes: What it has not taken yet.
-        sends_dropped: Calls of ``send`` dropped whole since the node started.
-        trouble: Why the last attempt to connect failed; empty once one succeeded.
+        node: The peer's node ID.
+        connected: Whether a connection exists and has completed its handshake.
+        remote: The remote address, or empty if not connected.
+        unsent_bytes: Bytes waiting in the send buffer.
+        sends_dropped: Number of ``send`` calls dropped since the node started.
+        trouble: Why the last connection attempt failed, or empty after a success.
     """
 
     node: NodeId
@@ -192,7 +214,7 @@ class PeerConnection:
 
 @dataclass(frozen=True, slots=True)
 class ConnectionsStatus:
-    """All connections of a node at one moment."""
+    """The state of all connections of a node at one moment."""
 
     peers: tuple[PeerConnection, ...]
     clients: int
@@ -200,7 +222,7 @@ class ConnectionsStatus:
 
 
 class _Connection:
-    """One open channel and what is known of its other end."""
+    """An open channel and what is known about its remote end."""
 
     __slots__ = (
         "boot",
@@ -221,57 +243,58 @@ class _Connection:
     def __init__(self, channel: Channel, expected: Voter | None, now: float) -> None:
         self.channel = channel
         self.expected = expected
-        """The peer this node dialled; None if the other side dialled."""
+        """The peer that this node dialed, or None for an inbound connection."""
         self.origin: Origin = None
-        """None until the handshake is over."""
+        """None until the handshake has completed."""
         self.said: Hello | None = None
-        """What this node said first, if it dialled."""
+        """The ``Hello`` that this node sent, for an outbound connection."""
         self.boot = 0
         self.feature = FEATURE_FIRST
-        """What the other end understands, if it is a replica."""
+        """The feature level of the remote end, if it is a replica."""
         self.opened = now
         self.heard = now
-        """When a frame last came."""
+        """When the last frame was received."""
         self.told = now
-        """When a client was last sent something."""
+        """When the last response was sent, for a client."""
         self.is_operator = False
-        """Whether it is a client that asks for what operators do, and no other."""
-        # What this node dialled is a peer.
+        """Whether this is a client that only sends administrative requests."""
+        # Outbound connections lead to peers, which are exempt from the receive budget.
         self.gathering = channel if expected is None and isinstance(channel, Gathering) else None
-        """The channel, as long as nobody vouches for what comes, if that comes in parts."""
+        """The channel, if it buffers partial frames and is subject to the receive budget."""
         self.party = _party_of(channel)
-        """Who answers for it beside other connections, while this node has too many."""
+        """The address or authenticated name under which the connection counts toward limits."""
         self.gone = trio.Event()
 
 
 def _party_of(channel: Channel) -> str:
-    """Return whom a connection belongs to: who proved who it is, or an address."""
-    who: Identity | None = getattr(channel, "who", None)  # of a channel that is ``Proven``
+    """Return the authenticated name of a channel, or its host if it has none or is a proxy's."""
+    who: Identity | None = getattr(channel, "who", None)  # set on ``Proven`` channels
     if who is not None and who.role is not SecurityRole.PROXY:
         return str(who)
     return host_of(channel.remote)
 
 
 class Connections:
-    """Every connection of one node.
+    """All connections of one node.
 
     Args:
-        identity: Who this node is.
-        boot: A random number drawn when the process started: two processes that claim one node
-            id are told apart by it.
-        members: Every replica of the cluster by node id, this one included; see ``follow``.
-        poller: What the node's task waits on.
-        transport_for: Finds the transport for a URL.
-        rng: For jitter between attempts to connect.
-        options: Bounds on clients and outboxes.
-        election_timeout_s: A second process that claims a node id is refused if the first was
-            heard within this.
-        machines: What this node says of its state machines; a member that says otherwise is
-            refused. Empty if it says nothing.
-        settings: What it says of those that must be the same everywhere.
-        log_of: How far the log of a peer was known to reach: it is told so first of all.
-        lacks: Whether this node's own log lacks what a peer says it once held.
-        is_waiting: Whether a client waits for something that may take as long as it likes.
+        identity: This node's identity.
+        boot: A random number generated at process start. It distinguishes two processes that claim
+            the same node ID.
+        members: All replicas of the cluster by node ID, including this one. See ``follow``.
+        poller: The poller that the node's main task waits on.
+        transport_for: Returns the transport for a URL.
+        rng: Source of jitter for reconnection delays.
+        options: Limits on clients and send buffers.
+        election_timeout_s: A second process that claims a node ID is refused if the first one sent
+            a frame within this time.
+        machines: A description of this node's state machines, or empty. A member with a different
+            description is refused.
+        settings: The settings that must be the same on all nodes, as sent in the handshake.
+        log_of: Returns the last known end of a peer's log, which the handshake sends to that peer
+            for rollback detection.
+        lacks: Returns whether this node's log lacks a batch that a peer has seen in it.
+        is_waiting: Returns whether a client has a request that may wait indefinitely.
     """
 
     def __init__(
@@ -304,15 +327,15 @@ class Connections:
         self._log_of = log_of
         self._lacks = lacks
         self._feature = FEATURE_FIRST
-        """What every member must understand."""
+        """The feature level that every member must support."""
         self._members: dict[NodeId, Member] = {}
-        """All who are talked to, those that are leaving too."""
+        """All nodes that may connect, including recently removed ones."""
         self._voters: dict[NodeId, Voter] = {}
-        """The same, in the life that is believed."""
+        """The same nodes, with their expected incarnations."""
         self._leaving: dict[NodeId, float] = {}
-        """Of them, who is no member any more, and until when it is talked to."""
+        """Recently removed nodes, and when their grace period ends."""
         self._next_node: NodeId | None = None
-        """Ids from this on may be of members not known yet; None where members never change."""
+        """IDs from this one up may belong to unknown members. None if membership is static."""
         self._nursery: trio.Nursery | None = None
         self._dialling: dict[NodeId, trio.CancelScope] = {}
         self._poller = poller
@@ -325,13 +348,13 @@ class Connections:
         self._silence_s = SILENCE_TIMEOUTS * election_timeout_s
 
         self._connections: dict[Channel, _Connection] = {}
-        """Every open channel."""
+        """All open channels."""
         self._peers: dict[NodeId, _Connection] = {}
-        """The one link to each connected peer; a subset of ``_connections``."""
+        """The connection to each connected peer; a subset of ``_connections``."""
         self._clients: dict[ClientId, _Connection] = {}
-        """The link of each client; a subset of ``_connections``."""
+        """The connection of each client; a subset of ``_connections``."""
         self._greetings = ConnectionQuota[_Connection](GREETINGS_MAX)
-        """Who has not said yet who it is, and dialled this node."""
+        """Inbound connections whose handshake is pending."""
         self._clients_seen = 0
         self._operators = 0
         """How many of the clients are operators."""
@@ -341,26 +364,26 @@ class Connections:
             lambda connection: connection.party,
         )
         self._now = 0.0
-        """When the present pass began."""
+        """When the current event loop iteration started."""
         self._events: list[ConnectionEvent] = []
         self._dropped: dict[NodeId, int] = {}
         self._trouble: dict[NodeId, str] = {}
         self._notes: dict[NodeId, str] = {}
-        """What is wrong with a member though it can be talked to, or was until it ended."""
+        """Problems of members that were reachable: differing settings, or a rollback."""
         self._frames_bad = 0
         self.follow(members, None)
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     async def run(
         self, listen_url: str, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Listen, dial and keep dialling until cancelled; then close everything.
+        """Listen and keep peers connected until canceled, then close all connections.
 
-        Start it with ``nursery.start``, which returns the URL that was really bound.
+        Start this with ``nursery.start``, which returns the URL that was actually bound.
 
         Raises:
-            TransportError: ``listen_url`` cannot be listened on; the text says why.
+            TransportError: Listening on ``listen_url`` failed.
         """
         transport = self._transport_for(listen_url)
         try:
@@ -379,10 +402,10 @@ class Connections:
     async def listen(
         self, url: str, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Listen at one more URL until cancelled, while ``run`` runs. Started as that.
+        """Listen on an additional URL until canceled. Start this like ``run``, and after it.
 
         Raises:
-            TransportError: It cannot be listened on; the text says why.
+            TransportError: Listening on ``url`` failed.
         """
         transport = self._transport_for(url)
         async with transport.listen(url, self._poller, self._accept) as bound:
@@ -390,13 +413,13 @@ class Connections:
             await trio.sleep_forever()
 
     def _dial_members(self) -> None:
-        """Keep dialling every member that this node has to dial, and no other."""
+        """Run exactly one dialing task for each member that this node must dial."""
         if self._nursery is None:
             return  # not running yet
         for node in [node for node in self._dialling if node not in self._members]:
             self._dialling.pop(node).cancel()
         for node, voter in self._voters.items():
-            # One connection per pair: the larger node id dials.
+            # One connection per pair: the node with the larger ID dials.
             if node < self._welcome.node and node not in self._dialling:
                 scope = self._dialling[node] = trio.CancelScope()
                 self._nursery.start_soon(self._keep_dialling, voter, scope, self._nursery)
@@ -419,7 +442,7 @@ class Connections:
     async def _dial(self, peer: Voter, hello: Hello, nursery: trio.Nursery) -> _Connection | None:
         member = self._members.get(peer.node)
         if member is None:
-            return None  # left a moment ago
+            return None  # just removed
         url = member.url
         try:
             channel = await self._transport_for(url).connect(url, self._poller, nursery)
@@ -442,8 +465,8 @@ class Connections:
             await trio.sleep(interval_s)
             now = trio.current_time()
             if now - before > 2 * interval_s:
-                # This process itself was held up, by a slow sync or a suspended machine: what came
-                # meanwhile has not been taken yet, and nobody can be called silent.
+                # This process was stalled, by a slow fsync or a suspended machine. Frames that
+                # arrived meanwhile have not been read yet, so connections only appear to be idle.
                 continue
             for connection in list(self._connections.values()):
                 if connection.origin is None:
@@ -463,7 +486,7 @@ class Connections:
                 self._end_leaving(now)
             self._repeats.tell(now)
 
-    # --- members come and go ------------------------------------------------------------------
+    # --- membership changes -----------------------------------------------------------------------
 
     def follow(
         self,
@@ -471,16 +494,16 @@ class Connections:
         next_node: NodeId | None,
         feature: int = FEATURE_FIRST,
     ) -> None:
-        """Talk to these members from now on.
+        """Set the members that this node connects to and accepts connections from.
 
-        Who was one before and is not in ``members`` is refused, in words; but a connection to it
-        stays for a while, so that it hears what became of it.
+        A former member that is not in ``members`` stays connected for ``LEAVING_TIMEOUTS``, so that
+        it learns of its removal. After that, it is refused with an explanation.
 
         Args:
-            members: Every member of a configuration that matters, by node id.
-            next_node: Ids from this on may be of members that are not known here yet: they are
-                talked to. None where members never change.
-            feature: What every member must understand; one that understands less is refused.
+            members: The members of all configurations still in use, by node ID.
+            next_node: IDs from this one up may belong to members that this node does not know yet,
+                and are accepted. None if membership is static.
+            feature: The minimum feature level. A member below it is refused.
         """
         until = (
             trio.current_time() + LEAVING_TIMEOUTS * self._rival_window_s if self._members else 0
@@ -524,14 +547,14 @@ class Connections:
         if scope is not None:
             scope.cancel()
 
-    # --- what the node's task calls -----------------------------------------------------------
+    # --- called by the node's main task -----------------------------------------------------------
 
     def take(self, channels: Iterable[Channel]) -> list[Taken]:
-        """Take what has arrived. Never raises: what is wrong with a channel closes it.
+        """Receive the frames that have arrived. Never raises: a channel that fails is closed.
 
         Returns:
-            For each channel whom it is from, and the frames in order. Handshakes are dealt with
-            here, and what comes behind one in the same pass is returned.
+            The sender and the frames of each channel, in order. Handshake frames are consumed;
+                frames that arrived behind a handshake are returned.
         """
         now = self._now = trio.current_time()
         return [Taken(channel, *self._take(channel, now)) for channel in channels]
@@ -560,10 +583,10 @@ class Connections:
     def _note_unfinished(
         self, connection: _Connection, channel: Gathering, anew: bool, now: float
     ) -> None:
-        """Bound what is held for frames that are not whole, over all clients."""
+        """Update the receive budget for partial frames, and evict clients if it is exceeded."""
         size = channel.held_bytes
         if not size and not self._unfinished.holds(connection):
-            return  # nearly always
+            return  # the common case
         if connection.origin is None and size > handshake.HANDSHAKE_BYTES_MAX:
             self._reject_frame(connection, "more than a handshake before it said who it is")
             return
@@ -583,10 +606,10 @@ class Connections:
         self._drop(connection, why)
 
     def reject(self, channel: Channel, reason: str, frame: bytes = b"") -> None:
-        """Close a channel with a frame that makes no sense to the codec; counted and reported.
+        """Close a channel that delivered an undecodable frame, and count and log the error.
 
-        Other connections are untouched. A peer that is dialled is dialled again. One that dialled
-        may refuse this node's answer to it: that is no nonsense, and passed on.
+        Other connections are unaffected, and a dialed peer is dialed again. The frame may also be a
+        dialing peer's refusal of this node's ``Welcome``, which is handled as a refusal.
         """
         connection = self._connections.get(channel)
         if connection is None:
@@ -603,22 +626,22 @@ class Connections:
             self._drop(connection, reason)
 
     def take_events(self) -> list[ConnectionEvent]:
-        """Return what happened to connections since the last call, in order.
+        """Return the connection events since the last call, in order.
 
-        Call it after all ``take`` calls of a pass, also when ``wait`` returned no channel, and
-        handle the events before the frames of that pass.
+        Call this after ``take`` in every event loop iteration, even if no channel was ready. Handle
+        the events before the frames of that iteration.
         """
         events = self._events
         self._events = []
         return events
 
     def send(self, to: NodeId, frames: Sequence[bytes]) -> bool:
-        """Send frames to a peer: all of them, or none if its outbox is over its bound.
+        """Send frames to a peer: all of them, or none if its send buffer is over the limit.
 
-        What is dropped is counted. The protocol repairs it, on a deadline and on PeerUp.
+        Dropped sends are counted. The protocol retransmits after a timeout and on ``PeerUp``.
 
         Returns:
-            Whether they were taken. Nothing is known about whether they will arrive.
+            Whether the frames were accepted for sending. Delivery is not guaranteed.
         """
         connection = self._peers.get(to)
         if (
@@ -630,10 +653,10 @@ class Connections:
         return self._transmit(connection, frames)
 
     def reply(self, client: ClientId, frames: Sequence[bytes]) -> bool:
-        """Send frames to a client; one that does not read its answers is disconnected instead.
+        """Send frames to a client, or disconnect the client if its send buffer is over the limit.
 
         Returns:
-            Whether they were taken; False for a client that is gone.
+            Whether the frames were accepted for sending. False if the client is disconnected.
         """
         connection = self._clients.get(client)
         if connection is None:
@@ -645,7 +668,7 @@ class Connections:
         return self._transmit(connection, frames)
 
     def disconnect_slow(self, client: ClientId) -> None:
-        """Disconnect a client that does not read its answers, unless it is gone already."""
+        """Disconnect a client that does not read its responses, if it is still connected."""
         connection = self._clients.get(client)
         if connection is not None:
             why = "it does not read its answers"
@@ -657,17 +680,17 @@ class Connections:
             self._drop(connection, why)
 
     def peer_unsent_bytes(self, node: NodeId) -> int:
-        """Return what a peer has not taken yet."""
+        """Return the number of bytes in a peer's send buffer."""
         connection = self._peers.get(node)
         return 0 if connection is None else connection.channel.unsent_bytes
 
     def client_unsent_bytes(self, client: ClientId) -> int:
-        """Return what a client has not taken yet."""
+        """Return the number of bytes in a client's send buffer."""
         connection = self._clients.get(client)
         return 0 if connection is None else connection.channel.unsent_bytes
 
     def status(self) -> ConnectionsStatus:
-        """Return how every connection stands."""
+        """Return the state of all connections."""
         known = sorted({*self._members, *self._peers} - {self._welcome.node})
         return ConnectionsStatus(
             tuple(self._peer_status(node) for node in known),
@@ -686,7 +709,7 @@ class Connections:
             trouble=self._notes.get(node) or self._trouble.get(node, ""),
         )
 
-    # --- channels come and go -----------------------------------------------------------------
+    # --- opening and closing ----------------------------------------------------------------------
 
     def _accept(self, channel: Channel) -> None:
         connection = self._open(channel, None)
@@ -700,7 +723,7 @@ class Connections:
     def _open(self, channel: Channel, expected: Voter | None) -> _Connection:
         connection = _Connection(channel, expected, trio.current_time())
         self._connections[channel] = connection
-        # What came before the channel was known here rang for nobody.
+        # Data that arrived before the channel was registered would otherwise go unnoticed.
         self._poller.ring(channel)
         return connection
 
@@ -720,7 +743,7 @@ class Connections:
         return True
 
     def _fail(self, connection: _Connection, why: str) -> None:
-        """Drop a link for a reason that the dialling side should see in its status."""
+        """Drop a connection. If an outbound handshake failed, record why for the status."""
         if connection.expected is not None and connection.origin is None:
             self._note_trouble(connection.expected.node, f"{connection.channel.remote}: {why}")
         self._drop(connection, why)
@@ -746,16 +769,16 @@ class Connections:
                 "client disconnected", client=origin, remote=connection.channel.remote, why=why
             )
         connection.gone.set()
-        # This may run outside the node's pass: its task must wake to take the event.
+        # This may run outside an event loop iteration, so wake the main task to handle the event.
         self._poller.ring()
 
     def _note_trouble(self, node: NodeId, why: str) -> None:
-        # Once per reason: a peer that stays away must not fill the log with every attempt.
+        # Log only when the reason changes, so that retries to a down peer do not flood the log.
         if self._trouble.get(node) != why:
             self._trouble[node] = why
             self._log.warning("cannot connect to peer", peer=node, why=why)
 
-    # --- the handshake ------------------------------------------------------------------------
+    # --- the handshake ----------------------------------------------------------------------------
 
     def _hello(self, expected: Voter) -> Hello:
         me = self._welcome
@@ -773,7 +796,7 @@ class Connections:
         )
 
     def _greet(self, connection: _Connection, frames: list[bytes]) -> list[bytes]:
-        """Deal with the first frame; return those behind it, none if the link was dropped."""
+        """Handle the handshake frame. Return the frames after it, or none if it was refused."""
         if connection.expected is None:
             admitted = self._answer(connection, frames[0])
         else:
@@ -781,7 +804,7 @@ class Connections:
         return frames[1:] if admitted else []
 
     def _answer(self, connection: _Connection, frame: bytes) -> bool:
-        """The side that was dialled: judge the Hello, answer it."""
+        """Validate the ``Hello`` of an inbound connection and respond. Return True if admitted."""
         try:
             hello = handshake.decode_hello(frame)
         except handshake.HandshakeInvalid as error:
@@ -823,7 +846,7 @@ class Connections:
         return 0 < hello.node < self._next_node and hello.node not in self._voters
 
     def _believed(self, hello: Hello) -> Mapping[NodeId, Voter]:
-        """Return whose Hello may be taken: members, and one whom this node may not know yet."""
+        """Return the acceptable voters: the members, plus the sender if it may be a new member."""
         node, next_node = hello.node, self._next_node
         if hello.kind is Kind.CLIENT or next_node is None or node in self._voters:
             return self._voters
@@ -833,7 +856,7 @@ class Connections:
         return {**self._voters, node: Voter(node, hello.incarnation)}
 
     def _conclude(self, connection: _Connection, expected: Voter, frame: bytes) -> bool:
-        """The side that dialled: judge the answer."""
+        """Validate the response on an outbound connection. Return True if the peer is admitted."""
         assert connection.said is not None
         try:
             welcome = handshake.decode_answer(frame)
@@ -855,7 +878,7 @@ class Connections:
         return True
 
     def _go_back(self, connection: _Connection, peer: Voter, end: LogEnd) -> bool:
-        """This node is an older copy of itself: say so, and nothing else."""
+        """Report that this node's data directory was rolled back, and refuse the connection."""
         self._events.append(WentBack(peer, end))
         return self._refuse(
             connection,
@@ -875,13 +898,13 @@ class Connections:
         try:
             connection.channel.send_nowait([handshake.encode(Rejected(reason))])
         except ChannelClosed:
-            # It left before it could be told why it is not wanted: nothing is lost.
+            # The remote end has already disconnected, so it does not need the reason.
             self._log.debug("refused connection was gone", remote=connection.channel.remote)
         self._drop(connection, reason)
         return False
 
     def _overcrowding(self, connection: _Connection, hello: Hello) -> str | None:
-        """Return why there is no place for the sender of ``hello``, or None if there is."""
+        """Return why a connection limit or a duplicate node ID excludes the sender, or None."""
         if hello.kind is Kind.CLIENT:
             return self._crowd_of_clients(is_operator(hello), connection.party)
         present = self._peers.get(hello.node)
@@ -895,9 +918,11 @@ class Connections:
         )
 
     def _crowd_of_clients(self, for_operator: bool, party: str) -> str | None:
-        """Return why there is no place for one more client; an idle one makes room.
+        """Make space for one more client. Return the reason if that is impossible, else None.
 
-        If none is idle, one does whose party has more places than the newcomer's would have.
+        At the limit, the client that has been idle longest is evicted. If none is idle, a client of
+        the largest address or name is evicted, provided that group has more connections than the
+        new client's group would have.
         """
         count = self._operators if for_operator else len(self._clients) - self._operators
         if count < (OPERATORS_MAX if for_operator else self._options.clients_max):
@@ -930,7 +955,7 @@ class Connections:
         return next(connection for connection in links if connection.party == most)  # its oldest
 
     def _bound_outboxes(self) -> None:
-        """Bound what a party has not taken, whatever number of connections it has."""
+        """Limit the total unsent bytes of each address or name, across its connections."""
         unsent = Counter[str]()
         for connection in self._clients.values():
             unsent[connection.party] += connection.channel.unsent_bytes
@@ -965,7 +990,7 @@ class Connections:
     def _admit_client(self, connection: _Connection) -> None:
         self._greetings.leave(connection)
         self._operators += connection.is_operator
-        connection.told = connection.heard  # it was welcomed
+        connection.told = connection.heard  # the ``Welcome`` counts as a response
         self._clients_seen += 1
         connection.origin = self._clients_seen
         self._clients[self._clients_seen] = connection
@@ -993,7 +1018,11 @@ class Connections:
     def _compare_settings(
         self, connection: _Connection, peer: Voter, settings: str
     ) -> list[Difference]:
-        """Say what differs. Of what must not, this one is let in only until the next feature."""
+        """Log and return the settings that differ from a peer's.
+
+        If a setting that must match differs, the peer's feature level is capped below
+        ``FEATURE_COPIES``, the level from which such a peer is refused.
+        """
         before = self._notes.pop(peer.node, "")
         found = differences(settings, self._welcome.settings)
         if not found:
@@ -1008,9 +1037,9 @@ class Connections:
 
 
 def is_operator(hello: Hello) -> bool:
-    """Whether a client asks for what operators do.
+    """Return whether a ``Hello`` comes from an administrative client.
 
-    Those requests came with the second feature, and so name just that one; what carries data names
-    none or a later one.
+    Administrative requests were added in feature level 2, so their clients declare exactly that
+    level. Clients that carry data declare no level or a later one.
     """
     return hello.kind is Kind.CLIENT and hello.feature == FEATURE_MEMBERSHIP

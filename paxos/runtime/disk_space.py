@@ -1,7 +1,7 @@
-"""Room on disk: reserved ahead of the log, and what compaction made needless removed, in a thread.
+"""Preallocation of disk space for the write-ahead log (WAL), and disk-full detection.
 
-Owns when the storage is asked to reserve, and the verdict that the disk is full. Knows nothing of
-what is written, and of the replica only that it must be told.
+A background task calls ``Storage.reserve`` in a thread, which allocates space ahead of the log and
+deletes what compaction made obsolete. The node passes ``DiskSpaceKeeper.full`` to the replica.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
     from paxos.storage.base import Storage
 
 RESERVE_EVERY_BYTES = 1024 * 1024
-"""Space ahead is looked at again after this much was written: cheap beside writing it."""
+"""Space is reserved again after this many bytes were written, which amortizes the cost."""
 
 
 class DiskSpaceKeeper:
-    """Keeps space ahead of the log.
+    """Keeps disk space reserved ahead of the log.
 
     Args:
-        storage: The log.
-        writer: What is written, and compacted.
-        room_min: With less room than this, in bytes, the disk counts as full.
-        retry_s: A full disk is looked at again this often.
-        node: For the log.
-        changed: Called when ``full`` may have changed, or what waits for room may be written.
+        storage: The node's storage.
+        writer: Provides the counts of written bytes and compactions.
+        room_min: The disk is considered full below this many bytes of space.
+        retry_s: Interval between retries while the disk is full, in seconds.
+        node: This node's ID, for logging.
+        changed: Called when ``full`` may have changed or a blocked write may proceed.
     """
 
     def __init__(
@@ -50,14 +50,14 @@ class DiskSpaceKeeper:
         self._retry_s = retry_s
         self._log = logger(node=node)
         self._changed = changed
-        self._reserved_at = 0  # Writer.written_bytes when space was last reserved
-        self._compactions = 0  # Writer.compactions likewise
+        self._reserved_at = 0  # Writer.written_bytes at the last reservation
+        self._compactions = 0  # Writer.compactions at the last reservation
         self._wanted = trio.Event()
         self.full = False
-        """Whether there is too little room for another vote."""
+        """Whether there is too little space to persist another vote."""
 
     def look(self) -> None:
-        """Have space reserved if it is time; called after every pass of the node."""
+        """Request a reservation if one is due. Called after every event loop iteration."""
         writer = self._writer
         if (
             writer.written_bytes - self._reserved_at >= RESERVE_EVERY_BYTES
@@ -69,10 +69,10 @@ class DiskSpaceKeeper:
             self._wanted.set()
 
     async def run(self) -> None:
-        """Reserve space ahead of the log, on a thread: once at the start, then when asked.
+        """Reserve space in a thread: once at startup, then whenever ``look`` requests it.
 
         Raises:
-            StorageFailed: Fatal.
+            StorageFailed: The storage failed. This is fatal.
         """
         while True:
             self._wanted = trio.Event()
@@ -84,8 +84,8 @@ class DiskSpaceKeeper:
             room_bytes = self._storage.room_bytes
             full = room_bytes < self._room_min
             if full and why is None and self._writer.outstanding:
-                # Seen in the middle of a write on the other thread, which may be changing over to
-                # the space that was reserved: to be looked at again after it.
+                # A write is in flight on another thread and may be switching to the reserved space,
+                # so this reading is unreliable. Check again after the write.
                 full = self.full
             self._note(full, why or f"room for {room_bytes} bytes")
             if why is None and not self.full:

@@ -1,4 +1,4 @@
-"""What a node leaves to somebody else: requests about state machines that it does not run."""
+"""The interface for forwarding requests to state machines that a node does not run."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from paxos.core.ids import ClientId
 
 
 class Forwarder(Protocol):
-    """Answers clients in place of their node, by ``Node.answer``."""
+    """Handles client requests on behalf of a node, and responds through ``Node.answer``."""
 
     def take(self, client: ClientId, frames: Sequence[bytes]) -> Sequence[bytes]:
-        """Take what is not for the node, and return the rest. Called in the node's pass."""
+        """Consume the frames to forward and return the rest. Called in the node's event loop."""
 
     def forget(self, client: ClientId) -> None:
-        """Hear that a client is gone."""
+        """Drop the state of a client that has disconnected."""

@@ -1,4 +1,4 @@
-"""The send queue for large answers: each fits a frame, and is sent as fast as its client reads.
+"""The send queue for large responses, with backpressure from each client's read speed.
 
 A batch of results is split over several frames. A single result over ``RESULT_BYTES_MAX`` is
 replaced by an error, and an error text over it is truncated. Both have the status FAILED, which
@@ -35,28 +35,28 @@ if TYPE_CHECKING:
     from paxos.runtime.options import NodeOptions
 
 OVERHEAD_BYTES = 64
-"""More than the fields around one result take in a frame."""
+"""Upper bound on the encoding overhead of one result in a frame."""
 
 RESULT_BYTES_MAX = FRAME_BYTES_MAX - OVERHEAD_BYTES
 """The largest result of a command, query or watch that a client can receive."""
 
 LARGE_BYTES = 256 * 1024
-"""A larger answer goes through the queue. Batches of results are split into parts of this size."""
+"""Larger responses go through the queue. Batches of results are split into parts of this size."""
 
 TRUNCATED_BYTES = 4096
-"""How much is kept of a text that does not fit a frame."""
+"""Bytes kept of an error text that does not fit in a frame."""
 
 DEFERRED_MAX = 2**17
-"""Deferred requests of one connection: twice what a client of this library may have in flight."""
+"""Limit on deferred requests per connection: twice what this library's client has in flight."""
 
 POLL_INTERVAL_S = 0.002
 """How often a connection with a backlog is checked: transports do not report that they drained."""
 
-_data_of = itemgetter(3)  # of a Result
+_data_of = itemgetter(3)  # Result.data
 
 
 def payload_bytes(message: Message) -> int:
-    """Return the size of the parts of an answer that have no limit of their own."""
+    """Return the size of the variable-length parts of a response."""
     if type(message) is Results:
         return sum(map(len, map(_data_of, message.results))) + OVERHEAD_BYTES * len(message.results)
     if isinstance(message, ReadAnswer):
@@ -65,7 +65,7 @@ def payload_bytes(message: Message) -> int:
 
 
 def _split_to_fit(message: Message) -> Iterator[Message]:
-    """Yield an answer as one or more messages that each fit a frame."""
+    """Yield a response as one or more messages that each fit in a frame."""
     if isinstance(message, Results):
         yield from _split_results(message)
     elif isinstance(message, ReadAnswer) and len(message.data) > RESULT_BYTES_MAX:
@@ -105,7 +105,7 @@ def _replacement(status: int, data: bytes, effect: str) -> tuple[int, bytes]:
 
 
 def _held_bytes(message: Message) -> int:
-    """Return the memory that a queued answer takes. The session table holds results anyway."""
+    """Return the memory cost of a queued response. Results are shared with the session table."""
     if isinstance(message, Results):
         return OVERHEAD_BYTES * (1 + len(message.results))
     return OVERHEAD_BYTES + payload_bytes(message)
@@ -118,15 +118,15 @@ class _Queue:
 
 
 class LargeAnswers:
-    """Queues large answers, and every answer behind one, until the client has read the earlier.
+    """Queues large responses, and those behind them, until the client has read earlier ones.
 
     Args:
         links: The node's connections.
-        backpressure: The replica's; its window is set here.
+        backpressure: The replica's backpressure state. This class sets its window.
         options: The limits on slow clients.
 
     Attributes:
-        queues: The answers that wait, by client.
+        queues: The queued responses, by client.
     """
 
     def __init__(
@@ -135,21 +135,21 @@ class LargeAnswers:
         self._connections = links
         self._backpressure = backpressure
         self._timeout_s = options.frame_timeout_s
-        # A full window and one frame stay below the limit at which ``Links`` disconnects a client.
+        # A full window plus one frame stays below the limit at which a client is disconnected.
         self._window_bytes = backpressure.window_bytes = options.client_unsent_bytes_max // 4
         self._held_bytes_max = 4 * options.client_unsent_bytes_max + FRAME_BYTES_MAX
         self._blocked_since: dict[ClientId, float] = {}
         self.queues: dict[ClientId, _Queue] = {}
 
     def add(self, client: ClientId, message: Message) -> None:
-        """Queue an answer of any size."""
+        """Queue a response of any size."""
         queue = self.queues.setdefault(client, _Queue())
         for part in _split_to_fit(message):
             queue.messages.append(part)
             queue.held_bytes += _held_bytes(part)
 
     def send(self, now: float) -> None:
-        """Send as many queued answers as each client's window allows."""
+        """Send as many queued responses as each client's window allows."""
         for client, queue in list(self.queues.items()):
             is_connected = True
             while is_connected and queue.messages and self._has_room(client, now):
@@ -175,7 +175,7 @@ class LargeAnswers:
         return resumed
 
     def forget(self, client: ClientId) -> None:
-        """Drop the answers of a client that has disconnected."""
+        """Drop the responses of a client that has disconnected."""
         self.queues.pop(client, None)
         self._blocked_since.pop(client, None)
 

@@ -1,9 +1,10 @@
-"""The way to disk: groups of records, one write outstanding, room looked at before each.
+"""Group commit for the write-ahead log (WAL), with at most one fsync in flight.
 
-Owns the order of writes and when what waits for them is released. It guards invariant 7: a ``then``
-leaves ``write`` only when its records and all earlier ones are durable, and none ever leaves after
-a write has failed. One that found no room has not failed: it is held back, and all behind it, until
-the storage has room. Knows nothing of channels, or of what a record means beyond its size.
+Records that are staged during an fsync are written together by the next one. The writer upholds
+invariant 7: ``write`` releases the messages in ``Persist.then`` only after their records and all
+earlier records are durable, and releases nothing after a write has failed.
+
+A full disk is not a failure: the write, and all writes behind it, wait until there is space.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ if TYPE_CHECKING:
     from paxos.storage.base import Storage
 
 RECORD_OVERHEAD = 128
-"""Bytes: more than a record takes on disk beside its value's commands."""
+"""Upper bound on the bytes that a record takes on disk, excluding its commands."""
 CHANGE_BYTES_MAX = 96 * 1024
-"""Bytes: a configuration of the most members with the longest URLs takes no more."""
+"""Upper bound on the bytes of a configuration with the most members and the longest URLs."""
 WRITE_OVERHEAD = 16 * 1024
-"""Bytes: more than a write takes beside its records, for its header and padding to whole blocks."""
+"""Upper bound on the bytes that a write adds for its header and block padding."""
 
 
 def record_bytes(records: Sequence[Record]) -> int:
@@ -47,38 +48,38 @@ def record_bytes(records: Sequence[Record]) -> int:
 
 
 def room_min(limits: Limits) -> int:
-    """Return the bytes of room without which a node must not vote: any one record must fit."""
+    """Return the disk space that a node needs in order to vote: enough for the largest record."""
     largest = max(limits.batch_bytes_max, limits.submission_bytes_max, CHANGE_BYTES_MAX)
     return largest + RECORD_OVERHEAD + WRITE_OVERHEAD
 
 
 class Disk(Protocol):
-    """Where a sync runs."""
+    """Runs ``Storage.sync``, either inline or in a thread."""
 
     def begin(self) -> None:
-        """Make what was appended durable, now or soon."""
+        """Start making the appended records durable."""
 
     def finished(self) -> bool:
-        """Whether the sync that was begun has ended.
+        """Return whether the fsync has completed.
 
         Raises:
-            StorageFull: It has ended and found no room: begin another once there is some.
-            StorageFailed: It failed. Fatal.
+            StorageFull: The disk is full. Call ``begin`` again when there is space.
+            StorageFailed: The fsync failed. This is fatal.
         """
 
     def close(self) -> None:
-        """Wait for the sync that was begun, if any, and use the storage no more."""
+        """Wait for any fsync in flight, and stop using the storage."""
 
 
 class InlineDisk:
-    """Syncs in the caller: cheapest where a sync takes well under a millisecond."""
+    """Runs fsync in the caller. This is fastest when an fsync takes well under a millisecond."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._full: StorageFull | None = None
 
     def begin(self) -> None:
-        """Sync before returning."""
+        """Run the fsync before returning."""
         self._full = None
         try:
             self._storage.sync()
@@ -86,21 +87,21 @@ class InlineDisk:
             self._full = full
 
     def finished(self) -> bool:
-        """Whether the sync has ended: always. Raises that it found no room."""
+        """Return True, or raise ``StorageFull`` if the last fsync found the disk full."""
         if self._full is not None:
             raise self._full
         return True
 
     def close(self) -> None:
-        """Nothing is under way between two calls."""
+        """Do nothing: no fsync is in flight between calls."""
 
 
 class ThreadDisk:
-    """Syncs on a thread of its own, so that a slow disk holds up nothing but what waits for it.
+    """Runs fsync in a dedicated thread, so that a slow disk does not block the event loop.
 
     Args:
-        storage: Used by the thread only between ``begin`` and ``finished``.
-        ring: Called from the thread when a sync has ended.
+        storage: The thread uses it only between ``begin`` and ``finished``.
+        ring: Called from the thread when an fsync has completed.
     """
 
     def __init__(self, storage: Storage, ring: Callable[[], None]) -> None:
@@ -113,18 +114,18 @@ class ThreadDisk:
         self._thread.start()
 
     def begin(self) -> None:
-        """Hand the sync over to the thread."""
+        """Start an fsync in the thread."""
         self._ended = False
         self._wanted.put(True)
 
     def finished(self) -> bool:
-        """Whether the thread has ended the sync; raises what the sync raised."""
+        """Return whether the fsync has completed, or re-raise its exception."""
         if self._ended and self._failure is not None:
             raise self._failure
         return self._ended
 
     def close(self) -> None:
-        """Wait for the thread."""
+        """Wait for the thread to exit."""
         self._wanted.put(False)
         self._thread.join()
 
@@ -133,47 +134,47 @@ class ThreadDisk:
             self._failure = None
             try:
                 self._storage.sync()
-            except BaseException as failure:  # noqa: BLE001 - raised again by `finished`
+            except BaseException as failure:  # noqa: BLE001 - re-raised by `finished`
                 self._failure = failure
             self._ended = True
             self._ring()
 
 
 class Writer:
-    """Groups what is staged while a write is under way into the next one.
+    """Batches the records that are staged during one write into the next (group commit).
 
     Args:
-        storage: Where to.
-        disk: Where its syncs run.
+        storage: The log to write to.
+        disk: Runs the fsyncs.
     """
 
     def __init__(self, storage: Storage, disk: Disk) -> None:
         self._storage = storage
         self._disk = disk
-        self._staged: deque[tuple[Persist, int]] = deque()  # with their size on disk at most
-        self._outstanding: list[Persist] = []  # appended, and not known to be durable
-        self._syncing = False  # a sync was begun and is not known to have ended
-        self._held_back = False  # the last one found no room: what was appended is to be synced yet
-        self._compacting = False  # the next sync carries a compaction
-        self._compacted = False  # the sync under way does
+        self._staged: deque[tuple[Persist, int]] = deque()  # with their maximum size on disk
+        self._outstanding: list[Persist] = []  # appended, not yet known to be durable
+        self._syncing = False  # an fsync is in flight
+        self._held_back = False  # the last fsync found the disk full and must be retried
+        self._compacting = False  # the next fsync includes a compaction
+        self._compacted = False  # the fsync in flight includes a compaction
         self.syncs = 0
         self.sync_s = 0.0
-        """How long all of them have taken, as far as what waits for them can tell."""
+        """Total fsync time in seconds, as observed by the event loop."""
         self._sync_began = 0.0
         self.written_bytes = 0
         self.compactions = 0
-        """How many are durable: what they made needless can be removed."""
+        """Number of durable compactions. The data that they made obsolete can be deleted."""
         self._traced = storage if isinstance(storage, DetectsRollback) else None
         self.log_end = NO_LOG_END if self._traced is None else self._traced.log_end
-        """The last batch that is durable, as far as the storage can name it."""
+        """The last durable batch, if the storage supports rollback detection."""
 
     @property
     def outstanding(self) -> bool:
-        """Whether a write has begun and is not known to have ended."""
+        """Whether a write is in flight."""
         return self._syncing
 
     def can_write(self) -> bool:
-        """Whether something is staged that ``write`` would begin with at once."""
+        """Return whether ``write`` would start a write immediately."""
         if self._syncing:
             return False
         if self._held_back:
@@ -181,19 +182,19 @@ class Writer:
         return self._may_compact() or bool(self._staged and self._fits(self._staged[0][1]))
 
     def stage(self, persist: Persist) -> None:
-        """Put records, and what waits for them, behind all earlier ones."""
+        """Queue records, and the messages that depend on them, behind all earlier ones."""
         self._staged.append((persist, record_bytes(persist.records)))
 
     def compact(self, through: Slot) -> None:
-        """Let the log go of what is at or below ``through``, durably with the next write."""
+        """Compact the log up to and including ``through``. The next write makes this durable."""
         self._storage.compact(through)
         self._compacting = True
 
     def write(self) -> list[Send]:
-        """Begin the next write unless one is outstanding; return what may leave now.
+        """Start the next write unless one is in flight. Return the messages that may be sent.
 
         Raises:
-            StorageFailed: Fatal: nothing that still waits may ever leave.
+            StorageFailed: The write failed. This is fatal: waiting messages must never be sent.
         """
         released: list[Send] = []
         if self._syncing:
@@ -210,11 +211,11 @@ class Writer:
             self._compacted, self._compacting = compacts, self._compacting and not compacts
             self._sync(released)
         else:
-            self._release(released)  # barriers only, and no write is under way
+            self._release(released)  # only barriers were staged, and no write is in flight
         return released
 
     def _sync(self, released: list[Send]) -> None:
-        """Begin to make durable what was appended."""
+        """Start making the appended records durable."""
         self.syncs += 1
         self._syncing, self._held_back = True, False
         self._sync_began = time.perf_counter()
@@ -227,11 +228,11 @@ class Writer:
                 self.sync_s += time.perf_counter() - self._sync_began
                 self._release(released)
         except StorageFull:
-            # Nothing of it is known to be durable. The storage keeps it staged.
+            # None of the records is known to be durable. The storage keeps them staged.
             self._syncing, self._held_back = False, True
 
     def close(self) -> None:
-        """Wait for the outstanding write, if any. What was staged or waits is dropped."""
+        """Wait for any write in flight. Staged records and waiting messages are dropped."""
         self._disk.close()
 
     def _release(self, released: list[Send]) -> None:
@@ -252,7 +253,7 @@ class Writer:
         return size == 0 or size + WRITE_OVERHEAD <= self._storage.room_bytes
 
     def _next_group(self) -> list[Record]:
-        """Move what there is room for from staged to outstanding; return its records."""
+        """Mark as many staged entries as fit on disk as outstanding, and return their records."""
         records: list[Record] = []
         total = 0
         while self._staged and self._fits(total + self._staged[0][1]):

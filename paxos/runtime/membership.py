@@ -1,12 +1,12 @@
-"""Whom a node talks to: the members of every configuration that matters, and where to look first.
+"""The set of peers that a node connects to, from the cluster file and the replicated log.
 
-Owns how the cluster file's entries and the replicated configurations come together: an entry of the
-file counts until a configuration says otherwise. Decides nothing about votes.
+An entry in the cluster file applies until a membership configuration overrides it. This module
+affects only connections, not whose votes count.
 
-Members alone would not be enough. A new node must reach the leader before any configuration names
-it, and one that returns after years knows none of the present members. So a few nodes with ids that
-are new to this one are let in too. An id below the latest ``next_node`` that is no member's was
-removed, and is refused in words: it would go on disturbing.
+Accepting only known members would not be enough. A new node must reach the leader before any
+configuration lists it, and a node that was down for a long time may know no current member. A few
+nodes with IDs from ``next_node`` up are therefore accepted too. A non-member with a lower ID was
+removed, and is refused with an explanation so that it cannot disrupt the cluster.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 
 class Roll(NamedTuple):
-    """Whom to talk to from now on.
+    """The nodes to stay connected to.
 
     Attributes:
-        version: Of the latest configuration.
-        members: By node id, in order.
-        next_node: Ids from this on may be of members not known here; None where there are none.
-        feature: What every one of them must understand.
+        version: The version of the latest configuration.
+        members: The members, sorted by node ID.
+        next_node: IDs from this one up may belong to unknown members. None if membership is static.
+        feature: The feature level that every member must support.
     """
 
     version: int
@@ -39,12 +39,12 @@ class Roll(NamedTuple):
 
 
 class Membership:
-    """Follows the configurations that a replica learns.
+    """Tracks the membership configurations that a replica learns.
 
     Args:
         me: This node.
-        configurations: Those of the replica, which adds to them.
-        entries: The nodes of the cluster file.
+        configurations: The replica's configurations, which the replica extends.
+        entries: The nodes in the cluster file.
     """
 
     def __init__(
@@ -53,11 +53,11 @@ class Membership:
         self._me = me
         self._configurations = configurations
         self._entries = dict(entries)
-        self._seen: tuple[int, bool] | None = None  # the latest version, and whether it governs
+        self._seen: tuple[int, bool] | None = None  # the latest version, and whether it is active
         self._urls: list[str] = []
 
     def changed(self, decided_through: Slot) -> Roll | None:
-        """Return whom to talk to if that may have changed since the last call. Cheap if not."""
+        """Return the peer set if it may have changed since the last call, else None. Cheap."""
         configurations = self._configurations
         latest = configurations.latest
         seen = (latest.version, configurations.latest_first <= decided_through + 1)
@@ -80,7 +80,7 @@ class Membership:
         )
 
     def urls(self) -> list[str]:
-        """Return where the others of the last roll listen."""
+        """Return the URLs of the other nodes in the latest peer set."""
         return list(self._urls)
 
     def _entry_url(self, voter: Voter) -> str:
@@ -91,13 +91,13 @@ class Membership:
 def part_at_start(
     me: Voter, configurations: Configurations, recovered: Recovered, otherwise: Part
 ) -> Part:
-    """Return what a node takes part in when it starts, as the latest that it remembers says.
+    """Return a node's member role at startup, from the latest known configuration that lists it.
 
     Args:
         me: The node.
-        configurations: The founding configuration.
-        recovered: What its disk still holds.
-        otherwise: For a node that no configuration it remembers names: one that joins.
+        configurations: Contains the bootstrap configuration.
+        recovered: The state recovered from disk.
+        otherwise: The role of a joining node, which no known configuration lists.
     """
     known = [configurations.latest]
     if recovered.snapshot is not None:

@@ -1,4 +1,4 @@
-"""What a node tells its monitoring, as values: cheap enough to be asked for every second."""
+"""The values that a node exposes to monitoring. They are cheap enough to poll every second."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ if TYPE_CHECKING:
 
 
 class NodeMetrics(NamedTuple):
-    """A node at one moment.
+    """A node's metrics at one moment.
 
     Attributes:
-        replica: What the replica says.
-        shell: What the shell knows beside it.
+        replica: The status of the replica.
+        shell: The status of the runtime.
     """
 
     replica: ReplicaStatus

@@ -1,11 +1,11 @@
-"""A node: one task that gives a replica what arrived, and carries out what it wants done.
+"""The event loop of a node: feeds events to the replica and executes its effects.
 
-Owns the replica and the only clock readings. It makes the passes of ``paxos.core.step_order``,
-each of
-which reads everything that is ready, sends once per connection and writes once. It guards invariant
-7 with the writer, and invariant 14: when a write, or the replica itself, has failed, the pass ends
-there and nothing leaves after it. Knows no transport, storage or state
-machine by name, and decides nothing about the protocol.
+One task runs the iterations defined in ``paxos.core.step_order``. Each iteration reads all ready
+channels, sends once per connection and writes once to the log. The node reads the clocks for the
+replica, and makes no protocol decisions.
+
+Together with the log writer, it upholds invariant 7 (persist before sending) and invariant 14: if a
+write or the replica fails, the iteration stops there and nothing more is sent.
 """
 
 from __future__ import annotations
@@ -120,47 +120,47 @@ if TYPE_CHECKING:
 
 
 def read_wall_clock_us() -> int:
-    """Return this machine's time of day, in microseconds since 1970."""
+    """Return the wall-clock time in microseconds since the Unix epoch."""
     return time.time_ns() // 1000
 
 
 DIGEST_BYTES_MAX = 128 * 1024
-"""A larger state is not read through for a status: small records take some 70 ms per MB."""
+"""A status omits the digest of a larger state, because hashing it would block the event loop."""
 
 DIGEST_BYTES_MAX_QUIET = 4 * 1024 * 1024
-"""The same while nothing is applied, so that nobody waits: below an election timeout."""
+"""The same limit for an idle node. Hashing this much takes less than an election timeout."""
 
 PATIENCE_S = 0.001
-"""While a cluster is at work, the next message mostly comes sooner."""
+"""The poller's ``patience_s``. In a busy cluster, the next message usually arrives sooner."""
 
 ASK_TIMEOUT_S = 2.0
-"""For one member's answer, when a node asks whether it is a member still."""
+"""Timeout of each status request that a node sends to check whether it was removed."""
 
 DIGEST_QUIET_S = 1.0
-"""Nothing was applied for this long, as far as those who asked for a status could see."""
+"""A node is idle if status requests have seen no newly applied slot for this long."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeSetup:
-    """Everything a node is made of.
+    """The components and settings from which a node is built.
 
     Attributes:
-        identity: Who it is. The storage must say the same.
-        members: Where to look for nodes: every node of the cluster file by id, this one included.
-            Those of the replicated configuration come first, once they are known.
-        configurations: Who votes: the founding configuration. What the log says about it is added.
-        machines: The state machines by name, fresh: the log is applied to them.
-        storage: Its log, not loaded yet. Closed when the node ends.
-        transport_for: Finds the transport for a URL.
-        rng: For everything random: timeouts, jitter, the number of this process.
-        limits: The core's bounds.
-        timing: The core's durations.
-        options: The shell's bounds.
-        part: What the node takes part in while no configuration that it knows says so.
-        wall_clock_us: The time of day, in microseconds since 1970, as it stamps what a leader
-            proposes. It may jump; deadlines are on trio's clock alone.
-        recorder: Writes down what the node logs, if anything does.
-        prepare: Called with the node before it listens.
+        identity: The node's identity, which must match the storage's.
+        members: All nodes in the cluster file by ID, including this one. The replicated membership
+            configuration takes precedence once it is known.
+        configurations: Contains the bootstrap configuration. Later ones are added from the log.
+        machines: The state machines by name, in their initial state. The log is applied to them.
+        storage: The node's storage, not yet loaded. It is closed when the node stops.
+        transport_for: Returns the transport for a URL.
+        rng: Source of randomness for timeouts, jitter and the process's boot ID.
+        limits: The size limits of the core.
+        timing: The timeouts and intervals of the core.
+        options: The local settings of the runtime.
+        part: The node's member role until a known configuration assigns one.
+        wall_clock_us: Returns the time in microseconds since the Unix epoch, which the leader uses
+            to timestamp proposals. It may jump: deadlines use only trio's clock.
+        recorder: An optional flight recorder for the node's log events.
+        prepare: Called with the node before it starts listening.
         node_status: Requests another node's status. The node uses it to learn of its own removal.
     """
 
@@ -183,20 +183,21 @@ class NodeSetup:
 
 @asynccontextmanager
 async def running(setup: NodeSetup) -> AsyncIterator[Node]:
-    """Run a node inside the context: recovered from its log, and answering when the body begins.
+    """Run a node for the duration of the context.
 
-    Leaving the context closes everything. Nothing acknowledged is lost then, nor by a crash.
+    On entry, the node has recovered from its log and is listening. On exit, everything is closed.
+    Neither an exit nor a crash loses an acknowledged write.
 
     Raises:
-        StorageError: The log belongs to somebody else, is damaged, or failed while running.
-        TransportError: The node's URL cannot be listened on.
-        InvariantBroken: The node found that it broke its own rules, and stopped.
+        StorageError: The log belongs to another node, is corrupt, or failed while running.
+        TransportError: Listening on the node's URL failed.
+        InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
     with plain_errors():
         try:
             recovery = await trio.to_thread.run_sync(recover, setup.storage, setup.identity)
             with Poller() as poller:
-                # For the loggers that are made here, and in the tasks that start here.
+                # Loggers that are created during construction pick up the recorder.
                 before = log_setup.recorder.set(setup.recorder)
                 try:
                     node = Node(setup, recovery, poller)
@@ -221,10 +222,10 @@ def _disk_for(setup: NodeSetup, poller: Poller) -> Disk:
 
 
 class Node(StepOrder):
-    """A replica on a real clock, disk and network. Made by ``running``."""
+    """A replica with a real clock, disk and network. Create one with ``running``."""
 
     client: Client
-    """A client of the node's cluster, whose reads this node answers: of ``paxos.open_node``."""
+    """A client of the cluster whose reads this node serves. Set by ``paxos.open_node``."""
 
     def __init__(self, setup: NodeSetup, recovery: Recovery, poller: Poller) -> None:
         self._setup = setup
@@ -237,16 +238,16 @@ class Node(StepOrder):
         )
         self._log = log_setup.logger(node=self._me.node)
         self.part = part_at_start(self._me, setup.configurations, recovery.recovered, setup.part)
-        """What the node takes part in, as it was started."""
-        # A witness runs none.
+        """The member role that the node was started with."""
+        # A witness runs no state machines.
         machines = {} if self.part is Part.WITNESS else setup.machines
         self._with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._connections = self._make_connections(machines)
         self._writer = Writer(self._storage, _disk_for(setup, poller))
         self._stage, self._write = self._writer.stage, self._writer.write
-        self._due = self._now.monotonic  # what the pass waited for, at the latest
-        self._began = self._due  # when the last pass began
-        self._late_s = setup.timing.election_timeout_s / 2  # others may elect another by then
+        self._due = self._now.monotonic  # the deadline that the current iteration waited for
+        self._began = self._due  # when the last iteration started
+        self._late_s = setup.timing.election_timeout_s / 2  # a longer stall risks an election
         self._membership = Membership(self._me, setup.configurations, setup.members)
         self._findings = recovery.findings
         self._replica = Replica(
@@ -263,23 +264,23 @@ class Node(StepOrder):
         )
         self._react, self._execute = self._replica.take, self._replica.execute
         self._serves = False
-        self._name = node_name(self._me.node)  # whose rights its own program has
+        self._name = node_name(self._me.node)  # the embedding application's name in ACLs
         self._troubles = CommandErrors(self._log)
         self._replica.executor.note = self._troubles.note_exception
-        self._still = (0, 0.0)  # the slot applied at the last status, and since when
-        # What the present pass has gathered, by whom it is for.
+        self._still = (0, 0.0)  # the applied slot at the last status, and when it was first seen
+        # Outgoing frames of the current iteration, by recipient.
         self._to_peers: dict[NodeId, list[bytes]] = {}
         self._to_clients: dict[ClientId, list[bytes]] = {}
         self._large = LargeAnswers(self._connections, self._replica.backpressure, setup.options)
         self._last_sent: tuple[Message | None, bytes] = (None, b"")
-        self._peers: set[NodeId] = set()  # connected now, as the replica was told
-        self._clients: set[ClientId] = set()  # likewise
-        self._unheard: set[ClientId] = set()  # those that have said nothing yet
-        self._taken: Sequence[Taken] = ()  # what has arrived for the present pass
+        self._peers: set[NodeId] = set()  # connected peers, as reported to the replica
+        self._clients: set[ClientId] = set()  # connected clients
+        self._unheard: set[ClientId] = set()  # clients that have sent no request yet
+        self._taken: Sequence[Taken] = ()  # frames received for the current iteration
         self._leader: NodeId = 0  # as last logged
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
         self._forwarder: Forwarder | None = None
-        self._told: deque[Event] = deque()  # by the node's other tasks, for the next pass
+        self._told: deque[Event] = deque()  # events from background tasks, for the next iteration
         self._disk_full_told = False
         self._room = DiskSpaceKeeper(
             self._storage,
@@ -292,7 +293,7 @@ class Node(StepOrder):
         self._snapshots = self._make_snapshots()
         self._removal_watcher = self._make_removal_watcher()
         self.url = setup.members[self._me.node].url
-        """Where the node listens; the port that was really bound."""
+        """The URL that the node listens on, with the port that was actually bound."""
 
     def _make_connections(self, machines: Mapping[str, StateMachine]) -> Connections:
         setup = self._setup
@@ -337,16 +338,16 @@ class Node(StepOrder):
         urls = self._membership.urls
         return RemovalWatcher(self._me, timeout_s, self._status, urls, self._ask_member)
 
-    # --- for the program that runs the node -------------------------------------------------------
+    # --- API for the application ------------------------------------------------------------------
 
     @property
     def id(self) -> NodeId:
-        """This node's id."""
+        """This node's ID."""
         return self._me.node
 
     @property
     def applied_through(self) -> int:
-        """The last slot that this node's state machines reflect."""
+        """The last slot applied to this node's state machines."""
         return self._replica.executor.applied_through
 
     @property
@@ -355,10 +356,11 @@ class Node(StepOrder):
         return bool(self._replica.executor.rights.grants)
 
     def status(self) -> dict[str, Any]:
-        """Return what ``paxos status`` shows of this node.
+        """Return this node's status, as shown by ``paxos status``.
 
-        The digest of the state is left out where reading it would hold up everything else: then
-        it comes once somebody asks again and nothing was applied in between.
+        The digest of a large state is omitted, because computing it would block the event loop. A
+        later call includes it if nothing was applied in between and the state is no larger than
+        ``DIGEST_BYTES_MAX_QUIET``.
         """
         replica = self._status()
         slot, since = self._still
@@ -370,32 +372,35 @@ class Node(StepOrder):
         return status_fields(replica, self._replica.digest(bytes_max), self._shell_status())
 
     def figures(self) -> NodeMetrics:
-        """Return what monitoring shows: cheap, as it lacks the digest of the state."""
+        """Return the node's metrics.
+
+        This is cheap, because it does not compute the state digest.
+        """
         return NodeMetrics(self._status(), self._shell_status())
 
     def tell_ages(self, ages: Staleness) -> None:
-        """Have reads of a bounded age told this: for a node whose state is a copy of another's."""
+        """Set the source of staleness for bounded-staleness reads, on a node that holds a copy."""
         self._replica.ages = ages
 
     def forward_to(self, forwarder: Forwarder) -> None:
-        """Have somebody else answer what is asked of state machines that this node lacks."""
+        """Forward requests for state machines that this node does not run to ``forwarder``."""
         self._forwarder = forwarder
 
     def answer(self, client: ClientId, message: ClientAnswer) -> None:
-        """Answer a client in the node's place; nothing happens if it is gone."""
+        """Send a response to a client on the node's behalf. Does nothing if it has disconnected."""
         self._answer(client, message)
         self._poller.ring()
 
     def read_at_once(
         self, machine: str, query: bytes, max_age: float, at_least: Slot
     ) -> Done | None:
-        """Answer the node's own program from a state that is no older than ``max_age`` seconds.
+        """Serve a local bounded-staleness read from a state at most ``max_age`` seconds old.
 
-        Another thread may call it while the node's whole trio run stands still.
+        Another thread may call this, but only while the node's trio event loop is paused.
 
         Returns:
-            None unless that is all there is to do. A read over a connection also has the node ask
-            for a newer state, from half the age on, and is told what is wrong.
+            The result, or None if the caller must send the read over a connection instead. That
+                path reports errors, and refreshes a state that is older than half of ``max_age``.
         """
         replica = self._replica
         slot = replica.executor.applied_through
@@ -408,26 +413,26 @@ class Node(StepOrder):
         return Done(slot, data, age_s) if status is Status.DONE else None
 
     async def wait_applied(self, slot: Slot) -> None:
-        """Wait until this node's state machines reflect ``slot``."""
+        """Wait until this node has applied ``slot``."""
         await self.wait_status(lambda status: status.applied_through >= slot)
 
     async def wait_leader(self) -> NodeId:
-        """Wait until this node knows of a leader; return it, a hint like any other."""
+        """Wait until this node knows of a leader, and return its ID. The ID may be outdated."""
         leader = 0
 
         def is_known(status: ReplicaStatus) -> bool:
             nonlocal leader
-            leader = status.leader or leader  # it may be lost again before this task goes on
+            leader = status.leader or leader  # the leader may be lost before this task resumes
             return leader != 0
 
         await self.wait_status(is_known)
         return leader
 
     async def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
-        """Wait until a condition of the replica's status holds.
+        """Wait until the replica's status satisfies a condition.
 
         Args:
-            condition: Looked at after every pass of the node, so it must be cheap.
+            condition: Evaluated after every event loop iteration, so it must be cheap.
         """
         changed = trio.Event()
         self._waiters.append((condition, changed))
@@ -438,19 +443,20 @@ class Node(StepOrder):
             self._waiters.remove((condition, changed))
 
     async def released(self) -> Removal:
-        """Wait until this node was removed and a leader has said that nobody needs it any more.
+        """Wait until this node was removed and a leader has confirmed that it is not needed.
 
-        Then its process may end, and its directory be deleted. Nothing ends by itself here.
+        The process may then exit and its data directory may be deleted. The node does not stop
+        automatically.
         """
         return await self._removal_watcher.released()
 
-    # --- life -------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Listen, then serve in ``nursery`` until it is cancelled.
+        """Start listening, and serve in ``nursery`` until it is canceled.
 
         Raises:
-            TransportError: The URL cannot be listened on.
+            TransportError: Listening on the URL failed.
         """
         if self._setup.recorder is not None:
             members = self._setup.configurations.latest.members
@@ -476,28 +482,28 @@ class Node(StepOrder):
         )
 
     def has_process(self) -> None:
-        """Take note that the whole process is for this node: nothing else is in a hurry."""
+        """Declare that the node has the process to itself, so its poller may block briefly."""
         self._poller.patience_s = PATIENCE_S
 
     async def listen(self, url: str, nursery: trio.Nursery) -> None:
-        """Answer at one more URL, until ``nursery`` is cancelled; it is the node's own from now on.
+        """Also listen on ``url`` until ``nursery`` is canceled, and make it the node's URL.
 
         Raises:
-            TransportError: It cannot be listened on.
+            TransportError: Listening on the URL failed.
         """
         self.url = await nursery.start(self._connections.listen, url)
 
     def close(self) -> None:
-        """Wait for the write that is under way, if any."""
+        """Wait for any write in flight."""
         self._writer.close()
 
     async def _serve(self) -> None:
-        self._monotonic = trio.lowlevel.current_clock().current_time  # in other threads too
+        self._monotonic = trio.lowlevel.current_clock().current_time  # works in other threads too
         self._serves = True
         try:
             while True:
                 if self._writer.can_write():
-                    # What was staged since the last write: take in what has arrived, do not wait.
+                    # Staged records are ready to be written, so poll without blocking.
                     self._poller.ring()
                 self._due = self._replica.next_deadline()
                 wake = self._due
@@ -508,12 +514,12 @@ class Node(StepOrder):
             self._look_for_troubles()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
         finally:
-            self._serves = False  # a pass that failed may have left half a command in the state
+            self._serves = False  # a failed iteration may have left a command half applied
 
     def _read_clocks(self) -> Instant:
         return Instant(self._monotonic(), self._wall_clock_us(), read_slept_us())
 
-    # --- a pass -----------------------------------------------------------------------------------
+    # --- one event loop iteration -----------------------------------------------------------------
 
     def _iterate(self, channels: Sequence[Channel]) -> None:
         self._taken = self._connections.take(channels)
@@ -530,10 +536,10 @@ class Node(StepOrder):
 
     def _take_arrived(self) -> None:
         before = self._now.monotonic
-        # After the frames: whatever the replica concludes from this time, it has heard them all.
+        # Read the clock after the frames, so that no timeout ignores a frame that came in time.
         self._now = self._read_clocks()
         now = self._now.monotonic
-        # In the last pass, whose write may have taken long; or since this one was due.
+        # Detect a stall: a slow write in the last iteration, or a late start of this one.
         stood_s = before - self._began
         late_s = now - (before if before > self._due else self._due)
         self._began = now
@@ -549,7 +555,7 @@ class Node(StepOrder):
         self._handle_clients(self._taken)
 
     def _resume_deferred(self) -> None:
-        """Submit the reads and watches again that waited for their clients to catch up."""
+        """Resubmit the reads and watches that were deferred until their clients caught up."""
         reads: list[tuple[ClientId, Read]] = []
         for client, request in self._large.resume(self._now.monotonic):
             if isinstance(request, Watch):
@@ -560,7 +566,7 @@ class Node(StepOrder):
             self._handle(ReadsRequested(reads))
 
     def _take_deadline(self) -> None:
-        # What was handled may have put the deadline off; a nearer one is found by the next pass.
+        # Handled events may have postponed the deadline. The next iteration sees an earlier one.
         now = self._now.monotonic
         if now >= self._due and now >= self._replica.next_deadline():
             self._handle(DeadlinePassed(self._writer.log_end))
@@ -575,7 +581,7 @@ class Node(StepOrder):
         self._troubles.look(snapshots.differing, snapshots.differences)
 
     def _difference_text(self) -> str:
-        """Return which command first gave another result here than elsewhere, if that is known."""
+        """Describe the first command whose result differed from another node's, if known."""
         for voter, found in self._replica.snapshots.differences.items():
             text = difference_text(difference_fields(found), self.id, voter.node)
             return f". The first to differ: {text}"
@@ -595,7 +601,7 @@ class Node(StepOrder):
         if send.to == self._me.node:
             self._to_self.append(send.message)
         elif send.to in self._peers:
-            # The same message often goes to every peer in turn: encode it once.
+            # The same message often goes to several peers in a row, so encode it once.
             if self._last_sent[0] is not send.message:
                 self._last_sent = (send.message, codec.encode(send.message))
             self._to_peers.setdefault(send.to, []).append(self._last_sent[1])
@@ -609,7 +615,7 @@ class Node(StepOrder):
             self._to_clients.setdefault(client, []).append(codec.encode(message))
 
     def _flush(self) -> None:
-        """One send per connection."""
+        """Send the buffered frames, with one send per connection."""
         self._last_sent = (None, b"")
         if self._to_peers:
             for node, frames in self._to_peers.items():
@@ -622,7 +628,7 @@ class Node(StepOrder):
         if self._large.queues:
             self._large.send(self._now.monotonic)
 
-    # --- what arrived -----------------------------------------------------------------------------
+    # --- incoming events and frames ---------------------------------------------------------------
 
     def _handle_connections(self) -> None:
         for event in self._connections.take_events():
@@ -653,7 +659,7 @@ class Node(StepOrder):
                     assert_never(event)
 
     def _end_as_older_copy(self, peer: Voter, end: LogEnd) -> NoReturn:
-        """This node forgot votes. Note it, so that it does not run again, and end."""
+        """Stop after a rollback lost votes. Record it in the log, so that restarts fail too."""
         self._writer.close()
         try:
             self._storage.append([PeerLogRecord(self._me, end)])
@@ -673,11 +679,11 @@ class Node(StepOrder):
                 self._handle(Received(peer, message))
 
     def _handle_clients(self, taken: Iterable[Taken]) -> None:
-        """Hand over everything that clients sent, submissions and reads as one event each."""
+        """Pass client requests to the replica, with one event each for submissions and reads."""
         submissions: list[Submission] = []
         reads: list[tuple[ClientId, Read]] = []
         for channel, origin, frames in taken:
-            # A client that is gone already, by an event of this pass, must not be remembered.
+            # Skip clients that disconnected in this iteration, or the replica would keep them.
             if origin in self._clients:
                 if origin in self._unheard:
                     self._note_name(origin, channel)
@@ -691,7 +697,7 @@ class Node(StepOrder):
             self._handle(ReadsRequested(reads))
 
     def _note_name(self, client: ClientId, channel: Channel) -> None:
-        """Tell the replica who a client is, before anything else that it says."""
+        """Report a client's authenticated name to the replica, before its first request."""
         self._unheard.discard(client)
         name = channel.who.proved_name if isinstance(channel, Proven) else ""
         if name:
@@ -707,7 +713,7 @@ class Node(StepOrder):
         if self._forwarder is not None:
             frames = self._forwarder.take(client, frames)
         header, wrap = codec.submission_header, codec.wrap_submission
-        removed = self._removal_watcher.removal is not None  # its state never moves again
+        removed = self._removal_watcher.removal is not None  # its state is never updated again
         for frame in frames:
             if frame[:1] in _SUBMISSIONS:
                 session, first = header(frame)
@@ -728,7 +734,7 @@ class Node(StepOrder):
             elif isinstance(message, CancelWatch):
                 self._handle(WatchCancelled(client, message.number))
             elif isinstance(message, StatusRequest):
-                self._apply(False)  # else it would seem to lag behind itself
+                self._apply(False)  # so that applied_through does not appear to lag
                 self._answer(client, StatusAnswer(message.number, self._status_for(client)))
             elif isinstance(message, FindRequest):
                 request = RequestName(message.session, message.request)
@@ -737,15 +743,15 @@ class Node(StepOrder):
             elif isinstance(message, SnapshotRequest):
                 if self._replica.may_administer(client):
                     self._snapshots.serve_client(client, message.name, message.offset)
-                else:  # whoever asked for one to be taken was told why
+                else:  # the client's earlier TakeSnapshot was denied with a reason
                     self._answer(client, SnapshotChunk(message.name, message.offset, b""))
             elif isinstance(message, Reconfigure | TransferLeader | TakeSnapshot):
                 self._handle(AdminRequested(client, message))
 
-    # --- snapshots, disk and members --------------------------------------------------------------
+    # --- snapshots, disk space and membership -----------------------------------------------------
 
     def _tell(self, event: Event) -> None:
-        """Take an event from one of the node's other tasks; the next pass handles it."""
+        """Queue an event from a background task for the next event loop iteration."""
         self._told.append(event)
         self._poller.ring()
 
@@ -755,12 +761,12 @@ class Node(StepOrder):
             self._handle(DiskFull(self._room.full))
         while self._told:
             self._handle(self._told.popleft())
-        # Pieces of a snapshot are taken in no faster than the disk takes them.
+        # Backpressure: snapshot chunks are accepted no faster than the disk writes them.
         for peer, chunk in self._snapshots.take_held_back():
             self._handle(Received(peer, chunk))
 
     def _look_for_mending(self) -> None:
-        """Forget what was found damaged once nothing is in doubt or lacking any more."""
+        """Clear the corruption findings once no slot is unknown or missing."""
         replica = self._replica
         lost = replica.executor.applied_through < replica.acceptor.compacted_through
         if not (replica.acceptor.unknown or lost):
@@ -768,12 +774,12 @@ class Node(StepOrder):
             self._findings = ()
 
     def _follow_members(self) -> None:
-        """Talk to the members of every configuration that matters now."""
+        """Update the connections and notify clients if the membership has changed."""
         roll = self._membership.changed(self._replica.learner.decided_through)
         if roll is not None:
             self._connections.follow(roll.members, roll.next_node, roll.feature)
             self._log.info("members", version=roll.version, nodes=list(roll.members))
-            # Clients stay connected for years too, and must know where to go when this node goes.
+            # Long-lived clients need the current members in order to fail over.
             urls = {node: member.url for node, member in roll.members.items()}
             for client in self._clients:
                 self._answer(client, StatusAnswer(NEWS, members_document(urls)))
@@ -792,7 +798,7 @@ class Node(StepOrder):
             self._log.debug("asked in vain whether this is a member", url=url, why=str(error))
             return None
 
-    # --- telling ----------------------------------------------------------------------------------
+    # --- logging and status -----------------------------------------------------------------------
 
     def _note_leader(self) -> None:
         leader = self._replica.leader(self._now)

@@ -1,6 +1,6 @@
-"""The bounds and choices of one node's shell, with defaults and reasons. Knows no I/O.
+"""The local settings of a node's runtime.
 
-Unlike the core's limits these are local: two nodes of a cluster may differ in any of them.
+Unlike the limits of the core, these may differ between the nodes of a cluster.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 SyncMode = Literal["inline", "thread"]
-"""Where ``Storage.sync`` runs: in the node's one task, or on a thread of its own."""
+"""Where ``Storage.sync`` (fsync) runs: in the node's event loop, or in a dedicated thread."""
 
 HttpValues = Literal["auto", "show", "hide"]
 """Whether the monitoring pages show stored values."""
@@ -17,38 +17,41 @@ HttpValues = Literal["auto", "show", "hide"]
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """How one node runs its replica.
+    """The local settings of one node.
 
     Attributes:
-        sync: "inline" costs least where a sync takes well under a millisecond; "thread" keeps
-            heartbeats and reads going while a slow disk syncs.
-        clients_max: Client connections. One over it is closed with a text that says so.
-        client_unsent_bytes_max: Answers a client has not taken. A client that reads slower than
-            this is disconnected, so that it cannot make the node grow.
-        peer_unsent_bytes_max: Frames a peer has not taken. Above it, frames to that peer are
-            dropped and counted: the protocol sends them again.
-        disk_retry_s: A full disk is looked at again this often, in seconds.
-        snapshot_slice_s: A snapshot is made in slices of at most this long, in seconds: far below
-            a heartbeat interval, so that heartbeats and writes go on between them.
-        snapshot_pause_s: The pause after a slice, in seconds. With the default a snapshot takes a
-            third of one processor while it is made, and the rest stays for clients.
-        snapshot_bytes_per_s: Bytes of snapshots served per second, to all who fetch together.
-            More than a disk or network usually gives; lower it where catching up must not take
-            the network from clients.
-        unfinished_bytes_max: What frames of clients hold, all together, that have not arrived
-            whole. Above it the client goes that has sent nothing for longest. 32 of the largest
-            submissions, or one read of each of many clients.
-        frame_timeout_s: A client whose frame takes longer goes: above the longest that any client
-            waits for an answer.
-        origins: Web pages that may connect over WebSocket, as "https://host"; others get a 403.
-        http: Host and port of the pages for monitoring; none if empty.
-        forwarded_by: Addresses of reverse proxies. Only what these say in X-Forwarded-For counts.
-        connect_proxy: URL of an HTTP proxy through which this side dials out; none if empty. It may
-            hold a password, and is shown nowhere.
+        sync: "inline" is fastest when an fsync takes well under a millisecond. "thread" keeps
+            heartbeats and reads going during a slow fsync.
+        clients_max: Maximum number of client connections. At the limit, the node evicts an idle
+            client or one from the address or name with the most connections. If it cannot, it
+            refuses the new connection with an explanation.
+        client_unsent_bytes_max: Send buffer limit per client. A client that exceeds it is
+            disconnected, so that a slow reader cannot exhaust the node's memory.
+        peer_unsent_bytes_max: Send buffer limit per peer. Above it, frames to that peer are dropped
+            and counted, and the protocol retransmits them.
+        disk_retry_s: Interval between retries while the disk is full, in seconds.
+        snapshot_slice_s: A snapshot is serialized in time slices of at most this many seconds. Keep
+            it far below the heartbeat interval, so that heartbeats and writes continue.
+        snapshot_pause_s: The pause after each slice, in seconds. With the defaults, a snapshot in
+            progress uses a third of one CPU.
+        snapshot_bytes_per_s: Rate limit for serving snapshots, shared by all downloads. The default
+            exceeds most disks and networks. Lower it to keep bandwidth free for clients.
+        unfinished_bytes_max: Limit on the partially received frames of all clients together. Above
+            it, the longest-idle client of the address or name that buffers the most is
+            disconnected. The default fits 32 of the largest submissions.
+        frame_timeout_s: A client that takes longer to send one frame is disconnected. The default
+            exceeds the longest time that a client waits for a response.
+        origins: Web origins that may connect over WebSocket, such as "https://host". Other origins
+            get a 403.
+        http: Host and port of the monitoring endpoints. Empty disables them.
+        forwarded_by: Addresses of trusted reverse proxies. X-Forwarded-For is ignored from any
+            other address.
+        connect_proxy: URL of an HTTP proxy for outbound connections, or empty for none. It may
+            contain a password, so it is never displayed.
         http_values: Whether the monitoring pages, which have no authentication, show stored values.
             "auto" hides them if the cluster has TLS or ACLs.
-        snapshot_unsent_bytes_max: While a peer or client has not taken so many bytes, no further
-            piece of a snapshot is put before what else is for it.
+        snapshot_unsent_bytes_max: No further snapshot chunk is sent to a peer or client while its
+            send buffer holds this many bytes, so that other messages are not delayed.
     """
 
     sync: SyncMode = "inline"

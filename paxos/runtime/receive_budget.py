@@ -1,8 +1,9 @@
-"""What frames hold that have not arrived whole, over all connections that nobody vouches for.
+"""A shared memory limit for partially received frames on untrusted connections.
 
-Owns the sum, and who has to go when it is over its bound: of the party that holds most, whoever has
-sent nothing for longest. An honest client sends its frame and has it taken; one that begins a frame
-and stops is the first to go. Knows no channels: a holder is whatever the caller counts by.
+Connections are grouped by address or authenticated name. When the total exceeds the limit, the
+longest-idle connection of the group that buffers the most is evicted. A client that starts a frame
+and stalls is therefore evicted before one that keeps sending. A holder is any hashable value that
+stands for a connection.
 """
 
 from __future__ import annotations
@@ -18,16 +19,16 @@ Holder = TypeVar("Holder", bound=Hashable)
 class _Held(NamedTuple):
     size: int
     since: float
-    """When the frame began; infinite if none is under way."""
+    """When the partial frame started, or infinity if there is none."""
 
 
 class ReceiveBudget(Generic[Holder]):
-    """Counts what holders hold.
+    """Tracks the bytes buffered by each holder.
 
     Args:
-        bytes_max: All of them together.
-        timeout_s: One frame may take so long.
-        party_of: Whom a holder belongs to.
+        bytes_max: The limit for all holders together.
+        timeout_s: The time limit for receiving one frame.
+        party_of: Returns the group that a holder belongs to.
     """
 
     def __init__(
@@ -36,27 +37,28 @@ class ReceiveBudget(Generic[Holder]):
         self._party_of = party_of
         self._bytes_max = bytes_max
         self._timeout_s = timeout_s
-        self._held: dict[Holder, _Held] = {}  # who has sent nothing for longest comes first
+        self._held: dict[Holder, _Held] = {}  # ordered by activity, longest idle first
         self.total = 0
 
     def holds(self, holder: Holder) -> bool:
-        """Whether the holder held anything at last."""
+        """Return whether the holder had buffered bytes at its last update."""
         return holder in self._held
 
     def note(
         self, holder: Holder, size: int, now: float, *, is_amid_frame: bool, anew: bool
     ) -> Holder | None:
-        """Note what a holder holds now, having sent something.
+        """Update a holder's buffered bytes after it has sent data.
 
         Args:
-            holder: Who.
-            size: In bytes; 0 if it holds nothing.
-            now: The time.
-            is_amid_frame: Whether a frame is under way; else a long one has left it.
-            anew: Whether others have ended meanwhile, so that this one began just now.
+            holder: The connection.
+            size: The bytes now buffered, possibly 0.
+            now: The current time.
+            is_amid_frame: Whether a frame is partially received. If not, the buffer is left over
+                from a large frame, and the timeout does not apply.
+            anew: Whether a frame completed since the last update, which restarts the timeout.
 
         Returns:
-            Who has to go for it: all of them together hold too much. Ask again for the next.
+            The holder to evict if the limit is exceeded, else None. Call ``excess`` for the next.
         """
         before = self._held.pop(holder, None)
         if before is not None:
@@ -68,7 +70,7 @@ class ReceiveBudget(Generic[Holder]):
         return self.excess()
 
     def excess(self) -> Holder | None:
-        """Return who has to go, if all of them together hold too much."""
+        """Return the holder to evict if the limit is exceeded, else None."""
         if self.total <= self._bytes_max:
             return None
         sizes = Counter[str]()
@@ -78,12 +80,12 @@ class ReceiveBudget(Generic[Holder]):
         return next(holder for holder in self._held if self._party_of(holder) == most)
 
     def forget(self, holder: Holder) -> None:
-        """The holder is gone, or is trusted from now on."""
+        """Stop tracking a holder that has disconnected or is now trusted."""
         before = self._held.pop(holder, None)
         if before is not None:
             self.total -= before.size
 
     def overdue(self, now: float) -> list[Holder]:
-        """Return whose frame has taken too long."""
+        """Return the holders whose partial frame has timed out."""
         oldest = now - self._timeout_s
         return [holder for holder, held in self._held.items() if held.since < oldest]

@@ -1,8 +1,8 @@
-"""What a node remembers at its start: its log and its latest snapshot, judged.
+"""Crash recovery: loads and validates the write-ahead log (WAL) and the latest snapshot.
 
-Owns the decision whether a node may run on what its disk still holds. It guards invariant 14 at the
-start: a log that may hide a promise is refused, with the one command that helps. Whatever else is
-damaged only hides what can be had from peers again, and the node runs and says so.
+This upholds invariant 14 at startup. If corruption may have destroyed a promise, the node refuses
+to start, and the error gives the command that replaces it. Any other corrupt data can be fetched
+from peers again, so the node starts and reports it.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 
 
 class Recovery(NamedTuple):
-    """What a log gave.
+    """The result of loading a log.
 
     Attributes:
-        recovered: For the replica.
-        findings: What is damaged and is going to be mended: one line for a person per place.
+        recovered: The state to start the replica from.
+        findings: One readable line for each corrupt region that will be repaired from peers.
     """
 
     recovered: Recovered
@@ -45,12 +45,12 @@ class Recovery(NamedTuple):
 
 
 def recover(storage: Storage, identity: Identity) -> Recovery:
-    """Read the log, and refuse one whose votes this node could not stand by. Blocking.
+    """Load the log, and refuse to start if the node may have lost votes. Blocking.
 
     Raises:
-        WrongIdentity: It is somebody else's.
-        DataDamaged: A promise may be lost, or nothing usable is left.
-        StorageError: It cannot be read.
+        WrongIdentity: The log belongs to another node.
+        DataDamaged: A promise may be lost, or no usable data is left.
+        StorageError: The log cannot be read.
     """
     if storage.identity != identity:
         raise WrongIdentity(
@@ -71,7 +71,7 @@ def recover(storage: Storage, identity: Identity) -> Recovery:
         try:
             snapshot = (loaded.snapshot, stored_snapshot(storage, loaded.snapshot))
         except SnapshotInvalid as error:
-            # Every byte is as it was written: of another release, most likely.
+            # The checksums matched, so another release probably wrote this snapshot.
             raise StorageError(
                 f"node {identity.node} cannot read its snapshot {loaded.snapshot}: {error}"
             ) from error
@@ -95,11 +95,11 @@ def _mark_start(storage: Storage, node: NodeId) -> None:
     try:
         storage.sync()
     except StorageFull:
-        pass  # it stays staged: the node serves reads, and writes it with its first vote
+        pass  # the batch stays staged: the node serves reads, and writes it with its first vote
 
 
 def older_copy(node: NodeId, end: LogEnd, source: str) -> WentBack:
-    """Return the error that ends a node whose data directory is an older copy of itself."""
+    """Return the error that stops a node whose data directory was rolled back."""
     return WentBack(
         f"the data directory of node {node} went back: its log once held batch {end.batch}, as"
         f" {source}, and lacks it now. It was put back from an older copy, or its disk lost what it"

@@ -17,7 +17,7 @@ SNAPSHOT_FAILED = "a state machine's snapshot failed: "
 
 
 def redacted_status(status: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a status without stored data. It may be of a node of an earlier release."""
+    """Return a status without stored data. The status may come from an earlier release."""
     redacted = dict(status)
     if status.get("differences"):
         redacted["differences"] = {

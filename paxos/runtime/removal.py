@@ -1,10 +1,11 @@
-"""Whether this node is a member still, and whether anybody needs it: so that it can end in order.
+"""Detection of a node's own removal from the cluster, so that it can shut down safely.
 
-Owns what becomes of a node that was removed. Its own log may say so. If it was away meanwhile it
-hears of it from nobody: members do not dial it, and refuse it. So a node that hears no leader for
-long asks every member that it knows of, as any client does. It guards one promise: a node is
-``released`` only when a leader has said that a configuration without it is settled. Until then a
-quorum may need what is on its disk, and it stays. It never votes, and changes nothing itself.
+A node normally learns of its removal from its log. A node that was down at the time does not,
+because the members neither dial nor accept it. So after a long time without a leader, a node
+requests the status of every member that it knows, as a client would.
+
+Invariant: a node is ``released`` only after a leader has reported that a configuration without it
+is settled. Until then, a quorum may still need the data on its disk.
 """
 
 from __future__ import annotations
@@ -25,28 +26,28 @@ if TYPE_CHECKING:
     from paxos.core.replica import ReplicaStatus
 
 LOOK_TIMEOUTS = 2
-"""Election timeouts between two looks."""
+"""Interval between checks, in election timeouts."""
 
 LONELY_LOOKS = 5
-"""Looks without a leader after which a node doubts that it is a member."""
+"""After this many consecutive checks without a leader, the node starts polling members."""
 
 ASK_PAUSE_MAX_S = 30.0
-"""In doubt, members are asked more and more rarely, up to this. A lasting outage costs little."""
+"""Maximum backoff between rounds of polling, which keeps a long outage cheap."""
 
 URLS_MAX = 200
-"""More nodes than that are not asked at a time."""
+"""Maximum number of nodes polled in one round."""
 
 Status = Mapping[str, Any]
 Ask = Callable[[str], Awaitable[Status | None]]
-"""Asks the node at a URL about itself; None if it does not answer."""
+"""Requests the status of the node at a URL. Returns None if there is no response."""
 
 
 class Removal(NamedTuple):
-    """What is known of this node's removal.
+    """What a node knows about its own removal.
 
     Attributes:
-        version: Of a configuration that governs, and is without this node.
-        settled: Whether a leader has said that it is settled: nobody needs this node any more.
+        version: The version of an active configuration that excludes this node.
+        settled: Whether a leader has reported it as settled, so this node is no longer needed.
     """
 
     version: int
@@ -58,14 +59,14 @@ class Removal(NamedTuple):
 
 
 class RemovalWatcher:
-    """Finds out whether this node was removed.
+    """Detects whether this node was removed.
 
     Args:
         me: This node.
         election_timeout_s: See ``Timing``.
-        status: Gives what the replica says of itself.
-        urls: Gives where members listen, as far as this node knows.
-        ask: Asks one of them.
+        status: Returns the replica's status.
+        urls: Returns the URLs of the known members.
+        ask: Requests the status of one member.
     """
 
     def __init__(
@@ -82,19 +83,19 @@ class RemovalWatcher:
         self._urls = urls
         self._ask = ask
         self._log = logger(node=me.node)
-        self._lonely = 0  # looks in a row without a leader
+        self._lonely = 0  # consecutive checks without a leader
         self._released = trio.Event()
         self.removal: Removal | None = None
-        """What is known; None for a member, as far as this node knows."""
+        """The known removal, or None while this node considers itself a member."""
 
     async def released(self) -> Removal:
-        """Wait until this node was removed and nobody needs it any more."""
+        """Wait until this node was removed and is no longer needed."""
         await self._released.wait()
         assert self.removal is not None
         return self.removal
 
     async def run(self) -> None:
-        """Look every now and then, until this node is released."""
+        """Check periodically until this node is released."""
         pause_s = self._interval_s
         while not self._released.is_set():
             await trio.sleep(pause_s)
@@ -106,15 +107,15 @@ class RemovalWatcher:
                 pause_s = min(self._interval_s * (self._lonely - LONELY_LOOKS), ASK_PAUSE_MAX_S)
 
     def look(self) -> None:
-        """See what this node knows by itself."""
+        """Check the local replica's status for a removal."""
         status = self._status()
         self._lonely = 0 if status.leader else self._lonely + 1
-        # Who leads still has the change to settle, and then somebody to hand over to.
+        # A removed leader must first settle the change and transfer leadership.
         if status.removed and status.role != "leader" and status.governing:
             self._note(Removal(status.governing[0].configuration.version, False))
 
     async def _ask_around(self) -> None:
-        """Ask members, and whom they name as members, until a leader says that this node may go."""
+        """Poll the members, and the members that they list, until a leader releases this node."""
         waiting = list(self._urls())
         asked: set[str] = set()
         while waiting and len(asked) < URLS_MAX and not self._released.is_set():
@@ -129,7 +130,7 @@ class RemovalWatcher:
                 governing = governing_from(told["configuration"])
                 removal = removal_in(self._me, governing, told)
             except (LookupError, TypeError, ValueError, ConfigurationInvalid):
-                continue  # of a release that says less, or more, than this one understands
+                continue  # another release, with an incompatible status format
             waiting += [member.url for member in governing.configuration.members]
             if removal is not None and self._status().role != "leader":
                 self._note(removal)
@@ -145,12 +146,12 @@ class RemovalWatcher:
 
 
 def removal_in(me: Voter, governing: Governing, told: Status) -> Removal | None:
-    """Return what another node's status says about the removal of this one.
+    """Return this node's removal according to another node's status, or None.
 
     Args:
         me: This node.
-        governing: The latest configuration that the other one knows.
-        told: The status of which that is a part.
+        governing: The latest configuration in the other node's status.
+        told: The other node's status.
     """
     configuration = governing.configuration
     node: NodeId = me.node
@@ -158,7 +159,7 @@ def removal_in(me: Voter, governing: Governing, told: Status) -> Removal | None:
     if node >= configuration.next_node or configuration.member(node) is not None:
         return None
     if governing.first > decided_through + 1:
-        return None  # an older one governs a slot still, and this node may vote for it
-    # Only a leader knows, and what is settled stays so: it does not matter whether it still leads.
+        return None  # an older configuration still covers a slot, and may need this node's vote
+    # Only a leader knows this. Settling is permanent, so a deposed leader's report is valid too.
     settled = told.get("role") == "leader" and told.get("settled") is True
     return Removal(configuration.version, settled)

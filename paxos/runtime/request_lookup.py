@@ -1,7 +1,7 @@
-"""Where one request is: what a node finds of it in what its replica holds anyway.
+"""Lookup of one request's progress in a replica's existing in-memory state.
 
-It reads the session table, the slots that are still in memory and the submissions that wait, and
-changes nothing. It costs nothing until somebody asks, and then 1 us for each slot in memory.
+The lookup reads the session table, the slots in memory and the queued submissions, and modifies
+nothing. It adds no cost to the write path; each lookup is linear in the number of slots in memory.
 """
 
 from __future__ import annotations
@@ -16,12 +16,19 @@ from paxos.core.replica import Replica
 
 
 def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[str, Any]:
-    """Return what this node knows of a request, for JSON.
+    """Return what this node knows about a request, as a JSON object.
 
-    ``stage`` is "applied" (in ``slot``; ``failed`` if the state machine refused it, null if that is
-    kept no longer), "proposed" (in ``slot``, which is not known decided), "queued" (by the leader,
-    without a slot), "ended" (its client needs no answer any more), "expired" (its session is gone)
-    or "unknown". ``waiting`` is as in a status, and of that slot.
+    ``stage`` is one of:
+
+    - "applied": applied in ``slot``. ``failed`` is true if the state machine rejected the command,
+      and null if the result is no longer kept.
+    - "proposed": proposed in ``slot``, which is not known to be decided.
+    - "queued": queued at the leader, without a slot.
+    - "ended": the client no longer needs a response.
+    - "expired": the session has expired.
+    - "unknown": none of the above.
+
+    ``waiting`` has the same format as in a status, and refers to the request's slot.
     """
     found = {"stage": "unknown", "slot": None, "failed": None, "waiting": None}
     session, is_past = replica.executor.session(request.session)
@@ -42,10 +49,10 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
 
 
 def _slot_of(replica: Replica, request: RequestName) -> Slot | None:
-    """Return the first slot in which a request counts, or would, of those that are remembered."""
+    """Return the first slot in memory in which the request is or would be applied."""
     acceptor = replica.acceptor
     mark = request.session.to_bytes(8, "big")
-    ahead: list[bytes] = []  # batches with later requests of the session that come before it
+    ahead: list[bytes] = []  # earlier batches that contain later requests of the session
     for slot in acceptor.slots_above(acceptor.compacted_through):
         held = acceptor.held(slot)
         assert held is not None
@@ -53,7 +60,7 @@ def _slot_of(replica: Replica, request: RequestName) -> Slot | None:
         firsts = codec.first_requests(mark, commands)
         if firsts and _holds(commands, firsts, request):
             submits = [each for batch in ahead for each in codec.submits_of(request.session, batch)]
-            # Once its client needs no answer any more, it is not applied.
+            # A request that its client has already acknowledged is not applied.
             return None if any(each.acked_through >= request.number for each in submits) else slot
         if firsts and max(firsts) > request.number:
             ahead.append(commands)
@@ -69,9 +76,9 @@ def _is_queued(replica: Replica, request: RequestName) -> bool:
 
 
 def _holds(commands: bytes, firsts: list[RequestNumber], request: RequestName) -> bool:
-    """Whether a batch has a request, given where Submits of its session may begin."""
+    """Return whether a batch contains a request. ``firsts`` are candidate Submit start numbers."""
     number = request.number
-    # A command takes a byte at least, so no more can be in one batch. Most are not decoded.
+    # A command takes at least one byte, which bounds the range. This skips decoding most batches.
     if not any(first <= number < first + len(commands) for first in firsts):
         return False
     for submit in codec.submits_of(request.session, commands):

@@ -1,7 +1,7 @@
-"""What a node tells about itself: one JSON object, read by ``paxos status`` and by people.
+"""A node's status as a JSON object, as shown by ``paxos status``.
 
-A view, never a source: built from ``Replica.status()`` and what the shell counts, on request.
-Fields are only ever added; scripts rely on them.
+The object is built on request from ``Replica.status()`` and the runtime's counters. Scripts rely on
+its fields, so fields are only ever added.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ DISTRIBUTION = "multipaxos"
 
 @cache
 def version() -> str:
-    """Return the version of this library, or "unknown" where it was not installed."""
+    """Return the version of this library, or "unknown" if it is not installed."""
     try:
         return metadata.version(DISTRIBUTION)
     except metadata.PackageNotFoundError:
@@ -42,30 +42,30 @@ def version() -> str:
 
 @dataclass(slots=True)
 class ShellStatus:
-    """What the shell, not the replica, knows.
+    """The part of a node's status that comes from the runtime rather than the replica.
 
     Attributes:
-        cluster: The cluster's id.
-        url: Where this node listens.
-        connections: Client connections that are open.
-        peers: Nodes this node has a connection with.
-        disk_bytes: What the log occupies on disk.
-        syncs: Durable writes since the node was opened.
-        sync_s: How long they took, all together.
-        dropped: Why and how often the shell dropped a frame or a connection.
-        incarnation: Of the data directory.
-        part: What this node was started as.
-        governing: The latest decided configuration, and the first slot it governs.
+        cluster: The cluster ID.
+        url: The URL that this node listens on.
+        connections: The number of open client connections.
+        peers: The connected peers.
+        disk_bytes: The size of the log on disk.
+        syncs: The number of fsyncs since the node started.
+        sync_s: Their total duration in seconds.
+        dropped: Counts of dropped frames and connections, by reason.
+        incarnation: The incarnation of the data directory.
+        part: The member role that this node was started with.
+        governing: The latest decided configuration, and the first slot to which it applies.
         snapshot: The latest durable snapshot.
-        unknown: Slots of which damage hides what was accepted.
-        damage: What was found damaged at the start and is not mended yet.
-        saving: How far a snapshot of this node has come, if one is being made.
-        fetching: How far a snapshot from a peer has come, if one is being fetched.
-        helper: Whom it is fetched from.
-        trouble: Why the last snapshot was not saved or taken; empty if it was.
-        served_bytes: Of snapshots, to peers and clients, since the node was opened.
-        troubles: By node, why the last attempt to connect to it failed.
-        removal: What is known of this node's removal, if it was removed.
+        unknown: Slot ranges whose accepted values were lost to corruption.
+        damage: Corruption that was found at startup and is not yet repaired.
+        saving: Progress of the snapshot being saved, if any.
+        fetching: Progress of the snapshot being downloaded, if any.
+        helper: The peer that the snapshot is downloaded from.
+        trouble: Why the last snapshot save or download failed, or empty.
+        served_bytes: Snapshot bytes sent to peers and clients since the node started.
+        troubles: For each node, why the last attempt to connect to it failed.
+        removal: This node's removal, if it was removed.
         quotas: The usage and limits of each state machine that has a quota.
         is_edge: Whether the node is an edge, which follows another cluster.
     """
@@ -96,7 +96,7 @@ class ShellStatus:
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, shell: ShellStatus) -> dict[str, Any]:
-    """Return a node's status. An empty ``digest`` says that the state is too large for one."""
+    """Return a node's status. An empty ``digest`` means that the state is too large to hash."""
     return {
         "cluster_id": shell.cluster,
         "node": replica.node,
@@ -136,7 +136,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, shell: ShellStatus) -> 
 
 
 def _certificate_fields(url: str) -> dict[str, Any] | None:
-    """What this node shows where it listens, and when that ends; None if nothing is encrypted."""
+    """Return the name and expiry of the certificate presented at ``url``, or None without TLS."""
     credentials = listening.get(url)
     if credentials is None:
         return None

@@ -1,9 +1,8 @@
-"""Snapshots on their way out: read in a thread, and sent piece by piece to whoever asks.
+"""The snapshot server: reads snapshots in a thread and sends them in chunks on request.
 
-Owns the pace: a rate for all who fetch together, a bound on what one of them has not taken, and
-the size of a piece, which follows what its link carries. So a snapshot on its way never keeps
-heartbeats or votes waiting long, over one megabit per second as over a loopback. Knows nothing of
-what a snapshot says, nor of who fetches it or why.
+Three mechanisms keep a download from delaying heartbeats and votes, even on a slow link: a rate
+limit shared by all downloads, backpressure from each send buffer, and a chunk size that adapts to
+the speed of the link.
 """
 
 from __future__ import annotations
@@ -26,26 +25,26 @@ if TYPE_CHECKING:
     from paxos.storage.base import Storage
 
 CHUNK_FIRST_BYTES = 32 * 1024
-"""The first piece for somebody: a third of a second over one megabit per second."""
+"""Size of the first chunk of a download: about a quarter of a second at 1 Mbit/s."""
 
 CHUNK_MIN_BYTES = 4 * 1024
-"""No piece is made smaller than this for a slow link: 33 ms over one megabit per second."""
+"""Minimum chunk size on a slow link: 33 ms at 1 Mbit/s."""
 
 CHUNK_TIME_S = 0.05
-"""What a piece should take to be asked for, read, carried and stored: half a heartbeat interval."""
+"""Target time to request, read, transfer and store a chunk: half a heartbeat interval."""
 
 REQUESTS_MAX = 4
-"""Requests of one fetcher that wait; more are dropped, and asked for again."""
+"""Maximum number of queued requests per fetcher. Excess requests are dropped and retried."""
 
 BURST_S = 0.05
-"""So much of the rate may be used at once after a pause."""
+"""Burst allowance of the rate limit, in seconds at the full rate."""
 
 OUTBOX_CHECK_S = 0.005
-"""How often an outbox that is too full is looked at again."""
+"""Polling interval while send buffers are full."""
 
 
 class Fetcher(NamedTuple):
-    """Who fetches: a peer by its node id, or a client by the number of its connection."""
+    """The receiver of a snapshot: a peer by node ID, or a client by connection ID."""
 
     is_client: bool
     id: NodeId | ClientId
@@ -58,28 +57,28 @@ class _Request(NamedTuple):
 
 @dataclass(slots=True)
 class _Pace:
-    """How large the pieces for one fetcher are."""
+    """The chunk size and download state of one fetcher."""
 
     size: int = CHUNK_FIRST_BYTES
     sent_at: float = 0.0
     due: _Request | None = None
-    """What it will ask for once it has the last piece."""
+    """The request that is expected once the fetcher has received the previous chunk."""
     ahead: tuple[_Request, bytes] | None = None
-    """That piece, read before it is asked for."""
+    """Read-ahead data for that request."""
     waiting: deque[_Request] = field(default_factory=deque)
 
 
 class SnapshotServer:
-    """Carries out ``ServeSnapshot``, and the same for clients.
+    """Executes ``ServeSnapshot`` effects, and serves snapshot requests from clients.
 
     Args:
-        storage: Where the snapshots are.
-        options: The rate and the bound on an outbox.
-        chunk_bytes_max: The largest piece.
-        node: For the log.
-        send: Sends a piece; False if the fetcher is gone.
-        unsent_bytes: What a fetcher has not taken yet.
-        tell: Hears of a snapshot here that is found damaged.
+        storage: The storage that holds the snapshots.
+        options: The rate limit and the send buffer limit.
+        chunk_bytes_max: The maximum chunk size.
+        node: This node's ID, for logging.
+        send: Sends a chunk. Returns False if the fetcher has disconnected.
+        unsent_bytes: Returns the bytes in a fetcher's send buffer.
+        tell: Notified when a local snapshot turns out to be corrupt.
     """
 
     def __init__(
@@ -102,13 +101,13 @@ class SnapshotServer:
         self._tell = tell
         self._log = logger(node=node)
         self._paces: dict[Fetcher, _Pace] = {}
-        self._turns: deque[Fetcher] = deque()  # those with requests that wait, each once
+        self._turns: deque[Fetcher] = deque()  # fetchers with queued requests, each listed once
         self._bell = trio.Event()
-        self._free_at = 0.0  # when the rate has caught up with what was sent
+        self._free_at = 0.0  # when the bytes sent so far are within the rate limit
         self.bytes_sent = 0
 
     def ask(self, fetcher: Fetcher, name: SnapshotName, offset: int) -> None:
-        """Have a piece sent. An empty one says that the snapshot is not here (any more)."""
+        """Queue a chunk request. An empty chunk in response means the snapshot is unavailable."""
         pace = self._paces.setdefault(fetcher, _Pace())
         request = _Request(name, offset)
         if request == pace.due:
@@ -126,13 +125,13 @@ class SnapshotServer:
         self._bell.set()
 
     def forget(self, fetcher: Fetcher) -> None:
-        """Forget a fetcher whose connection is gone."""
+        """Drop the state of a fetcher that has disconnected."""
         pace = self._paces.pop(fetcher, None)
         if pace is not None and pace.waiting:
             self._turns.remove(fetcher)
 
     async def run(self) -> None:
-        """Serve until cancelled, one piece at a time, each fetcher in its turn."""
+        """Serve the fetchers round-robin, one chunk at a time, until canceled."""
         while True:
             if not self._turns:
                 self._bell = trio.Event()
@@ -149,7 +148,7 @@ class SnapshotServer:
             await self._serve(fetcher, pace, request)
 
     def _next_turn(self) -> Fetcher | None:
-        """Take the next fetcher whose outbox has room."""
+        """Dequeue the next fetcher whose send buffer is below the limit."""
         for _ in range(len(self._turns)):
             fetcher = self._turns.popleft()
             if self._unsent_bytes(fetcher) < self._unsent_bytes_max:
@@ -161,19 +160,19 @@ class SnapshotServer:
         ahead, pace.ahead = pace.ahead, None
         data = await self._read(pace, request) if ahead is None or ahead[0] != request else ahead[1]
         if self._paces.get(fetcher) is not pace:
-            return  # its connection went meanwhile
+            return  # it disconnected during the read
         now = trio.current_time()
         self._free_at = max(self._free_at, now) + len(data) / self._rate
         pace.sent_at, pace.due = now, _Request(request.name, request.offset + len(data))
         if self._send(fetcher, SnapshotChunk(request.name, request.offset, data)):
             self.bytes_sent += len(data)
         if data and not self._turns and pace.due.offset < request.name.size:
-            # While this piece is on its way, and nobody else waits for one.
+            # No other fetcher is waiting, so read ahead while this chunk is in flight.
             due = pace.due
             pace.ahead = due, await self._read(pace, due)
 
     async def _read(self, pace: _Pace, request: _Request) -> bytes:
-        """Return a piece; an empty one if the snapshot is not here, or not sound."""
+        """Return a chunk, or empty bytes if the snapshot is missing or corrupt."""
         name, offset = request
         length = max(0, min(pace.size, self._chunk_bytes_max, name.size - offset))
         try:

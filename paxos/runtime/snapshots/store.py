@@ -1,12 +1,11 @@
-"""Snapshots on their way to disk: the node's own, made a little at a time, and fetched ones.
+"""Writing of snapshots to disk: the node's own, and those downloaded from peers.
 
-Owns the pace at which a snapshot is made, the threads that write, and the check of what was
-fetched. It guards two promises: a snapshot is named (``SnapshotSaved``, ``SnapshotFetched``) only
-once it is durable, and a fetched one only if its bytes are those that its name stands for. Knows
-nothing of channels, and decides nothing about when a snapshot is due or whose is fetched.
+Invariants: ``SnapshotSaved`` and ``SnapshotFetched`` are emitted only after the snapshot is
+durable, and a download is accepted only if it matches the size and digest in its name. The replica
+decides when to take a snapshot and which to download.
 
-The parts of a snapshot are read in the node's own thread, between its passes, because state
-machines are not made for several threads; everything that touches the disk is done in others.
+State machines are not thread-safe, so they are serialized in the node's thread, in short slices
+between event loop iterations. Disk writes run in worker threads.
 """
 
 from __future__ import annotations
@@ -40,20 +39,20 @@ if TYPE_CHECKING:
     from paxos.storage.base import SnapshotWriter, Storage
 
 PIECE_BYTES = 1024 * 1024
-"""What is handed to the writing thread at once: large enough that the hand-over costs nothing."""
+"""Bytes passed to the writer thread at a time, enough to amortize the thread switch."""
 
 BACKLOG_MAX = 8
-"""Fetched pieces that wait for the disk; while there are more, no further one is taken in."""
+"""Downloaded chunks that may wait for the disk. At this limit, no more chunks are accepted."""
 
 HEAD_BYTES_MAX = 1024 * 1024
-"""The head of a snapshot fits in here many times over."""
+"""A generous upper bound on the size of a snapshot's header."""
 
 Tell = Callable[[Event], None]
-"""Hands an event to the replica, soon."""
+"""Queues an event for the replica."""
 
 
 class Progress(NamedTuple):
-    """How far a snapshot has come: the slot it reflects, bytes done, and bytes in all if known."""
+    """Progress of a snapshot: its last slot, the bytes done, and the total bytes if known."""
 
     through: Slot
     bytes_done: int
@@ -61,12 +60,12 @@ class Progress(NamedTuple):
 
 
 def stored_snapshot(storage: Storage, name: SnapshotName) -> Snapshot:
-    """Return a durable snapshot; its head is read now, its parts whenever they are asked for.
+    """Open a durable snapshot. The header is read now, and the parts on demand.
 
     Raises:
-        LookupError: It is not there.
-        DataDamaged: What is read now, or later, is not what was written.
-        SnapshotInvalid: It is not a snapshot that this release can read.
+        LookupError: The snapshot does not exist.
+        DataDamaged: The data is corrupt. Later reads may raise this too.
+        SnapshotInvalid: This release cannot read the snapshot's format.
     """
 
     def read_at(offset: int, length: int) -> bytes:
@@ -76,13 +75,13 @@ def stored_snapshot(storage: Storage, name: SnapshotName) -> Snapshot:
 
 
 class SnapshotSaver:
-    """Carries out ``SaveSnapshot``: one at a time, in slices that hold up nothing else.
+    """Executes ``SaveSnapshot`` effects one at a time, in slices that keep the node responsive.
 
     Args:
-        storage: Where to.
-        options: How long a slice may take, and how long the pause after it is.
-        node: For the log.
-        tell: Hears how it ended.
+        storage: The storage to write to.
+        options: The length of a slice and of the pause after it.
+        node: This node's ID, for logging.
+        tell: Notified of the outcome.
     """
 
     def __init__(self, storage: Storage, options: NodeOptions, node: NodeId, tell: Tell) -> None:
@@ -96,27 +95,27 @@ class SnapshotSaver:
         self._through: Slot = 0
         self._bytes_done = 0
         self.trouble = ""
-        """Why the last one was not saved; empty if it was."""
+        """Why the last snapshot could not be saved, or empty if it was saved."""
 
     @property
     def progress(self) -> Progress | None:
-        """How far the one that is under way has come."""
+        """Progress of the snapshot being saved, if any."""
         if self._wanted is None:
             return None
         return Progress(self._wanted.head.through, self._bytes_done, None)
 
     def save(self, snapshot: Snapshot) -> None:
-        """Begin. ``SnapshotSaved`` or ``SnapshotNotSaved`` follows."""
+        """Start saving a snapshot. ``SnapshotSaved`` or ``SnapshotNotSaved`` follows."""
         ensure(self._wanted is None, "a second snapshot while one is being saved")
         self._wanted = snapshot
         self._bytes_done = 0
         self._bell.set()
 
     async def run(self) -> None:
-        """Save what is asked for, until cancelled.
+        """Save the requested snapshots until canceled.
 
         Raises:
-            StorageFailed: Fatal.
+            StorageFailed: The storage failed. This is fatal.
         """
         while True:
             await self._bell.wait()
@@ -154,10 +153,10 @@ class SnapshotSaver:
         return SnapshotSaved(name)
 
     async def _next_piece(self, pieces: Iterator[bytes]) -> bytes | None:
-        """Gather what is written at once, in slices with pauses between; None at the end."""
+        """Serialize the data for one write, pausing between slices. Return None at the end."""
         gathered = bytearray()
         while len(gathered) < PIECE_BYTES:
-            # Not trio's clock: what counts is how long the processor was really held.
+            # Use real time, not trio's clock, to limit how long the CPU is held.
             until = time.perf_counter() + self._slice_s
             try:
                 for each in pieces:
@@ -169,8 +168,8 @@ class SnapshotSaver:
             except MemoryError:
                 raise
             except Exception as error:
-                # A state machine's own code: no reason to stop serving what it still can do.
-                # Its text is truncated, because every status answer repeats it.
+                # A bug in a state machine's snapshot code need not stop the node. The text is
+                # truncated, because every status response repeats it.
                 raise _MachineFailed(
                     f"{SNAPSHOT_FAILED}{type(error).__name__}: {error!s:.1000}"
                 ) from error
@@ -180,11 +179,11 @@ class SnapshotSaver:
 
 
 class _MachineFailed(Exception):
-    """A state machine raised while its snapshot was made."""
+    """A state machine raised an exception while it was being serialized."""
 
 
 class _Incoming:
-    """A snapshot that is being fetched, as far as it is written."""
+    """A partially downloaded snapshot."""
 
     __slots__ = ("first", "name", "size", "writer")
 
@@ -193,17 +192,17 @@ class _Incoming:
         self.writer = writer
         self.size = 0
         self.first = bytearray()
-        """The beginning, where the head is."""
+        """The first bytes of the snapshot, which contain the header."""
 
     def write(self, data: bytes) -> None:
-        """Write what comes next. Blocking."""
+        """Append data. Blocking."""
         self.writer.write(data)
         self.size += len(data)
         if len(self.first) < HEAD_BYTES_MAX:
             self.first += data[: HEAD_BYTES_MAX - len(self.first)]
 
     def flaw(self) -> str:
-        """Return what is wrong with it now that it should be whole; empty if nothing is."""
+        """Validate the completed download. Return the problem, or an empty string."""
         if self.size != self.name.size:
             return f"it has {self.size} bytes, not {self.name.size}"
         if self.writer.digest != self.name.digest:
@@ -221,14 +220,14 @@ class _Incoming:
 
 
 class SnapshotFetcher:
-    """Carries out ``StoreChunk``: keeps the pieces of a fetched snapshot, and checks the whole.
+    """Executes ``StoreChunk`` effects: writes downloaded chunks and validates the snapshot.
 
     Args:
-        storage: Where to.
-        options: How long to wait when there is no room.
-        node: For the log.
-        tell: Hears how it ended.
-        room_made: Called whenever the backlog has become shorter.
+        storage: The storage to write to.
+        options: The retry interval for a full disk.
+        node: This node's ID, for logging.
+        tell: Notified of the outcome.
+        room_made: Called whenever the backlog shrinks.
     """
 
     def __init__(
@@ -248,31 +247,31 @@ class SnapshotFetcher:
         self._bell = trio.Event()
         self._incoming: _Incoming | None = None
         self.trouble = ""
-        """Why the last one was not taken; empty if it was."""
+        """Why the last download failed, or empty if it succeeded."""
 
     @property
     def congested(self) -> bool:
-        """Whether the disk is so far behind that no further piece should be taken in."""
+        """Whether the backlog is full, so that no more chunks should be accepted."""
         return len(self._waiting) >= BACKLOG_MAX
 
     @property
     def progress(self) -> Progress | None:
-        """How far the one that is being fetched has come."""
+        """Progress of the current download, if any."""
         incoming = self._incoming
         if incoming is None:
             return None
         return Progress(incoming.name.through, incoming.size, incoming.name.size)
 
     def store(self, chunk: StoreChunk) -> None:
-        """Keep a piece. Once all are there, ``SnapshotFetched`` or ``SnapshotSpoilt`` follows."""
+        """Queue a chunk. After the last one, ``SnapshotFetched`` or ``SnapshotSpoilt`` follows."""
         self._waiting.append(chunk)
         self._bell.set()
 
     async def run(self) -> None:
-        """Store what comes, until cancelled.
+        """Write the queued chunks until canceled.
 
         Raises:
-            StorageFailed: Fatal.
+            StorageFailed: The storage failed. This is fatal.
         """
         try:
             while True:
@@ -295,7 +294,7 @@ class SnapshotFetcher:
             self._incoming = _Incoming(chunk.name, writer)
         incoming = self._incoming
         if incoming is None or (incoming.name, incoming.size) != (chunk.name, chunk.offset):
-            # Of one that was given up meanwhile, or twice the same piece.
+            # A duplicate, or a chunk of an abandoned download.
             self._log.debug("piece of a snapshot out of order", chunk=str(chunk))
             return
         await trio.to_thread.run_sync(incoming.write, chunk.data)
@@ -316,7 +315,7 @@ class SnapshotFetcher:
         try:
             snapshot = stored_snapshot(self._storage, name)
         except (LookupError, DataDamaged) as error:
-            # This node's own have become newer meanwhile; or the disk has lost it again.
+            # Newer local snapshots have superseded it, or the disk has corrupted it.
             self.trouble = str(error)
             self._log.error("fetched snapshot is gone", through=name.through, why=self.trouble)
             self._tell(SnapshotSpoilt(name))
@@ -328,7 +327,7 @@ class SnapshotFetcher:
         self.trouble = why
         self._log.error("no room for a fetched snapshot", through=name.through, why=why)
         self._abandon()
-        # It will be fetched anew at once: not more often than a full disk is looked at.
+        # The replica restarts the download immediately, so delay the event to limit retries.
         await trio.sleep(self._retry_s)
         self._tell(SnapshotSpoilt(name))
 

@@ -1,12 +1,12 @@
-"""A node's tasks for snapshots, put together: one saves, one fetches, one serves.
+"""The background tasks that save, download and serve a node's snapshots.
 
-Owns which of them an effect or message is for, and holds back pieces that came while the disk is
-behind. Decides nothing of its own about snapshots; the replica does, and the three keep the pace.
+``SnapshotTasks`` routes effects and messages to the three tasks, and holds back incoming chunks
+while the disk is behind. The replica makes all decisions about snapshots.
 
-They stand beside the node's own task, so that an idle node need not wake itself and a busy one has
-no slice of a snapshot in each pass. One piece is out at a time: several would queue in front of a
-vote. Its size follows the link, as 256 KiB hold a heartbeat up for 2 s at 1 Mbit/s, and 8 KiB make
-a loopback slow.
+The tasks are separate from the event loop, so an idle node need not wake itself, and a busy node
+does not pay for a snapshot slice in every iteration. Only one chunk is in flight, because several
+would queue in front of a vote. The chunk size adapts to the link: 256 KiB would delay a heartbeat
+by 2 s at 1 Mbit/s, while 8 KiB would be slow on loopback.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ if TYPE_CHECKING:
     from paxos.storage.base import Storage
 
 HELD_BACK_MAX = 16
-"""Pieces of a snapshot that came although the disk is behind; more are dropped, and come again."""
+"""Chunks held back while the disk is behind. Further chunks are dropped and requested again."""
 
 
 class SnapshotTasks:
-    """What a node does about snapshots beside its passes.
+    """The snapshot work that runs outside a node's event loop iterations.
 
     Args:
-        storage: Where they are.
-        options: The shell's bounds.
-        limits: The core's.
-        node: For the log.
-        links: What pieces are sent on.
-        tell: Hands an event to the replica.
-        ring: Wakes the node's task.
+        storage: The storage that holds the snapshots.
+        options: The settings of the runtime.
+        limits: The limits of the core.
+        node: This node's ID, for logging.
+        links: The connections on which chunks are sent.
+        tell: Queues an event for the replica.
+        ring: Wakes the node's main task.
     """
 
     def __init__(
@@ -71,72 +71,72 @@ class SnapshotTasks:
 
     @property
     def tasks(self) -> tuple[Callable[[], Awaitable[None]], ...]:
-        """What runs beside the node's task, until cancelled."""
+        """The background tasks to start. Each runs until canceled."""
         return (self._saver.run, self._fetcher.run, self._server.run)
 
-    # --- what the replica wants -------------------------------------------------------------------
+    # --- effects of the replica -------------------------------------------------------------------
 
     def save(self, effect: SaveSnapshot) -> None:
-        """Carry it out."""
+        """Start saving a snapshot."""
         self._saver.save(effect.snapshot)
 
     def store(self, effect: StoreChunk) -> None:
-        """Carry it out."""
+        """Store a downloaded chunk."""
         self._fetcher.store(effect)
 
     def serve_peer(self, to: NodeId, name: SnapshotName, offset: int) -> None:
-        """Send a piece to a peer."""
+        """Send a chunk to a peer."""
         self._server.ask(Fetcher(False, to), name, offset)
 
-    # --- what others want -------------------------------------------------------------------------
+    # --- requests and events from the network -----------------------------------------------------
 
     def serve_client(self, to: ClientId, name: SnapshotName, offset: int) -> None:
-        """Send a piece to a client, which says by the offset at the end that it has it all."""
+        """Send a chunk to a client. An offset at the end means that its download is complete."""
         if offset < name.size:
             self._server.ask(Fetcher(True, to), name, offset)
 
     def forget_peer(self, peer: NodeId) -> None:
-        """Its connection is gone."""
+        """Drop the download state of a peer that has disconnected."""
         self._server.forget(Fetcher(False, peer))
 
     def forget_client(self, client: ClientId) -> None:
-        """Its connection is gone."""
+        """Drop the download state of a client that has disconnected."""
         self._server.forget(Fetcher(True, client))
 
     def hold_back(self, peer: Voter, chunk: SnapshotChunk) -> bool:
-        """Whether a piece that came is not for the replica yet, because the disk is behind."""
+        """Hold back an incoming chunk if the disk is behind. Return True if so."""
         if not self._fetcher.congested:
             return False
-        # One is asked for at a time. A peer that sends more has its pieces dropped.
+        # Chunks are requested one at a time, so only a misbehaving peer reaches the limit.
         if len(self._held_back) < HELD_BACK_MAX:
             self._held_back.append((peer, chunk))
         return True
 
     def take_held_back(self) -> Iterator[tuple[Voter, SnapshotChunk]]:
-        """Yield pieces that were held back, for as long as the disk keeps up."""
+        """Yield the held-back chunks for as long as the disk keeps up."""
         while self._held_back and not self._fetcher.congested:
             yield self._held_back.popleft()
 
-    # --- telling ----------------------------------------------------------------------------------
+    # --- status -----------------------------------------------------------------------------------
 
     @property
     def saving(self) -> Progress | None:
-        """How far a snapshot of this node has come."""
+        """Progress of the snapshot being saved, if any."""
         return self._saver.progress
 
     @property
     def fetching(self) -> Progress | None:
-        """How far a snapshot from a peer has come."""
+        """Progress of the snapshot being downloaded, if any."""
         return self._fetcher.progress
 
     @property
     def trouble(self) -> str:
-        """Why the last snapshot was not saved or taken; empty if it was."""
+        """Why the last save or download failed, or empty if both succeeded."""
         return self._saver.trouble or self._fetcher.trouble
 
     @property
     def served_bytes(self) -> int:
-        """Sent, to peers and clients."""
+        """Total snapshot bytes sent to peers and clients."""
         return self._server.bytes_sent
 
     # --- sending ----------------------------------------------------------------------------------
