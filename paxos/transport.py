@@ -1,12 +1,11 @@
-"""The port for transports: ordered, whole frames both ways between two endpoints.
+"""The transport interface: ordered, framed, bidirectional channels between two endpoints.
 
-What a transport promises: frames arrive whole, in order, at most once, until the channel closes.
-What it does not promise: that a frame arrives at all (the channel may close first), or when. It
-knows nothing of what is in a frame. Identity, reconnection and bounded outboxes stand above it.
+A transport delivers frames whole, in order and at most once, until the channel closes. It does not
+guarantee that a frame arrives, or when. Frames are opaque. Node identity, reconnection and send
+buffer limits are handled by the layers above.
 
-The hot verbs never block: ``send_nowait`` sends what fits now and keeps the rest,
-``receive_nowait`` takes all whole frames that have arrived. All channels of a node share one
-``Poller``, which the node's one task waits on.
+``send_nowait`` and ``receive_nowait`` never block. All channels of a node share one ``Poller``,
+which the node's main task waits on.
 """
 
 from __future__ import annotations
@@ -24,114 +23,117 @@ if TYPE_CHECKING:
     from paxos.net.poller import Poller
 
 FRAME_BYTES_MAX = 8 * 1024 * 1024
-"""The largest frame a channel sends or takes: a batch at its limit plus one command, with slack."""
+"""The maximum frame size: a full batch plus one command, with some margin."""
 
 
 class TransportError(PaxosError):
-    """A URL that cannot be used, a connection that cannot be made: the text names the URL."""
+    """A URL is invalid, or connecting or listening failed. The message contains the URL."""
 
 
 class ChannelClosed(PaxosError):
-    """The channel is closed, by either side or by the network; the text says why."""
+    """The channel was closed by either side or by the network. The message gives the reason."""
 
 
 class FrameInvalid(ChannelClosed):
-    """The other side sent what is not a frame, or one over the limit. The channel is closed."""
+    """The remote side sent a malformed or oversized frame. The channel is closed."""
 
 
 class Unproven(ChannelClosed):
-    """The other side did not prove who it is, as it must here. The text says what is wrong."""
+    """Authentication of the remote side failed. The message gives the reason."""
 
 
 class Channel(Protocol):
-    """One connection. Belongs to the task that waits on its doorbell.
+    """One connection. Only the task that waits on its poller may use it.
 
-    The doorbell names a channel when frames come or it closes, and need not name it again for
-    frames that were left there: whoever is told of a channel takes from it.
+    The poller returns a channel when frames arrive or it closes, but need not return it again for
+    frames that were left unread. Call ``receive_nowait`` on every channel that it returns.
     """
 
     @property
     def remote(self) -> str:
-        """Who is at the other end, for logs: a URL or an address."""
+        """The URL or address of the remote end, for logging."""
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes that ``send_nowait`` took and that have not left yet. For backpressure."""
+        """Bytes accepted by ``send_nowait`` and not yet sent. Use this for backpressure."""
 
     @property
     def closed(self) -> bool:
-        """Whether nothing can be sent any more."""
+        """Whether the channel is closed for sending."""
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
-        """Send frames: what fits leaves at once, in one system call; the rest follows by itself.
+        """Send as much as possible in one system call, and buffer the rest to send later.
 
         Raises:
-            ChannelClosed: The channel is closed. Nothing is known about earlier frames.
-            ValueError: A frame over ``FRAME_BYTES_MAX`` (our own mistake; nothing was sent).
+            ChannelClosed: The channel is closed. Earlier frames may or may not have arrived.
+            ValueError: A frame exceeds ``FRAME_BYTES_MAX``. Nothing was sent.
         """
 
     def receive_nowait(self) -> list[bytes]:
-        """Take every whole frame that has arrived, in order; empty if there is none yet.
+        """Return all complete frames that have arrived, in order. The list may be empty.
 
         Raises:
-            ChannelClosed: Closed, and every frame that came before was taken.
-            FrameInvalid: What came is not a frame; the frames before it were taken.
+            ChannelClosed: The channel is closed, and all earlier frames have been returned.
+            FrameInvalid: The next frame is invalid, and all earlier frames have been returned.
         """
 
     def close(self) -> None:
-        """Close at once, without blocking. Idempotent. The other side sees ChannelClosed.
+        """Close the channel without blocking. Idempotent.
 
-        What was sent and has left arrives before that; what has not left may be lost, but only
-        whole frames from the end. Nothing rings here: who closes knows.
+        The remote side receives the frames that were already sent, then ``ChannelClosed``. Frames
+        that are still buffered may be lost, but only whole frames at the end. This does not wake
+        the local poller.
         """
 
 
 @runtime_checkable
 class Gathering(Protocol):
-    """What a channel tells besides, if frames reach it in parts: a node bounds it over all clients.
+    """An optional interface for channels that buffer partially received frames.
 
-    The doorbell names such a channel also when parts have come.
+    The node uses it to limit the memory of all clients together. The poller also returns such a
+    channel when only part of a frame has arrived.
     """
 
     @property
     def held_bytes(self) -> int:
-        """Bytes that a frame occupies which has not arrived whole, or that a long one has left."""
+        """Bytes buffered for a partial frame, or still allocated after a large frame."""
 
     @property
     def is_amid_frame(self) -> bool:
-        """Whether a frame has begun to arrive and is not whole."""
+        """Whether a frame is partially received."""
 
 
 @runtime_checkable
 class Proven(Protocol):
-    """What a channel tells besides, if both sides proved who they are before the first frame."""
+    """An optional interface for channels that authenticate both sides before the first frame."""
 
     @property
     def who(self) -> Identity:
-        """Who is at the other end, as things stand now: a certificate may be revoked any time."""
+        """The peer's current identity. It changes if the peer's certificate is revoked."""
 
 
 class Transport(Protocol):
-    """A way to make channels for one or more URL schemes."""
+    """Creates channels for one or more URL schemes."""
 
     schemes: tuple[str, ...]
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        """Open a channel to ``url``. Background work, if any, runs in ``nursery``.
+        """Open a channel to ``url``. Any background tasks run in ``nursery``.
 
         Raises:
-            TransportError: It cannot be reached, or the URL makes no sense.
+            TransportError: The URL is invalid or unreachable.
         """
 
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
-        """Listen on ``url`` inside the context; ``accept`` is called for each new channel.
+        """Listen on ``url`` within the context, and call ``accept`` for each new channel.
 
-        The context's value is the URL with the port that was really bound (port 0 asks for any).
-        ``accept`` may be called from inside ``doorbell.wait`` or from another task, and does not
-        ring: whoever wants to see the new channel in what ``wait`` returns rings for it.
+        The context yields the URL with the port that was actually bound; port 0 selects a free one.
+        ``accept`` may be called from inside ``doorbell.wait`` or from another task. The transport
+        does not wake the poller for a new channel, so call ``doorbell.ring(channel)`` if ``wait``
+        should return it.
 
         Raises:
-            TransportError: The address is in use or makes no sense; the text says which.
+            TransportError: The address is invalid or in use.
         """

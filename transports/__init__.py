@@ -1,7 +1,6 @@
-"""Adapters for the transport port: they carry opaque frames and do not know what a ballot is.
+"""Transport implementations: TCP, TLS, WebSocket, Unix sockets and in-memory channels.
 
-``transport_for`` finds the one for a URL. Another scheme joins by ``register``: nothing here or
-above needs to change for it.
+``transport_for`` returns the transport for a URL. Use ``register`` to add another URL scheme.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ __all__ = [
 ]
 
 ENCRYPTED_AS = {"tcp": "tls", "ws": "wss"}
-"""What the scheme is called where connections are encrypted, and both sides show certificates."""
+"""The TLS scheme that corresponds to each plaintext scheme."""
 
 ENCRYPTED = tuple(ENCRYPTED_AS.values())
 
@@ -43,38 +42,38 @@ _proxy = ""
 
 
 def register(make: Callable[[], Transport], *schemes: str) -> None:
-    """Make ``transport_for`` answer URLs of these schemes with ``make()``."""
+    """Make ``transport_for`` return ``make()`` for URLs with these schemes."""
     for scheme in schemes:
         _makers[scheme] = make
 
 
 def show(credentials: Callable[[], Credentials] | None) -> None:
-    """Have this process show these on encrypted connections, where nobody says otherwise.
+    """Set the default TLS credentials of this process.
 
-    For a process that is one node, or one client, and nothing else.
+    Use this only in a process that is a single node or a single client.
     """
     global _shown
     _shown = credentials
 
 
 def shows() -> bool:
-    """Return whether this process was told by ``show`` what to show."""
+    """Return whether ``show`` has set default credentials."""
     return _shown is not None
 
 
 def shown() -> Credentials | None:
-    """Return what this process shows by ``show``; None if that is nothing."""
+    """Return the default credentials set by ``show``, or None."""
     return None if _shown is None else _shown()
 
 
 def dial_through(proxy: str) -> None:
-    """Have this process dial through an HTTP proxy, where nobody says otherwise; empty for none."""
+    """Set the default HTTP proxy for outbound connections. An empty string clears it."""
     global _proxy
     _proxy = proxy
 
 
 def schemes() -> tuple[str, ...]:
-    """Return every scheme that ``transport_for`` knows: sorted, and encrypted ones behind."""
+    """Return all schemes that ``transport_for`` supports: sorted, with the TLS schemes last."""
     return tuple(dict.fromkeys([*sorted({*_makers, *ENCRYPTED_AS}), *ENCRYPTED]))
 
 
@@ -90,17 +89,18 @@ def transport_for(
     """Return a transport for ``url``.
 
     Args:
-        url: Where to listen or connect.
-        origins: Whose pages may connect where it listens, if it is one that browsers speak.
-        credentials: Gives what an encrypted one shows and how it judges; asked only for such.
-            If None, what ``show`` was told.
-        forwarders: Addresses of proxies whose ``X-Forwarded-For`` counts where it listens.
-        proxy: URL of an HTTP proxy to dial through; if empty, what ``dial_through`` was told.
-        dial: Opens its connections, whatever is said of proxies.
+        url: The URL to listen on or connect to.
+        origins: The web origins that may connect to a WebSocket listener.
+        credentials: Returns the TLS credentials. Called only for TLS schemes. Defaults to the value
+            set by ``show``.
+        forwarders: Addresses of reverse proxies whose ``X-Forwarded-For`` a listener trusts.
+        proxy: URL of an HTTP proxy for outbound connections. Defaults to the value set by
+            ``dial_through``.
+        dial: A function that opens connections. It overrides all proxy settings.
 
     Raises:
-        TransportError: No transport has its scheme; the text lists those there are. Or it is an
-            encrypted one, and there are no credentials. Or the proxy's URL makes no sense.
+        TransportError: The scheme is unknown, ``tls://`` is used without credentials, or the proxy
+            URL is invalid.
     """
     try:
         scheme = urlsplit(url).scheme
@@ -114,7 +114,7 @@ def transport_for(
         raise TransportError(
             f"{url!r}: no transport for {scheme!r}; a url starts with one of {known}"
         )
-    # What follows is loaded when it is asked for: most processes speak TCP only.
+    # The imports below are lazy, because most processes use only TCP.
     dial = dial or dialler_for(scheme, proxy)
     if scheme == "tcp":
         return TcpTransport(dial=dial)
@@ -141,14 +141,14 @@ def transport_for(
 
 
 def dialler_for(scheme: str, proxy: str = "") -> address.Dial:
-    """Return what opens connections for URLs of ``scheme``: through a proxy, where there is one.
+    """Return the function that opens connections for ``scheme``, through a proxy if one is set.
 
     Args:
-        scheme: One that runs over IP.
-        proxy: As of ``transport_for``.
+        scheme: A scheme that runs over IP.
+        proxy: See ``transport_for``.
 
     Raises:
-        TransportError: The proxy's URL makes no sense.
+        TransportError: The proxy URL is invalid.
     """
     if not (proxy or _proxy or scheme in ENCRYPTED):
         return address.dial

@@ -1,8 +1,7 @@
-"""URLs of the form scheme://host:port, for transports that run over IP, and their sockets.
+"""URL parsing and socket setup for the transports that run over IP.
 
-WebSocket's may have a path as well, and leave out the port that such URLs have on the web.
-
-Owns what is said to a person when an address cannot be used. Knows nothing of frames.
+URLs have the form ``scheme://host:port``. A WebSocket URL may also have a path, and may omit the
+default port. Socket errors are converted to ``TransportError`` with a readable message.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ import trio
 from paxos.transport import TransportError
 
 _PROBES = (
-    # Seconds of silence (macOS has its own name for them), seconds between probes, probes.
+    # TCP keepalive: idle seconds (named differently on macOS), probe interval, and probe count.
     ("TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE", 30),
     ("TCP_KEEPINTVL", 10),
     ("TCP_KEEPCNT", 3),
-    # While data is on its way nobody probes: it is sent again for up to 20 minutes. So the same in
-    # milliseconds for that, and for a machine that is there and takes nothing.
+    # Keepalive does not probe while data is unacknowledged, and retransmission can last for 20
+    # minutes. This timeout, in milliseconds, covers that case and a peer that never reads.
     ("TCP_USER_TIMEOUT", 60_000),
 )
 _OPTIONS = (
@@ -33,17 +32,17 @@ _OPTIONS = (
     *(
         (socket.IPPROTO_TCP, getattr(socket, name), value)
         for name, value in _PROBES
-        if hasattr(socket, name)  # what this system knows of these
+        if hasattr(socket, name)  # not every platform has every option
     ),
 )
 
 
 WEB_PORTS = {"ws": 80, "wss": 443}
-"""Schemes of the web, and the port that a URL of theirs means when it names none."""
+"""The default port of each WebSocket scheme."""
 
 
 class Address(NamedTuple):
-    """A host name or IP address (an IPv6 one without brackets), and a port."""
+    """A host name or IP address (IPv6 without brackets), and a port."""
 
     host: str
     port: int
@@ -56,7 +55,7 @@ def parse(url: str, *schemes: str) -> Address:
     """Return the address in ``url``.
 
     Raises:
-        TransportError: It is not of one of these schemes, or lacks a host or a port.
+        TransportError: The URL has another scheme, lacks a host or port, or has extra parts.
     """
     form = f"a url like {schemes[0]}://host:7001"
     is_web = schemes[0] in WEB_PORTS
@@ -77,10 +76,10 @@ def parse(url: str, *schemes: str) -> Address:
 
 
 def path_of(url: str) -> str:
-    """Return the path of a WebSocket URL as a request names it.
+    """Return the HTTP request path of a WebSocket URL.
 
     Raises:
-        TransportError: It has characters that must be written as %XX there.
+        TransportError: The path has characters that must be percent-encoded.
     """
     path = urlsplit(url).path or "/"
     if not path.isascii() or not path.isprintable() or " " in path:
@@ -89,21 +88,21 @@ def path_of(url: str) -> str:
 
 
 def host_header(url: str, where: Address) -> str:
-    """Return what a request calls the host of ``url``: without a port that goes without saying."""
+    """Return the HTTP Host header for ``url``, which omits a default port."""
     if where.port != WEB_PORTS[urlsplit(url).scheme]:
         return str(where)
     return f"[{where.host}]" if ":" in where.host else where.host
 
 
 Dial = Callable[[str, Address, float], Awaitable[trio.SocketStream]]
-"""What opens connections: ``dial``, or something like it."""
+"""A function that opens connections, with the signature of ``dial``."""
 
 
 async def dial(url: str, where: Address, timeout_s: float) -> trio.SocketStream:
-    """Return a connection to ``where``: the first of its addresses that answers.
+    """Connect to the first address of ``where`` that accepts the connection.
 
     Raises:
-        TransportError: None does.
+        TransportError: All attempts failed or timed out.
     """
     try:
         with trio.fail_after(timeout_s):
@@ -120,7 +119,7 @@ async def bind(url: str, address: Address, backlog: int) -> socket.socket:
     """Return a non-blocking socket that listens on ``address``.
 
     Raises:
-        TransportError: The address is in use, or is not one of this machine.
+        TransportError: The address is in use, or is not local.
     """
     try:
         found = await trio.socket.getaddrinfo(
@@ -134,7 +133,7 @@ async def bind(url: str, address: Address, backlog: int) -> socket.socket:
     sock = socket.socket(family, kind, protocol)
     try:
         sock.setblocking(False)
-        # A restarted node must not wait for the last connections of its predecessor to time out.
+        # Let a restarted node bind while the connections of its previous process time out.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -147,15 +146,15 @@ async def bind(url: str, address: Address, backlog: int) -> socket.socket:
 
 
 def bound_url(scheme: str, sock: socket.socket) -> str:
-    """Return the URL on which ``sock`` really listens."""
+    """Return the URL that ``sock`` is bound to."""
     host, port = sock.getsockname()[:2]
     return f"{scheme}://{Address(host, port)}"
 
 
 def remote_of(sock: socket.socket | trio.socket.SocketType) -> str:
-    """Return the address at the other end, for logs."""
+    """Return the remote address of ``sock``, for logging."""
     if sock.family == socket.AF_UNIX:
-        return f"unix:{sock.fileno()}"  # the other end has no name
+        return f"unix:{sock.fileno()}"  # Unix socket clients have no address
     try:
         host, port = sock.getpeername()[:2]
     except OSError:
@@ -164,26 +163,26 @@ def remote_of(sock: socket.socket | trio.socket.SocketType) -> str:
 
 
 def tune(sock: socket.socket | trio.socket.SocketType) -> None:
-    """Have ``sock`` send at once, and close about a minute after the other machine vanished."""
+    """Set TCP_NODELAY, and keepalives that detect a dead peer after about a minute."""
     if sock.family == socket.AF_UNIX:
         return
     try:
         for level, option, value in _OPTIONS:
             sock.setsockopt(level, option, value)
     except OSError:
-        # It was reset before it was used, and some systems say so here: the next read tells why.
+        # Some platforms fail here if the connection was already reset. The next read reports it.
         return
 
 
 def _first_cause(error: OSError) -> str:
-    # trio tries every address of a name, and hides the reasons behind "all attempts failed".
+    # trio tries every address of a host, and wraps the errors in "all attempts failed".
     cause: BaseException | None = error.__cause__
     while isinstance(cause, BaseExceptionGroup):
         cause = cause.exceptions[0]
     found = cause if isinstance(cause, OSError) else error
     if isinstance(found, socket.gaierror) or not found.errno:
         return found.strerror or str(found)
-    return os.strerror(found.errno)  # trio's own text names the address a second time
+    return os.strerror(found.errno)  # trio's message would repeat the address
 
 
 def _reason(error: OSError, port: int) -> str:

@@ -1,7 +1,7 @@
-"""For whom a proxy forwards: ``X-Forwarded-For``, from proxies that are named and no others.
+"""Resolution of a client's address from ``X-Forwarded-For``, using only trusted proxies.
 
-Owns the judgement of that header. Anybody can send it, so it counts only on connections from the
-addresses of such proxies, and in it only what they added themselves.
+Any client can send the header. It is therefore used only on connections from a trusted proxy, and
+only the entries that trusted proxies appended are used.
 """
 
 from __future__ import annotations
@@ -16,35 +16,35 @@ _Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class Forwarders:
-    """Proxies that are believed.
+    """The set of trusted reverse proxies.
 
     Args:
-        named: Their addresses, or networks of such: ``"10.0.0.5"``, ``"10.0.1.0/24"``.
+        named: Their addresses or networks, such as ``"10.0.0.5"`` or ``"10.0.1.0/24"``.
 
     Raises:
-        ValueError: One is neither.
+        ValueError: An entry is neither an address nor a network.
     """
 
     def __init__(self, named: Iterable[str] = ()) -> None:
         self._networks: list[_Network] = [ipaddress.ip_network(each) for each in named]
 
     def origin(self, remote: str, forwarded: Sequence[str]) -> str:
-        """Return who is at the far end of a connection.
+        """Return the address of the client behind a connection.
 
         Args:
-            remote: Address and port at the near end.
-            forwarded: What ``X-Forwarded-For`` says, by header.
+            remote: The address and port of the direct peer.
+            forwarded: The value of each ``X-Forwarded-For`` header.
 
         Returns:
-            ``remote``, or the address of who is behind it, with the same port: by that the
-            connection is found again in the proxy's log.
+            ``remote``, or the forwarded client address with the port of ``remote``. The port
+                identifies the connection in the proxy's log.
         """
         near, _, port = remote.rpartition(":")
         last = _parse(near.strip("[]"))
         if last is None:
             return remote
         for text in reversed([each for header in forwarded for each in header.split(",")]):
-            # Each proxy adds whom it saw: so the last is true if the one before us is believed.
+            # Each proxy appends its peer, so an entry is reliable only if the next hop is trusted.
             before = _parse(text.strip())
             if before is None or not any(last in each for each in self._networks):
                 break

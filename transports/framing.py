@@ -1,12 +1,11 @@
-"""Frames on a byte stream: msgpack ``bin`` objects, one after the other, and nothing else.
+"""Framing for byte streams: each frame is one msgpack ``bin`` object.
 
-Owns cutting and wrapping. Knows nothing of sockets. It guards one promise: whatever bytes come,
-and in whatever pieces, either whole frames come out or ``fault`` says why not; and no more is ever
-held than one frame at its limit and one read, however large a length the bytes declare. What a
-large frame took is told, and given back once shorter ones follow.
+For any input, in pieces of any size, ``FrameCutter`` either returns complete frames or sets
+``fault``. It buffers at most one maximum-size frame plus one read, whatever length a header
+declares. It reports the memory that a large frame took, and frees it once shorter frames follow.
 
-msgpack's own Unpacker does the cutting, in C, with every other type forbidden: a third of the cost
-of slicing by a length prefix in Python.
+The parsing is done by msgpack's ``Unpacker`` with all other types disabled, because its C code is
+faster than slicing by a length prefix in Python.
 """
 
 from __future__ import annotations
@@ -20,20 +19,22 @@ import msgpack
 from paxos.transport import FRAME_BYTES_MAX
 
 READ_BYTES = 256 * 1024
-"""What is read from a socket at once, and so the largest piece a cutter is fed."""
+"""The size of one socket read, and thus of the largest piece passed to ``FrameCutter.cut``."""
 
 HEADER_BYTES_MAX = 5
-"""Of a ``bin`` object: one byte for its type, up to four for its length."""
+"""Maximum size of a ``bin`` header: one type byte and up to four length bytes."""
 
 BUFFER_BYTES_FIRST = 16 * 1024
-"""What a cutter's buffer holds at first."""
+"""The initial size of a ``FrameCutter`` buffer."""
 
 PLAIN_BYTES_MAX = 1024
-"""Pieces up to this size are cut by hand for as long as each is whole frames. An unpacker takes
-40 KB before its buffer, which a thousand quiet connections need not pay."""
+"""Pieces up to this size are parsed in Python, for as long as they contain only whole frames.
+
+This saves quiet connections the fixed memory cost of an ``Unpacker``, about 40 KB.
+"""
 
 SHORT_BYTES_MAX = 0xFFFF
-"""The longest frame whose header has fewer than four bytes of length."""
+"""The largest frame whose length fits in a two-byte header field."""
 
 SPEAKS_TLS = "it speaks TLS, and this port speaks none: its url is not tls:// or wss://"
 _TLS_BEGINS = [0x16, 0x03]
@@ -46,10 +47,10 @@ _HEADER_32 = struct.Struct(">BI")
 
 
 def wrap(frames: Iterable[bytes], frame_bytes_max: int = FRAME_BYTES_MAX) -> bytes:
-    """Return the bytes that carry ``frames``.
+    """Encode ``frames`` as a byte stream.
 
     Raises:
-        ValueError: One is over the limit.
+        ValueError: A frame exceeds the limit.
     """
     parts: list[bytes] = []
     for frame in frames:
@@ -67,7 +68,7 @@ def wrap(frames: Iterable[bytes], frame_bytes_max: int = FRAME_BYTES_MAX) -> byt
 
 
 def _whole_frames(piece: bytes) -> list[bytes] | None:
-    """Return the short frames that ``piece`` is made of; None if it holds anything else."""
+    """Split ``piece`` into complete short frames. Return None if it contains anything else."""
     frames, end = [], 0
     while end < len(piece):
         if piece[end] not in (0xC4, 0xC5):
@@ -79,22 +80,25 @@ def _whole_frames(piece: bytes) -> list[bytes] | None:
 
 
 class FrameCutter:
-    """Cuts one direction of one stream into frames.
+    """Splits an incoming byte stream into frames.
 
     Args:
-        frame_bytes_max: The largest frame that is taken.
-        piece_bytes_max: The largest piece that ``cut`` is given.
+        frame_bytes_max: The maximum frame size.
+        piece_bytes_max: The maximum size of a piece passed to ``cut``.
     """
 
     def __init__(
         self, frame_bytes_max: int = FRAME_BYTES_MAX, piece_bytes_max: int = READ_BYTES
     ) -> None:
         self.fault = ""
-        """Why the stream makes no sense any more; empty while it does."""
+        """Why the stream is invalid, or empty while it is valid."""
         self.held_bytes = 0
-        """What a frame occupies that is not whole yet; a long one keeps it until shorter follow."""
+        """Bytes buffered for a partial frame.
+
+        After a large frame, it stays until short ones follow.
+        """
         self.is_amid_frame = False
-        """Whether a frame is not whole yet."""
+        """Whether a frame is partially received."""
         self._frame_bytes_max = frame_bytes_max
         self._buffer_bytes_max = frame_bytes_max + HEADER_BYTES_MAX + piece_bytes_max
         self._is_plain = frame_bytes_max >= PLAIN_BYTES_MAX
@@ -102,12 +106,12 @@ class FrameCutter:
             self._begin()
 
     def _begin(self) -> None:
-        """Begin with an empty buffer: a cutter's own never shrinks."""
+        """Start with a new ``Unpacker``, because an existing one never shrinks its buffer."""
         self._fed = 0
-        self._header = b""  # the last bytes before what is held
+        self._header = b""  # the bytes just before the buffered payload
         self._unpacker = msgpack.Unpacker(
-            # Reserved at once, and grown only by bytes that came; the default would be a megabyte
-            # for every idle client.
+            # This is allocated up front, and grows only as data arrives. The default would cost a
+            # megabyte per idle client.
             read_size=min(BUFFER_BYTES_FIRST, self._buffer_bytes_max),
             max_buffer_size=self._buffer_bytes_max,
             max_bin_len=self._frame_bytes_max,
@@ -118,9 +122,9 @@ class FrameCutter:
         )
 
     def cut(self, piece: bytes | bytearray | memoryview) -> list[bytes]:
-        """Return the frames that ``piece`` completes, in order.
+        """Feed ``piece``, and return the frames that it completes, in order.
 
-        Sets ``fault`` when what follows them is no frame; from then on nothing is returned.
+        If invalid data follows them, ``fault`` is set and later calls return nothing.
         """
         if self._is_plain:
             whole = _whole_frames(bytes(piece)) if len(piece) <= PLAIN_BYTES_MAX else None
@@ -137,7 +141,7 @@ class FrameCutter:
             if self.held_bytes > SHORT_BYTES_MAX:
                 self._cut_long(frames, len(piece))
             else:
-                # Keeps what came before an error, unlike list(unpacker).
+                # Unlike list(unpacker), this keeps the frames before an error.
                 frames.extend(self._unpacker)
                 self.held_bytes = self._fed - self._unpacker.tell()
                 self.is_amid_frame = self.held_bytes > 0
@@ -145,13 +149,13 @@ class FrameCutter:
                 self._judge_length(piece)
         except msgpack.BufferFull:
             self.fault = f"a frame over the limit of {self._frame_bytes_max} bytes"
-        # ValueError and its children for every other limit, UnpackException for the rest.
+        # Other limits raise ValueError or a subclass; all other errors raise UnpackException.
         except (ValueError, msgpack.UnpackException) as error:
             self.fault = f"not a frame, or one over the limit: {error or type(error).__name__}"
         return frames if set(map(type, frames)) <= _BYTES_ONLY else self._before_stranger(frames)
 
     def _cut_long(self, frames: list[Any], length: int) -> None:
-        """Cut into a buffer that has grown: one by one, to see whether the last frame ends here."""
+        """Parse an enlarged buffer frame by frame, to see whether it ends on a frame boundary."""
         end = -1
         for frame in self._unpacker:
             frames.append(frame)
@@ -160,23 +164,23 @@ class FrameCutter:
         if self.is_amid_frame:
             self.held_bytes = max(self.held_bytes, self._fed - self._unpacker.tell())
         elif not was_amid_frame and length <= SHORT_BYTES_MAX:
-            # Not behind each long frame: where one follows another, to grow again costs more than
-            # to copy.
+            # Shrink only after a short frame: regrowing for consecutive large frames is costly.
             self.held_bytes = 0
             self._begin()
 
     def _judge_length(self, piece: bytes | bytearray | memoryview) -> None:
-        """Refuse a frame that declares to be over the limit long before it is.
+        """Reject a frame early if its header declares a length over the limit.
 
-        msgpack looks at a length once all is there. What it has read of a frame is the header, and
-        where more than a short frame waits that is a long one: the five bytes before what waits.
+        msgpack checks the length only after the whole frame has arrived. It has consumed the header
+        by now. If more than ``SHORT_BYTES_MAX`` bytes are buffered, that header must be the five
+        bytes before them.
         """
         waiting = self._fed - self._unpacker.tell()
         start = len(piece) - waiting
         if start >= HEADER_BYTES_MAX:
             self._header = bytes(piece[start - HEADER_BYTES_MAX : start])
         elif start >= 0:
-            self._header = b""  # it came in two pieces: the buffer's own bound must do
+            self._header = b""  # the header was split, so rely on the buffer's size limit
         if waiting > SHORT_BYTES_MAX and self._header:
             _, length = _HEADER_32.unpack(self._header)
             if length > self._frame_bytes_max:
@@ -184,7 +188,7 @@ class FrameCutter:
                 self.fault = f"a frame of {length} bytes, over the limit of {limit}"
 
     def _before_stranger(self, objects: list[object]) -> list[bytes]:
-        """Return the frames before the first object that is none."""
+        """Return the frames before the first object that is not a frame, and set ``fault``."""
         frames: list[bytes] = []
         for each in objects:
             if not isinstance(each, bytes):

@@ -1,7 +1,7 @@
-"""Connections out through an HTTP proxy (CONNECT), for machines that may not dial out otherwise.
+"""Outbound connections through an HTTP CONNECT proxy.
 
-Owns the request for a tunnel and where its password goes: to that proxy, and into no text. The
-proxy looks up the host. This machine, and what NO_PROXY names, is dialled directly.
+The proxy resolves the host name. Loopback addresses and hosts in NO_PROXY are dialed directly. The
+proxy password is sent only to the proxy, and never appears in a message.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from transports import address
 from transports.address import Address
 
 ENVIRONMENT = ("HTTPS_PROXY", "https_proxy")
-"""Where most programs look for a proxy. It counts for encrypted connections to other machines."""
+"""The environment variables that name a proxy. They apply to TLS connections to other machines."""
 
 ANSWER_BYTES_MAX = 16 * 1024
-"""The largest answer to a request for a tunnel."""
+"""Maximum size of the response to a CONNECT request."""
 
 _PORT = 3128
 _WANTED = "write it like http://user:password@proxy.example:3128"
@@ -33,8 +33,8 @@ class Proxy:
     """An HTTP proxy.
 
     Attributes:
-        where: Host and port.
-        login: What it is told in base64; empty if it asks for nothing.
+        where: Its host and port.
+        login: The Base64 credentials for Basic authentication, or empty.
     """
 
     where: Address
@@ -42,10 +42,10 @@ class Proxy:
 
 
 def parse_proxy(text: str) -> Proxy:
-    """Return the proxy that a URL names.
+    """Parse a proxy URL.
 
     Raises:
-        ValueError: It names none. The text does not repeat it: it may hold a password.
+        ValueError: The URL is invalid. The message omits it, because it may contain a password.
     """
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
@@ -62,13 +62,13 @@ def parse_proxy(text: str) -> Proxy:
 
 
 def dialler(named: str) -> address.Dial:
-    """Return what opens connections to other machines through a proxy, where there is one.
+    """Return a function that opens connections, through a proxy if one is configured.
 
     Args:
-        named: The URL of a proxy; if it is empty, the environment may name one.
+        named: The proxy URL. If empty, the environment is checked.
 
     Raises:
-        TransportError: The proxy's URL makes no sense.
+        TransportError: The proxy URL is invalid.
     """
     source = "connect_proxy"
     if not named:
@@ -83,7 +83,7 @@ def dialler(named: str) -> address.Dial:
 
 
 async def _dial(proxy: Proxy, url: str, where: Address, timeout_s: float) -> trio.SocketStream:
-    from urllib.request import proxy_bypass  # slow to load, and rarely needed
+    from urllib.request import proxy_bypass  # slow to import, and rarely needed
 
     is_here = where.host in ("localhost", "::1") or where.host.startswith("127.")
     if is_here or proxy_bypass(f"{where.host}:{where.port}"):
@@ -92,10 +92,10 @@ async def _dial(proxy: Proxy, url: str, where: Address, timeout_s: float) -> tri
 
 
 async def dial_by(proxy: Proxy, url: str, where: Address, timeout_s: float) -> trio.SocketStream:
-    """Return a connection to ``where`` through a proxy, wherever that is.
+    """Connect to ``where`` through a proxy, without applying the bypass rules.
 
     Raises:
-        TransportError: There is none.
+        TransportError: The tunnel could not be opened.
     """
     named = f"{url}: through the proxy {proxy.where}"
     stream = await address.dial(named, proxy.where, timeout_s)
@@ -118,11 +118,11 @@ async def dial_by(proxy: Proxy, url: str, where: Address, timeout_s: float) -> t
 
 
 class _NoTunnel(Exception):
-    """The text says why."""
+    """The proxy did not open a tunnel. The message gives the reason."""
 
 
 async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, where: Address) -> None:
-    import h11  # not before there is a proxy: most processes speak no HTTP
+    import h11  # lazy, because most processes do not use HTTP
 
     connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=ANSWER_BYTES_MAX)
     headers = [("Host", str(where))]
@@ -152,5 +152,5 @@ async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, where: Address) 
         reason = ascii(event.reason.decode("latin-1"))[1:-1]
         raise _NoTunnel(f"it refuses with HTTP status {event.status_code} {reason}".rstrip())
     if connection.trailing_data[0]:
-        # Whoever dials speaks first: this came from the proxy itself.
+        # The client speaks first in a tunnel, so this data came from the proxy itself.
         raise _NoTunnel("it sent more than an answer")

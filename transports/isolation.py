@@ -1,8 +1,8 @@
 """Fault isolation for listeners that run one task per connection.
 
-An exception in such a task would cancel the listener's nursery and so end the process. The tasks
-parse untrusted bytes with libraries that raise many types of exception, and they hold no
-replicated state, so it is always safe to end just the connection.
+An exception in such a task would cancel the listener's nursery and stop the process. The tasks
+parse untrusted bytes with libraries that raise many types of exception. They hold no replicated
+state, so it is always safe to close just the connection.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from transports.address import remote_of
 
 @contextmanager
 def isolated(remote: str) -> Iterator[None]:
-    """Stop exceptions of the connection from ``remote``. Log all but an ordinary disconnect."""
+    """Suppress the exceptions of one connection, and log all but an ordinary disconnect."""
     try:
         yield
     except* trio.BrokenResourceError:
         pass  # the client has disconnected
     except* Exception as errors:  # noqa: BLE001 - see the module's docstring
-        from paxos.logging.setup import logger  # clients import the transports, and never log
+        from paxos.logging.setup import logger  # lazy, for faster client startup
 
         trace = "".join(traceback.format_exception(errors)).rstrip()
         logger().error("connection failed", remote=remote, exception=trace)
@@ -35,7 +35,7 @@ def isolated(remote: str) -> Iterator[None]:
 async def serve_isolated(
     sock: socket.socket, handle: Callable[[trio.SocketStream], Awaitable[None]]
 ) -> NoReturn:
-    """Run ``handle`` for each connection to a listening socket until cancelled, then close it."""
+    """Run ``handle`` for each connection to a listening socket until canceled, then close it."""
 
     async def serve(stream: trio.SocketStream) -> None:
         with stream.socket, isolated(remote_of(stream.socket)):

@@ -1,8 +1,7 @@
-"""Channels within one process: for tests, and for whole clusters inside a program.
+"""An in-process transport, for tests and for clusters that run inside one program.
 
-Owns the table of who listens under which name, and nothing outside of one ``MemoryNetwork``.
-Behaves like a network in everything the port says: frames wait when the other side does not take
-them, a frame over the limit closes the channel, and tests can cut the link between two names.
+It behaves like a network: frames are buffered when the receiver does not read them, and an
+oversized frame closes the channel. Tests can partition two endpoints with ``MemoryNetwork.cut``.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ if TYPE_CHECKING:
     from paxos.net.poller import Poller
 
 WINDOW_BYTES = 256 * 1024
-"""What one side holds untaken before the other's frames wait as unsent, like a socket's buffers."""
+"""The receive window. When this many bytes are unread, further frames remain unsent."""
 
 
 class Listener(NamedTuple):
-    """Who listens under a name."""
+    """A listener that is bound to a name."""
 
     doorbell: Poller
     accept: Callable[[Channel], None]
@@ -40,20 +39,20 @@ class Listener(NamedTuple):
 
 
 class MemoryNetwork:
-    """Names, who listens under them, and which of them cannot reach each other.
+    """A namespace of listeners, and the partitions between them.
 
-    Belongs to one thread. Two networks know nothing of each other.
+    It is not thread-safe. Separate networks are fully isolated.
     """
 
     def __init__(self) -> None:
         self._listeners: dict[str, Listener] = {}
         self._open: dict[MemoryChannel, frozenset[str]] = {}
-        """The dialling end of every open pair, with both names."""
+        """The dialing end of each open connection, and the names of both ends."""
         self._cuts: set[frozenset[str]] = set()
         self._unnamed = 0
 
     def transport(self, name: str, frame_bytes_max: int = FRAME_BYTES_MAX) -> MemoryTransport:
-        """Return a transport whose connections come from ``name``, for ``cut``."""
+        """Return a transport that dials from ``name``, so that ``cut`` can refer to it."""
         return MemoryTransport(self, name, frame_bytes_max)
 
     def cut(self, one: str, other: str) -> None:
@@ -65,16 +64,16 @@ class MemoryNetwork:
                 channel.sever("the link was cut")
 
     def heal(self, one: str, other: str) -> None:
-        """Let two names reach each other again."""
+        """Remove the partition between two names."""
         self._cuts.discard(frozenset((one, other)))
 
     def connect(
         self, name: str, dialler: str, doorbell: Poller, frame_bytes_max: int
     ) -> MemoryChannel:
-        """Make a channel from ``dialler`` to whoever listens as ``name``.
+        """Open a channel from ``dialler`` to the listener ``name``.
 
         Raises:
-            TransportError: Nobody does, or the link is cut.
+            TransportError: There is no such listener, or the two are partitioned.
         """
         pair = frozenset((name, dialler))
         listener = self._listeners.get(name)
@@ -92,10 +91,10 @@ class MemoryNetwork:
         return near
 
     def bind(self, name: str, listener: Listener) -> str:
-        """Listen as ``name``, or under a new name if it is "0". Returns the name.
+        """Bind a listener to ``name``, or to a generated name if it is "0". Return the name.
 
         Raises:
-            TransportError: Somebody listens under it already.
+            TransportError: The name is in use.
         """
         if name == "0":
             self._unnamed += 1
@@ -109,34 +108,34 @@ class MemoryNetwork:
         return name
 
     def release(self, name: str) -> None:
-        """Listen as ``name`` no longer. Channels made before stay open."""
+        """Unbind ``name``. Existing channels stay open."""
         del self._listeners[name]
 
 
 DEFAULT_NETWORK = MemoryNetwork()
-"""What ``memory://`` URLs mean when nobody made a network: one per process."""
+"""The process-wide network that ``memory://`` URLs use by default."""
 
 
 class _Direction:
-    """Frames on their way to one end of a pair.
+    """One direction of a connection.
 
     Args:
-        doorbell: The taking end's.
-        frame_bytes_max: The largest frame the taking end takes.
+        doorbell: The receiver's poller.
+        frame_bytes_max: The receiver's maximum frame size.
     """
 
     def __init__(self, doorbell: Poller, frame_bytes_max: int) -> None:
         self.taker: MemoryChannel | None = None
-        """The taking end; set once, when both ends are made."""
+        """The receiving channel. It is set once, after both ends are created."""
         self._poller = doorbell
         self._frame_bytes_max = frame_bytes_max
         self._arrived: list[bytes] = []
         self._arrived_bytes = 0
         self._waiting: deque[bytes] = deque()
-        """Sent, with no room at the taking end yet."""
+        """Frames that were sent but do not fit in the receive window yet."""
         self.waiting_bytes = 0
         self.invalid = False
-        """A frame over the taking end's limit was sent: nothing is taken after it."""
+        """Whether an oversized frame was sent. No later frame is delivered."""
 
     def put(self, frames: list[bytes]) -> None:
         self._waiting.extend(frames)
@@ -151,12 +150,12 @@ class _Direction:
         return frames
 
     def stop(self) -> None:
-        """Lose what has not arrived; what has may still be taken."""
+        """Drop the undelivered frames. Delivered frames can still be read."""
         self._waiting.clear()
         self.waiting_bytes = 0
 
     def discard(self) -> None:
-        """Lose everything: the taking end does not want it any more."""
+        """Drop all frames, because the receiver has closed."""
         self._arrived.clear()
         self.stop()
 
@@ -179,13 +178,13 @@ class _Direction:
 
 
 class MemoryChannel:
-    """One end of a pair.
+    """One end of an in-memory connection.
 
     Args:
-        remote: Where the other end is, as a URL.
-        outgoing: Where frames are sent.
-        incoming: Where frames come from.
-        frame_bytes_max: The largest frame this end sends.
+        remote: The URL of the other end.
+        outgoing: The direction that this end sends on.
+        incoming: The direction that this end receives from.
+        frame_bytes_max: The maximum size of a frame that this end sends.
     """
 
     def __init__(
@@ -196,25 +195,25 @@ class MemoryChannel:
         self._incoming = incoming
         self._frame_bytes_max = frame_bytes_max
         self._why = ""
-        """Why it is closed; empty while it is not."""
+        """Why the channel was closed, or empty while it is open."""
 
     @property
     def remote(self) -> str:
-        """Where the other end is."""
+        """The URL of the other end."""
         return self._remote
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes the other end had no room for yet."""
+        """Bytes that do not fit in the receiver's window yet."""
         return self._outgoing.waiting_bytes
 
     @property
     def closed(self) -> bool:
-        """Whether nothing can be sent any more."""
+        """Whether the channel is closed for sending."""
         return bool(self._why)
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
-        """See the port."""
+        """See ``Channel.send_nowait``."""
         if self._why:
             raise ChannelClosed(f"{self._remote}: {self._why}")
         frames = list(frames)
@@ -226,7 +225,7 @@ class MemoryChannel:
         self._outgoing.put(frames)
 
     def receive_nowait(self) -> list[bytes]:
-        """See the port."""
+        """See ``Channel.receive_nowait``."""
         frames = self._incoming.take()
         if self._incoming.invalid or self._why:
             if not frames:
@@ -235,7 +234,7 @@ class MemoryChannel:
         return frames
 
     def close(self) -> None:
-        """See the port. What the other end had no room for is lost."""
+        """See ``Channel.close``. Frames outside the receiver's window are lost."""
         if not self._why:
             self._why = "closed by this side"
             self._outgoing.stop()
@@ -244,13 +243,13 @@ class MemoryChannel:
         self._incoming.discard()
 
     def sever(self, why: str) -> None:
-        """Close both ends as a network does: neither asked for it. What arrived can be taken."""
+        """Close both ends, as a network failure would. Delivered frames can still be read."""
         for direction in (self._outgoing, self._incoming):
             if direction.taker is not None:
                 direction.taker.end(why)
 
     def end(self, why: str) -> None:
-        """Mark this end closed."""
+        """Mark this end as closed."""
         if not self._why:
             self._why = why
             self._outgoing.stop()
@@ -264,12 +263,12 @@ class MemoryChannel:
 
 
 class MemoryTransport:
-    """Makes channels within a ``MemoryNetwork`` for ``memory://name``.
+    """The transport for ``memory://name`` URLs.
 
     Args:
-        network: Where its names are known; the process's own by default.
-        name: Where its connections come from, for ``MemoryNetwork.cut``.
-        frame_bytes_max: The largest frame that is sent or taken.
+        network: The network to use. Defaults to ``DEFAULT_NETWORK``.
+        name: The name that it dials from, for ``MemoryNetwork.cut``.
+        frame_bytes_max: The maximum size of a sent or received frame.
     """
 
     schemes: tuple[str, ...] = ("memory",)
@@ -285,7 +284,7 @@ class MemoryTransport:
         self._frame_bytes_max = frame_bytes_max
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        """See the port."""
+        """See ``Transport.connect``."""
         name = _name(url)
         await trio.lowlevel.checkpoint()
         return self._network.connect(name, self._name, doorbell, self._frame_bytes_max)
@@ -293,7 +292,7 @@ class MemoryTransport:
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
-        """See the port. The name ``0`` asks for any name, as port 0 asks for any port."""
+        """See ``Transport.listen``. Like port 0, the name ``0`` selects an unused name."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager

@@ -1,7 +1,4 @@
-"""Tells the log of connections that were refused before a node saw them.
-
-Owns nothing but the words' way: what strangers cause by the thousand is one line, and a count.
-"""
+"""Rate-limited logging of connections that a transport refuses before the node sees them."""
 
 from __future__ import annotations
 
@@ -15,10 +12,10 @@ _repeats: LogRateLimiter | None = None
 
 
 def note_refusal(remote: str, why: str) -> None:
-    """Log that whoever is at ``remote`` was refused, and why."""
+    """Log that the connection from ``remote`` was refused, and why."""
     global _repeats
     if _repeats is None:
-        # Not loaded before it is needed: clients refuse nobody, and log nothing.
+        # Import lazily, for faster client startup.
         from paxos.logging.rate_limit import LogRateLimiter
         from paxos.logging.setup import logger
 

@@ -1,7 +1,7 @@
-"""TCP: frames on plain sockets, for replicas and clients in one network.
+"""The plaintext TCP transport, for replicas and clients on one network.
 
-Owns its sockets, and makes the fewest system calls that carry the frames: one read and at most one
-write per channel and pass, no task per connection. Never looks into a frame.
+It minimizes system calls: each event loop iteration does one read and at most one write per
+channel, and there is no task per connection.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
     from paxos.net.poller import Poller
 
 CONNECT_TIMEOUT_S = 3.0
-"""A host that does not answer at all is given up; whoever dials tries again."""
+"""Timeout of one connection attempt. Retrying is up to the caller."""
 
 BACKLOG = 1024
-"""Connections the kernel keeps for us: all clients of a node may come back at once."""
+"""The listen backlog. It is large because all clients may reconnect at once."""
 
 ACCEPTS_MAX = 64
-"""Connections taken in one pass; the rest waits for the next, behind the frames of this one."""
+"""Maximum number of connections accepted per event loop iteration, so frames are not delayed."""
 
 PIECES_MAX = 64
-"""Pieces of the unsent remainder in one write; well below the kernel's own limit."""
+"""Maximum number of buffers per ``sendmsg`` call, well below the kernel's limit."""
 
 _OUT_OF_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 
@@ -44,10 +44,10 @@ class TcpChannel:
     """One TCP connection.
 
     Args:
-        sock: Connected.
-        doorbell: Whom to ring.
-        buffer: What is read into; shared by all channels of a transport, empty between calls.
-        frame_bytes_max: The largest frame that is sent or taken.
+        sock: A connected socket.
+        doorbell: The poller to register with.
+        buffer: A scratch buffer for reads, shared by all channels of a transport.
+        frame_bytes_max: The maximum size of a sent or received frame.
     """
 
     def __init__(
@@ -63,41 +63,41 @@ class TcpChannel:
         self._wrap: Callable[[Iterable[bytes], int], bytes] = wrap
         self._remote = address.remote_of(sock)
         self._remainder: deque[memoryview] = deque()
-        """What ``send_nowait`` took and the socket has not; its lengths sum up to ``_unsent``."""
+        """The send buffer. Its total length is ``_unsent``."""
         self._unsent = 0
         self._mute = ""
-        """Why nothing can be sent any more. What has arrived may still be taken."""
+        """Why the channel is closed for sending. Received data can still be read."""
         self._open = True
-        """The socket is ours and registered. Ends with ``close``."""
+        """Whether the socket is open and registered with the poller."""
         doorbell.watch_channel(sock, self, self._flush)
 
     @property
     def remote(self) -> str:
-        """The address at the other end."""
+        """The remote address."""
         return self._remote
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes that have not left yet."""
+        """Bytes in the send buffer."""
         return self._unsent
 
     @property
     def closed(self) -> bool:
-        """Whether nothing can be sent any more."""
+        """Whether the channel is closed for sending."""
         return bool(self._mute)
 
     @property
     def held_bytes(self) -> int:
-        """What a frame that has not arrived whole occupies; see ``paxos.transport.Gathering``."""
+        """Bytes buffered for a partial frame; see ``paxos.transport.Gathering``."""
         return self._cutter.held_bytes
 
     @property
     def is_amid_frame(self) -> bool:
-        """Whether a frame has begun to arrive and is not whole."""
+        """Whether a frame is partially received."""
         return self._cutter.is_amid_frame
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
-        """See the port."""
+        """See ``Channel.send_nowait``."""
         if self._mute:
             raise ChannelClosed(f"{self._remote}: {self._mute}")
         data = self._wrap(frames, self._frame_bytes_max)
@@ -118,7 +118,7 @@ class TcpChannel:
             self._poller.want_writable(self._sock, True)
 
     def receive_nowait(self) -> list[bytes]:
-        """See the port. One read: what does not fit in it rings again by itself."""
+        """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
         if not self._open:
             raise ChannelClosed(f"{self._remote}: {self._mute}")
         self._raise_fault()
@@ -136,12 +136,12 @@ class TcpChannel:
         if not frames:
             self._raise_fault()
         elif self._cutter.fault:
-            # The frames before it first; the fault is raised on the next pass.
+            # Return the valid frames now, and raise the error in the next iteration.
             self._poller.ring(self)
         return frames
 
     def close(self) -> None:
-        """See the port. What has not left is lost."""
+        """See ``Channel.close``. Unsent data is lost."""
         self._end("closed by this side")
 
     def _raise_fault(self) -> None:
@@ -153,7 +153,7 @@ class TcpChannel:
             raise FrameInvalid(f"{self._remote}: {fault}")
 
     def _flush(self) -> None:
-        """Send more of the remainder. The doorbell calls it when there is room."""
+        """Send more of the send buffer. The poller calls this when the socket is writable."""
         try:
             sent = self._sock.sendmsg(list(islice(self._remainder, PIECES_MAX)))
         except BlockingIOError:
@@ -170,7 +170,7 @@ class TcpChannel:
             self._poller.want_writable(self._sock, False)
 
     def _fall_silent(self, error: OSError) -> None:
-        """Nothing can be sent any more, but what has arrived must still be taken."""
+        """Close the channel for sending after an error. Received data can still be read."""
         self._mute = _text(error)
         self._remainder.clear()
         self._unsent = 0
@@ -189,11 +189,11 @@ class TcpChannel:
 
 
 class TcpTransport:
-    """Makes TCP channels for ``tcp://host:port``; for one thread.
+    """The transport for ``tcp://host:port`` URLs. It is not thread-safe.
 
     Args:
-        frame_bytes_max: The largest frame that is sent or taken.
-        dial: Opens connections.
+        frame_bytes_max: The maximum size of a sent or received frame.
+        dial: The function that opens connections.
     """
 
     schemes: tuple[str, ...] = ("tcp",)
@@ -206,7 +206,7 @@ class TcpTransport:
         self._buffer = bytearray(READ_BYTES)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        """See the port."""
+        """See ``Transport.connect``."""
         where = address.parse(url, *self.schemes)
         stream = await self._dial(url, where, CONNECT_TIMEOUT_S)
         sock = socket.socket(fileno=stream.socket.detach())
@@ -215,7 +215,7 @@ class TcpTransport:
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
-        """See the port."""
+        """See ``Transport.listen``."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
@@ -236,10 +236,10 @@ class TcpTransport:
 
 
 class Accepting:
-    """Takes connections from a listening socket, also when file descriptors have run out.
+    """Accepts connections from a listening socket, and survives running out of file descriptors.
 
-    A spare descriptor is held back for that: giving it up makes room to take a connection and close
-    it at once. Left in the queue instead, it would ring for ever.
+    It keeps a spare descriptor. On EMFILE or ENFILE, it releases the spare in order to accept and
+    close a connection, which would otherwise keep the socket readable forever.
     """
 
     def __init__(self, listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
@@ -248,7 +248,7 @@ class Accepting:
         self._spare = listener.dup()
 
     def take_all(self) -> None:
-        """Take those that wait; call it when the listening socket is readable."""
+        """Accept the pending connections. Call this when the listening socket is readable."""
         for _ in range(ACCEPTS_MAX):
             try:
                 sock, _ = self._listener.accept()
@@ -256,7 +256,7 @@ class Accepting:
                 return
             except OSError as error:
                 if error.errno not in _OUT_OF_DESCRIPTORS:
-                    # The connection died in the queue; the next one is none the worse for it.
+                    # This connection failed while queued, which does not affect the next one.
                     continue
                 self._turn_away()
                 return
@@ -267,7 +267,7 @@ class Accepting:
         with contextlib.suppress(OSError):
             self._listener.accept()[0].close()
         with contextlib.suppress(OSError):
-            # Another thread may have been quicker; then there is no spare until the next time.
+            # If another thread took the descriptor, there is no spare until the next attempt.
             self._spare = self._listener.dup()
 
     def __enter__(self) -> Accepting:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def encrypted(url: str) -> str:
-    """Return the TLS URL of the same address; any other URL is returned unchanged."""
+    """Return the TLS URL for a ``tcp://`` or ``ws://`` URL. Other URLs are returned unchanged."""
     scheme, separator, rest = url.partition("://")
     return f"{ENCRYPTED_AS.get(_normalized(scheme), scheme)}{separator}{rest}"
 
@@ -47,7 +47,7 @@ def _normalized(scheme: str) -> str:
 
 
 class _Upgrading:
-    """A TLS transport that takes plaintext URLs."""
+    """A TLS transport that accepts plaintext URLs."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport

@@ -1,7 +1,7 @@
-"""Unix sockets: the frames of TCP, for programs on one machine.
+"""The Unix domain socket transport, with the same framing as TCP.
 
-Who may connect is decided by the permissions of the socket's file and of its directory. Owns that
-file: one that a killed process left behind is replaced, and nothing else ever is.
+Access is controlled by the permissions of the socket file and its directory. A stale socket file
+from a killed process is replaced; any other existing file is left alone.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from transports.tcp import BACKLOG, Accepting, TcpChannel
 
 
 class UnixTransport:
-    """Makes channels for ``unix:///path/of/a/socket``; for one thread.
+    """The transport for ``unix:///path/to/socket`` URLs. It is not thread-safe.
 
     Args:
-        frame_bytes_max: The largest frame that is sent or taken.
+        frame_bytes_max: The maximum size of a sent or received frame.
     """
 
     schemes: tuple[str, ...] = ("unix",)
@@ -35,7 +35,7 @@ class UnixTransport:
         self._buffer = bytearray(READ_BYTES)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        """See the port."""
+        """See ``Transport.connect``."""
         await trio.lowlevel.checkpoint()
         try:
             sock = _connected(path_of(url))
@@ -46,7 +46,7 @@ class UnixTransport:
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
-        """See the port."""
+        """See ``Transport.listen``."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
@@ -65,10 +65,10 @@ class UnixTransport:
 
 
 def path_of(url: str) -> Path:
-    """Return the file that ``url`` names: all behind ``unix://``, as it is written.
+    """Return the socket path of ``url``: everything after ``unix://``, without decoding.
 
     Raises:
-        TransportError: That is no absolute path.
+        TransportError: The path is not absolute.
     """
     if not url.startswith("unix:///") or "\0" in url:
         raise TransportError(
@@ -78,7 +78,7 @@ def path_of(url: str) -> Path:
 
 
 def _connected(path: Path) -> socket.socket:
-    """Connect without waiting: the kernel takes such a connection at once, or refuses it."""
+    """Connect without blocking. The kernel accepts or refuses a Unix connection immediately."""
     sock = socket.socket(socket.AF_UNIX)
     try:
         sock.setblocking(False)
@@ -121,6 +121,6 @@ def _reason(error: OSError, path: Path) -> str:
         return "something is there that is no socket; choose another path"
     if error.errno == errno.ENOENT:
         return f"there is no directory {path.parent}; make it first"
-    if error.errno in (None, errno.ENAMETOOLONG):  # Python refuses a long one without a number
+    if error.errno in (None, errno.ENAMETOOLONG):  # Python rejects a long path without an errno
         return "the path is too long for a socket; choose one of less than 100 bytes"
     return f"cannot listen there: {error.strerror}"

@@ -1,9 +1,10 @@
-"""WebSocket: frames as binary messages, for networks that let nothing but HTTP through.
+"""The WebSocket transport, for networks that allow only HTTP.
 
-Owns its connections, and one pair of tasks per connection, because trio-websocket offers nothing
-that does not block. Costs several times what TCP does: for edges and clients,
-not between replicas of one data centre. A message carries one or more whole frames, wrapped as on
-a stream. Whatever a stranger's bytes make the library raise ends that connection and no other.
+Each binary message carries one or more whole frames, with the same framing as TCP. trio-websocket
+has no non-blocking API, so each connection needs a sender and a receiver task. That costs much more
+than TCP: use it for edges and clients, not between the replicas of one data center.
+
+An exception that malformed input causes in the library closes only that connection.
 """
 
 from __future__ import annotations
@@ -40,22 +41,22 @@ if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
 
 CONNECT_TIMEOUT_S = 3.0
-"""For the connection, and again for the upgrade to WebSocket."""
+"""Timeout for connecting, and separately for the WebSocket upgrade."""
 
 CLOSE_TIMEOUT_S = 1.0
-"""What was sent before ``close`` has this long to leave, and as long again for a farewell."""
+"""Time allowed after ``close`` to flush pending frames, and again for the closing handshake."""
 
 BACKLOG = 1024
-"""Connections the kernel keeps for us: all clients of a node may come back at once."""
+"""The listen backlog. It is large because all clients may reconnect at once."""
 
 MESSAGE_BYTES = 256 * 1024
-"""Frames that wait share a message up to this size; a larger frame has one to itself."""
+"""Pending frames are batched into messages of up to this size. A larger frame is sent alone."""
 
 WINDOW_BYTES = 256 * 1024
-"""What a channel holds untaken before it stops reading, so that TCP holds the other side back."""
+"""A channel stops reading at this many unconsumed bytes, so that TCP applies backpressure."""
 
 READ_BYTES = 64 * 1024
-"""What is read from the socket at once."""
+"""The size of one socket read."""
 
 _TOO_BIG = 1009
 _FORBIDDEN = 403
@@ -74,63 +75,63 @@ class WebSocketChannel:
     """One WebSocket connection.
 
     Args:
-        remote: The address at the other end.
-        doorbell: Whom to ring.
-        frame_bytes_max: The largest frame that is sent or taken.
+        remote: The remote address.
+        doorbell: The poller to wake.
+        frame_bytes_max: The maximum size of a sent or received frame.
     """
 
     def __init__(self, remote: str, doorbell: Poller, frame_bytes_max: int) -> None:
         self.remote = remote
-        """The address at the other end; that of who is behind it, if a proxy says so."""
+        """The remote address, or the client address reported by a trusted proxy."""
         self._poller = doorbell
         self._frame_bytes_max = frame_bytes_max
         self._cutter = FrameCutter(frame_bytes_max, message_bytes_max(frame_bytes_max))
         self._arrived: list[bytes] = []
         self._arrived_bytes = 0
         self._waiting: deque[bytes] = deque()
-        """Frames that ``send_nowait`` took and no message carries yet."""
+        """Frames accepted by ``send_nowait`` and not yet put into a message."""
         self._unsent = 0
         self._gathered = 0
-        """Bytes that came since the last whole message."""
+        """Bytes received since the last complete message."""
         self._why = ""
-        """Why it is closed; empty while it is not."""
+        """Why the channel was closed, or empty while it is open."""
         self._invalid = False
-        """It closed because what came is not a frame."""
+        """Whether the channel was closed because of an invalid frame."""
         self._changed = trio.Event()
-        """Wakes the sending task: there is something to send, or it is closed."""
+        """Wakes the sender task when there are frames to send or the channel closes."""
         self._taken = trio.Event()
-        """Wakes the receiving task: there is room again."""
+        """Wakes the receiver task when the received frames have been consumed."""
         self._scope = trio.CancelScope()
-        """Around both tasks. ``close`` gives it a deadline."""
+        """The cancel scope of both tasks. ``close`` sets its deadline."""
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes of frames that have not left yet."""
+        """Bytes of frames that are not yet sent."""
         return self._unsent
 
     @property
     def closed(self) -> bool:
-        """Whether nothing can be sent any more."""
+        """Whether the channel is closed for sending."""
         return bool(self._why)
 
     @property
     def held_bytes(self) -> int:
-        """What a message that has not arrived whole occupies; see ``paxos.transport.Gathering``."""
+        """Bytes buffered for a partial message; see ``paxos.transport.Gathering``."""
         return max(self._gathered, self._cutter.held_bytes) if self.is_amid_frame else 0
 
     @property
     def is_amid_frame(self) -> bool:
-        """Whether a message that is not whole has taken more than one read."""
+        """Whether a partial message is larger than one read."""
         return self._gathered > READ_BYTES
 
     def gather(self, count: int) -> None:
-        """Note that bytes have come; the library keeps them until their message is whole."""
+        """Count received bytes, which the library buffers until their message is complete."""
         self._gathered += count
         if self.is_amid_frame:
             self._poller.ring(self)
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
-        """See the port. A task of the channel's own sends, soon."""
+        """See ``Channel.send_nowait``. The frames are queued for the sender task."""
         if self._why:
             raise ChannelClosed(f"{self.remote}: {self._why}")
         frames = list(frames)
@@ -144,7 +145,7 @@ class WebSocketChannel:
         self._changed.set()
 
     def receive_nowait(self) -> list[bytes]:
-        """See the port."""
+        """See ``Channel.receive_nowait``."""
         frames = self._arrived
         if not self._why:
             self._arrived = []
@@ -159,7 +160,7 @@ class WebSocketChannel:
         return frames
 
     def close(self) -> None:
-        """See the port. What was sent before has ``CLOSE_TIMEOUT_S`` to leave."""
+        """See ``Channel.close``. Pending frames are flushed for up to ``CLOSE_TIMEOUT_S``."""
         self._arrived = []
         if not self._why:
             self._why = "closed by this side"
@@ -167,7 +168,7 @@ class WebSocketChannel:
             self._changed.set()
 
     async def run(self, connection: trio_websocket.WebSocketConnection) -> None:
-        """Carry frames until either side closes. The transport runs it, once."""
+        """Send and receive frames until either side closes. The transport calls this once."""
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
@@ -180,7 +181,7 @@ class WebSocketChannel:
                 await connection.aclose()
 
     async def _send(self, connection: trio_websocket.WebSocketConnection) -> None:
-        """Send what waits, until closed and nothing waits."""
+        """Send pending frames until the channel is closed and none are left."""
         while True:
             if not self._waiting:
                 if self._why:
@@ -209,13 +210,13 @@ class WebSocketChannel:
     async def _receive(
         self, connection: trio_websocket.WebSocketConnection, both: trio.CancelScope
     ) -> None:
-        """Take messages as fast as the frames in them are taken; end both tasks at the last."""
+        """Receive messages as fast as their frames are consumed. Cancel both tasks at the end."""
         while not self._invalid:
             try:
                 message = await connection.get_message()
             except trio_websocket.ConnectionClosed as error:
-                # The library says 1009 on both sides. It closes its own end of the queue only
-                # where the message came in.
+                # The library reports code 1009 on both sides. It closes its own end of the queue
+                # only on the side that received the oversized message.
                 ours = isinstance(error.__context__, trio.ClosedResourceError)
                 reason = error.reason
                 self._invalid = ours and reason is not None and reason.code == _TOO_BIG
@@ -251,13 +252,13 @@ class WebSocketChannel:
 
 
 class ProvenWebSocketChannel(WebSocketChannel):
-    """One encrypted WebSocket connection.
+    """One WebSocket connection over TLS.
 
     Args:
-        remote: The address at the other end.
-        doorbell: Whom to ring.
-        frame_bytes_max: The largest frame that is sent or taken.
-        session: Its handshake is over.
+        remote: The remote address.
+        doorbell: The poller to wake.
+        frame_bytes_max: The maximum size of a sent or received frame.
+        session: A session whose handshake is complete.
     """
 
     def __init__(
@@ -268,11 +269,11 @@ class ProvenWebSocketChannel(WebSocketChannel):
         session.watch(self)
 
     def receive_nowait(self) -> list[bytes]:
-        """See the port."""
+        """See ``Channel.receive_nowait``."""
         return self._session.believe(self, super().receive_nowait())
 
     def expel(self, why: str) -> None:
-        """End it because the other side's certificate counts no more. It rings."""
+        """Close the channel because the peer's credentials were revoked, and wake the poller."""
         self._end(why)
         self._changed.set()
 
@@ -283,19 +284,18 @@ class ProvenWebSocketChannel(WebSocketChannel):
 
 
 class WebSocketTransport:
-    """Makes WebSocket channels for ``ws://host:port/path``.
+    """The transport for ``ws://host:port/path``, or for ``wss://`` if it has credentials.
 
-    With credentials it makes encrypted ones, for ``wss://host:port/path``. The path is for proxies:
-    a node takes any.
+    The path is for routing in reverse proxies. A node accepts any path.
 
     Args:
-        frame_bytes_max: The largest frame that is sent or taken.
-        origins: Whose pages may connect, as browsers write it: ``https://console.example``. Any
-            page that is open inside the network could talk to a node otherwise (RFC 6455, 10.2).
-            Programs, which are no pages, name no origin and are always let in.
-        credentials: What this side shows, and how it judges what it is shown.
-        forwarders: Whom a node believes for whom they forward.
-        dial: Opens the connection below.
+        frame_bytes_max: The maximum size of a sent or received frame.
+        origins: The web origins that may connect, such as ``https://console.example``. Without this
+            check, any page open in a browser inside the network could reach a node (RFC 6455,
+            section 10.2). Clients that send no Origin header are always accepted.
+        credentials: The local certificate and the rules for verifying peers.
+        forwarders: The reverse proxies whose ``X-Forwarded-For`` is trusted.
+        dial: The function that opens the underlying TCP connection.
     """
 
     schemes: tuple[str, ...] = ("ws",)
@@ -318,7 +318,7 @@ class WebSocketTransport:
         self._accept_upgrade = partial(_accept, rules)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        """See the port. The channel's tasks run in ``nursery``."""
+        """See ``Transport.connect``. The channel's tasks run in ``nursery``."""
         where, path = address.parse(url, *self.schemes), address.path_of(url)
         plain = await self._dial(url, where, CONNECT_TIMEOUT_S)
         stream: trio.abc.Stream = plain
@@ -346,7 +346,7 @@ class WebSocketTransport:
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
-        """See the port. Leaving the context also closes the channels that were accepted."""
+        """See ``Transport.listen``. Leaving the context also closes the accepted channels."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
@@ -393,12 +393,12 @@ class WebSocketTransport:
 
 
 class _Counted(trio.abc.Stream):
-    """A stream that tells how much came: the library tells of whole messages only.
+    """A stream that reports received bytes, because the library reports only whole messages.
 
     Args:
-        stream: The socket's.
-        note: Called with each number of bytes.
-        on_eof: Called when the other side has stopped sending.
+        stream: The underlying stream.
+        note: Called with the size of each read.
+        on_eof: Called when the remote side has stopped sending.
     """
 
     def __init__(
@@ -409,7 +409,7 @@ class _Counted(trio.abc.Stream):
         self._note = note
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        """See trio."""
+        """See ``trio.abc.ReceiveStream``."""
         data = await self._stream.receive_some(max_bytes)
         self._note(len(data))
         if not data:
@@ -417,20 +417,20 @@ class _Counted(trio.abc.Stream):
         return data
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """See trio."""
+        """See ``trio.abc.SendStream``."""
         await self._stream.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
-        """See trio."""
+        """See ``trio.abc.SendStream``."""
         await self._stream.wait_send_all_might_not_block()
 
     async def aclose(self) -> None:
-        """See trio."""
+        """See ``trio.abc.AsyncResource``."""
         await self._stream.aclose()
 
 
 def message_bytes_max(frame_bytes_max: int) -> int:
-    """Return the size of the largest message that carries frames up to a size."""
+    """Return the maximum message size for a given maximum frame size."""
     return max(frame_bytes_max + HEADER_BYTES_MAX, MESSAGE_BYTES)
 
 
@@ -442,12 +442,12 @@ async def _carry(
     *,
     task_status: trio.TaskStatus[str],
 ) -> None:
-    """Upgrade a connection, run its channel, close it. Started with why it cannot, or ""."""
+    """Upgrade a connection, run its channel, and close it. Starts with the upgrade error or ""."""
     faults: list[str] = []
     try:
         async with trio.open_nursery() as nursery:
             library: trio.Nursery = await nursery.start(_contain, faults, upgrading)
-            # When all is cancelled at once, the farewell still needs somebody who reads.
+            # The closing handshake needs the library's reader task, even after cancellation.
             library.cancel_scope.shield = True
             try:
                 connection = await _upgraded(library, stream, upgrade, faults, upgrading)
@@ -464,16 +464,16 @@ async def _carry(
 async def _contain(
     faults: list[str], upgrading: trio.CancelScope, *, task_status: trio.TaskStatus[trio.Nursery]
 ) -> None:
-    """A nursery for the library's own reading task.
+    """Provide a nursery that contains any exception from the library's reader task.
 
-    What a stranger's bytes make it raise must end this connection only, whatever it is. An upgrade
-    would wait for it in vain; a channel sees its queue close.
+    Malformed input must close only its own connection. A pending upgrade is canceled, since it
+    would never finish. An established channel sees its queue close.
     """
     try:
         async with trio.open_nursery() as nursery:
             task_status.started(nursery)
             await trio.sleep_forever()
-    except Exception as error:  # noqa: BLE001  see above; kept as the reason why it closed
+    except Exception as error:  # noqa: BLE001 - recorded as the reason for closing
         causes = error.exceptions if isinstance(error, ExceptionGroup) else [error]
         faults.extend(_text(cause) for cause in causes)
         upgrading.cancel()
@@ -486,7 +486,7 @@ async def _upgraded(
     faults: list[str],
     scope: trio.CancelScope,
 ) -> trio_websocket.WebSocketConnection | None:
-    """Return the connection, or None with the reason added to ``faults``."""
+    """Return the upgraded connection, or None after appending the reason to ``faults``."""
     scope.deadline = trio.current_time() + CONNECT_TIMEOUT_S
     try:
         with scope:
@@ -513,7 +513,7 @@ async def _dial(
 
 
 class _Rules(NamedTuple):
-    """What a node asks of who connects."""
+    """The rules that a listener applies to inbound connections."""
 
     message_bytes_max: int
     origins: frozenset[str]

@@ -1,9 +1,11 @@
-"""Where connections that others dialled wait until they have proved who they are.
+"""The accept queue: limits and schedules inbound connections until they have authenticated.
 
-Owns how many may wait, for how long, and whose turn it is to have a handshake worked out. All that
-is shared fairly between addresses: so whoever crowds a port keeps out himself, and nobody else.
-Working out a handshake takes a processor milliseconds; a thread does that, one at a time, and what
-goes on over other connections need not wait for it. Who is refused is told why, and so is the log.
+It limits the number of pending handshakes and their duration, and rate-limits addresses whose
+handshakes fail. The limits are fair between addresses, so a client that floods the port mainly
+locks itself out. Refusals are logged, and a client whose handshake fails is sent the reason.
+
+TLS handshakes are CPU intensive, so they run one at a time in a worker thread, where they do not
+block established connections.
 """
 
 from __future__ import annotations
@@ -31,33 +33,38 @@ if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
 
 PLACES = 256
-"""Connections that wait; one more ends the oldest of the address that has most."""
+"""Maximum number of pending handshakes. Above it, the busiest address loses its oldest one."""
 
 FAILURES_MAX = 1_000
-"""So many handshakes of one address may fail at a time, as when all its clients come back at once.
-What comes from there then is closed unheard, until some are forgiven."""
+"""Maximum number of recent handshake failures per address.
+
+At the limit, new connections from the address are closed immediately until the count decays. It is
+high enough for all clients of one address to fail at once.
+"""
 
 FORGIVEN_PER_S = 20.0
 GRUDGE = 10
-"""The last tenth below the limit is forgiven so many times slower. Who stays at the limit spends
-each pardon on a handshake, and twenty of those a second show in the latency of everybody else."""
+"""The failure count decays this many times slower within 10% of the limit.
+
+An address that stays at the limit gets one handshake per decayed failure. At the full rate, those
+handshakes would increase the latency of other clients.
+"""
 
 CROWDED_PAUSE_S = 0.02
-"""While such connections come they are closed many at a time: to wake for each costs more."""
+"""Pause between accepts while an address is rate limited, so that rejections are batched."""
 
 READ_BYTES = 64 * 1024
-"""What is read at once."""
+"""The size of one socket read."""
 
 
 class AcceptQueue:
-    """The entrance of one port.
+    """Accepts and authenticates the connections to one port.
 
     Args:
-        credentials: What this side shows, and how it judges what it is shown; None if the port is
-            not encrypted.
-        answer: What is sent to who speaks TLS where it is not spoken, or the reverse.
-        welcome: Goes on with a connection whose other side has proved who it is; the session is
-            None on one without encryption. Calls the last argument once it is through.
+        credentials: The TLS credentials, or None for a plaintext port.
+        answer: The bytes sent to a TLS client on a plaintext port, or vice versa.
+        welcome: Takes over an accepted connection. It is passed the stream, the TLS session (None
+            for plaintext), and a function that releases the connection's queue slot.
     """
 
     def __init__(
@@ -76,7 +83,7 @@ class AcceptQueue:
 
     @asynccontextmanager
     async def open(self, listener: socket.socket) -> AsyncIterator[None]:
-        """Receive connections inside the context. Leaving it ends them."""
+        """Accept connections within the context. Leaving it cancels their tasks."""
 
         async def listen() -> None:
             while True:
@@ -122,7 +129,7 @@ class AcceptQueue:
             try:
                 await self._welcome(stream, await self._greet(stream, remote), leave)
             except Unproven:
-                self._failures.note(host_of(remote))  # it was told why, and so was the log
+                self._failures.note(host_of(remote))  # already logged and reported to the client
             finally:
                 leave()
         if scope.cancelled_caught:
@@ -130,10 +137,10 @@ class AcceptQueue:
             note_refusal(remote, "others wait for its place")
 
     async def _greet(self, stream: trio.SocketStream, remote: str) -> Session | None:
-        """Have the other side prove who it is; any identity will do.
+        """Run the TLS handshake with any identity. Return None for an allowed plaintext client.
 
         Raises:
-            Unproven: It is refused, and was told why, or it has left.
+            Unproven: The client was refused, timed out or disconnected.
         """
         try:
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
@@ -175,20 +182,20 @@ class AcceptQueue:
 
 
 def _speaks_nonsense(sock: socket.socket) -> bool:
-    """Whether what came begins as nothing does that any port of ours speaks."""
+    """Return whether the first received byte matches none of the supported protocols."""
     try:
         first = sock.recv(1, socket.MSG_PEEK)
     except OSError:
-        return False  # nothing came yet, or it is gone: that is seen later
+        return False  # no data yet, or disconnected; the handshake handles both
     return first not in _SENSE
 
 
 _SENSE = frozenset({b"", FIRST_BYTE, b"G", b"\xc4", b"\xc5", b"\xc6"})
-"""How TLS, a request of HTTP and a frame begin."""
+"""The possible first bytes of TLS, an HTTP GET request and a frame."""
 
 
 async def _refuse(stream: trio.SocketStream, remote: str, why: str, answer: bytes) -> None:
-    """Say why, and listen until the other side has heard it: closing at once could undo it."""
+    """Send the refusal and drain the input, because closing at once could discard the refusal."""
     note_refusal(remote, why)
     with contextlib.suppress(trio.BrokenResourceError):
         with trio.move_on_after(HANDSHAKE_TIMEOUT_S / 2):
@@ -200,21 +207,21 @@ async def _refuse(stream: trio.SocketStream, remote: str, why: str, answer: byte
 
 
 class _Failures:
-    """How many handshakes failed lately, by address."""
+    """A decaying count of failed handshakes per address."""
 
     def __init__(self) -> None:
-        self._noted: dict[str, tuple[float, float]] = {}  # how many, and when that was so
+        self._noted: dict[str, tuple[float, float]] = {}  # count, and when it was updated
 
     def are_too_many(self, host: str, waiting: int) -> bool:
-        """Whether what comes from ``host`` is not worth a look now.
+        """Return whether new connections from ``host`` should be closed immediately.
 
-        Those of it that are ``waiting`` count too. They take seconds to fail: meanwhile hundreds
-        would get in for one that was forgiven.
+        Its ``waiting`` handshakes are counted too. They can take seconds to fail, so otherwise each
+        decayed failure would let hundreds of connections in.
         """
         return host in self._noted and self._count(host) + waiting >= FAILURES_MAX
 
     def note(self, host: str) -> None:
-        """Count one more."""
+        """Count a failure."""
         self._noted[host] = self._count(host) + 1, trio.current_time()
         if len(self._noted) > FAILURES_MAX:
             self._noted = {each: self._noted[each] for each in self._noted if self._count(each)}
@@ -227,15 +234,15 @@ class _Failures:
 
 
 class _Turns:
-    """Lets one go on at a time, from one party after the other."""
+    """A lock that is granted to the waiting parties in round-robin order."""
 
     def __init__(self) -> None:
         self._is_taken = False
-        self._waiting: dict[str, deque[trio.Event]] = {}  # by party; whose turn is next comes first
+        self._waiting: dict[str, deque[trio.Event]] = {}  # by party, in order of their turns
 
     @asynccontextmanager
     async def turn(self, party: str) -> AsyncIterator[None]:
-        """Wait for a turn of this party, and have it inside the context."""
+        """Wait for this party's turn, and hold the lock within the context."""
         if self._is_taken:
             await self._wait(party)
         self._is_taken = True

@@ -1,8 +1,7 @@
-"""TLS without a socket: bytes that came go in, bytes to send come out.
+"""A sans-I/O TLS session, with readable messages for handshake errors.
 
-Owns the handshake, its failures in words, and the end of a session. What moves the bytes is the
-transport's. TLS 1.3 knows no renegotiation. What it may send after the handshake, a change of keys,
-is answered by whoever takes out what is to be sent after each read.
+The transport writes received bytes to ``arrived`` and sends the bytes from ``leaving``. TLS 1.3 has
+no renegotiation. The response to a key update is queued in ``leaving`` like any other output.
 """
 
 from __future__ import annotations
@@ -22,22 +21,22 @@ if TYPE_CHECKING:
     from paxos.security.credentials import Credentials, Expelled
 
 HANDSHAKE_TIMEOUT_S = 3.0
-"""A connection whose handshake takes longer is closed."""
+"""A connection whose TLS handshake takes longer than this is closed."""
 
 FIRST_BYTE = b"\x16"
-"""What every TLS connection begins with, and no other that comes here."""
+"""The first byte of a TLS connection. No other supported protocol starts with it."""
 
 NOT_TLS = "it speaks no TLS, and this port speaks nothing else"
 WANTS_TLS = "this port speaks TLS only: dial it by tls:// or wss://, with a certificate"
 
 _NEWER = "runs no TLS 1.3"
 _REASONS = {
-    # What this side finds.
+    # Errors detected locally.
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it shows no certificate",
     "WRONG_VERSION_NUMBER": "it speaks no TLS: is its url tcp:// or ws://?",
     "HTTP_REQUEST": "it speaks no TLS: is its url ws://?",
     "UNSUPPORTED_PROTOCOL": f"it {_NEWER}",
-    # What the other side says it found.
+    # Alerts sent by the peer.
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it wants a certificate, and was shown none",
     "TLSV1_ALERT_UNKNOWN_CA": "it refuses the certificate shown here: it is of an authority whose"
     " word does not count there",
@@ -59,12 +58,12 @@ _FOREIGN_CODES = frozenset({2, 18, 19, 20, 21, 24})
 
 
 class Session:
-    """One side of one encrypted connection.
+    """One side of a TLS connection.
 
     Args:
-        credentials: What it shows, and how it judges what it is shown.
-        listening: Whether the other side dialled.
-        host: Whom this side asks for: a proxy may have a certificate for each of several names.
+        credentials: The local certificate and the rules for verifying the peer.
+        listening: Whether this is the server side.
+        host: The server name to request (SNI), since a proxy may serve several names.
     """
 
     def __init__(
@@ -76,9 +75,9 @@ class Session:
     ) -> None:
         self._credentials = credentials
         self.arrived = ssl.MemoryBIO()
-        """What came and was not read yet."""
+        """Received ciphertext that is not yet decrypted."""
         self.leaving = ssl.MemoryBIO()
-        """What is to be sent."""
+        """Ciphertext to send."""
         self._is_believed = False
         self._certificate: Mapping[str, Any] = {}
         context = credentials.context(listening=listening)
@@ -87,10 +86,10 @@ class Session:
         )
 
     def shake_hands(self, came: bytes) -> bool:
-        """Take the next bytes of a handshake; return whether it is over.
+        """Feed received handshake bytes, and return whether the handshake is complete.
 
         Raises:
-            Unproven: It failed. What is to be sent tells the other side why.
+            Unproven: The handshake failed. ``leaving`` contains the alert for the peer.
         """
         self.arrived.write(came)
         try:
@@ -99,19 +98,21 @@ class Session:
             return False
         except ssl.SSLError as error:
             raise Unproven(reason(error)) from error
-        # Kept, because a session that fails later forgets it.
+        # Save the certificate, because it is unavailable after a later TLS error.
         self._certificate = self.tls.getpeercert() or {}
         return True
 
     def watch(self, channel: Expelled) -> None:
-        """Have ``channel`` ended once the other side's certificate is revoked."""
+        """Arrange for ``channel`` to be closed if the peer's certificate is revoked."""
         self._credentials.watch(channel)
 
     def believe(self, channel: Channel, frames: list[bytes]) -> list[bytes]:
-        """Return frames that came if what the very first says of its sender is true.
+        """Check a connection's first frame against the peer's identity, and return the frames.
+
+        A leading token frame authenticates the peer, and is not returned.
 
         Raises:
-            Unproven: It is not what the certificate says. The other side is told, and it is over.
+            Unproven: The check failed. The peer was sent the reason, and the channel is closed.
         """
         if self._is_believed or not frames:
             return frames
@@ -131,16 +132,16 @@ class Session:
 
     @property
     def who(self) -> Identity:
-        """Whom the other side's certificate speaks for, as things stand now."""
+        """The peer's identity, taking current revocations into account."""
         return self._credentials.identify(self._certificate)
 
     def refuse_stranger(self) -> None:
-        """Refuse to talk to anybody but a node: for the side that dialled.
+        """Verify, on the dialing side, that the server is a node.
 
-        Clients take a proxy in front of one, too. Nodes do not: it would speak for any of them.
+        Clients also accept a proxy. Nodes do not, because a proxy could impersonate any node.
 
         Raises:
-            Unproven: It is something else.
+            Unproven: The server has another identity, or its certificate is not accepted.
         """
         who = self.who
         if who.fault:
@@ -150,26 +151,26 @@ class Session:
             raise Unproven(f"{who} listens there, and only a node may")
 
     def seal(self, data: bytes | bytearray | memoryview) -> bytes:
-        """Return ``data`` encrypted, with all that is to be sent before it."""
+        """Encrypt ``data``, and return it preceded by any pending output."""
         parts = []
         rest = memoryview(data)
         while rest:
-            # One record at a time, taken out at once: the buffer between never shrinks.
+            # Drain after each record, because the memory BIO never shrinks.
             rest = rest[self.tls.write(rest) :]
             parts.append(self.leaving.read())
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def farewell(self) -> bytes:
-        """Return what tells the other side that nothing follows, and so no part is cut off."""
+        """Return the ``close_notify`` alert, which shows the peer that nothing was truncated."""
         try:
             self.tls.unwrap()
         except ssl.SSLError:
-            pass  # it waits for the other side to say the same, or never was open
+            pass  # the peer has not sent its close_notify, or the session never opened
         return self.leaving.read()
 
 
 def reason(error: ssl.SSLError) -> str:
-    """Return what went wrong, for a person."""
+    """Return a readable explanation of a TLS error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _FOREIGN_CODES:
             return _FOREIGN

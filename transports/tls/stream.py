@@ -1,7 +1,7 @@
-"""TLS on a stream of trio's: the handshake from either side, and the encrypted stream.
+"""TLS over a trio stream: the client handshake, certificate monitoring and the encrypted stream.
 
-Owns waiting. trio has such a stream too; it never sends what tells the other side why it was
-refused.
+``trio.SSLStream`` is not used, because it does not send the alert that explains a failed handshake
+to the peer.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from transports.tls.session import (
 )
 
 READ_BYTES = 64 * 1024
-"""What is read at once."""
+"""The size of one socket read."""
 
 LOOK_INTERVAL_S = 1.0
-"""How often it is looked whether a certificate was revoked."""
+"""Interval between checks for revoked certificates."""
 
 TELL_INTERVAL_S = 86_400.0
-"""How often the log says that the end of our own certificate is near."""
+"""Interval between warnings that the local certificate expires soon."""
 
 _LATE = f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s"
 _DOES_IT = "does it speak TLS?"
 
 
 async def introduce(url: str, stream: trio.SocketStream, session: Session) -> None:
-    """Have both sides prove who they are, on a connection that this side dialled, to a node.
+    """Run the client side of the TLS handshake, and verify that the server is a node.
 
     Raises:
-        TransportError: The other side is none, or cannot prove it.
+        TransportError: The handshake failed, or the server is not a node or an allowed proxy.
     """
     try:
         with trio.fail_after(HANDSHAKE_TIMEOUT_S):
@@ -56,16 +56,16 @@ async def introduce(url: str, stream: trio.SocketStream, session: Session) -> No
         raise TransportError(f"{url}: {why}: {_DOES_IT}") from None
     except Unproven as error:
         with contextlib.suppress(trio.BrokenResourceError), trio.move_on_after(1):
-            await stream.send_all(session.leaving.read())  # says why
+            await stream.send_all(session.leaving.read())  # the TLS alert
         raise TransportError(f"{url}: {error}") from error
 
 
 async def watch_certificates(credentials: Credentials, url: str) -> None:
-    """End connections whose certificate is revoked, and tell in time when our own one ends.
+    """Close connections with revoked certificates, and warn before the local one expires.
 
-    Runs as long as a node listens on ``url``.
+    This runs for as long as a node listens on ``url``.
     """
-    from paxos.logging.setup import logger  # loaded by every node, and not by clients
+    from paxos.logging.setup import logger  # lazy, for faster client startup
 
     listening[url] = credentials
     if credentials.lets_in_plain:
@@ -88,16 +88,16 @@ async def watch_certificates(credentials: Credentials, url: str) -> None:
 
 
 class TlsStream(trio.abc.Stream):
-    """An encrypted stream; its handshake is over."""
+    """An encrypted stream whose TLS handshake is complete."""
 
     def __init__(self, stream: trio.abc.Stream, session: Session) -> None:
         self._stream = stream
         self._session = session
         self._heard = False
-        """Something came: the other side did not refuse this one."""
+        """Whether data was received, which shows that the peer accepted the local certificate."""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """See trio."""
+        """See ``trio.abc.SendStream``."""
         try:
             sealed = self._session.seal(data)
         except ssl.SSLError as error:
@@ -105,14 +105,14 @@ class TlsStream(trio.abc.Stream):
         await self._stream.send_all(sealed)
 
     async def wait_send_all_might_not_block(self) -> None:
-        """See trio."""
+        """See ``trio.abc.SendStream``."""
         await self._stream.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """See trio.
+        """See ``trio.abc.ReceiveStream``.
 
         Raises:
-            Unproven: The other side refused this one.
+            Unproven: The peer refused the handshake.
         """
         session = self._session
         while True:
@@ -127,9 +127,9 @@ class TlsStream(trio.abc.Stream):
                     raise trio.BrokenResourceError(reason(error)) from error
                 raise Unproven(reason(error)) from error
             if not came:
-                return b""  # frames have their own lengths: nothing can be cut off unseen
+                return b""  # frames are length-prefixed, so truncation is detected anyway
             session.arrived.write(came)
 
     async def aclose(self) -> None:
-        """See trio. What is sent on it says itself where it ends."""
+        """Close the stream without ``close_notify``. The protocol above marks its own end."""
         await self._stream.aclose()

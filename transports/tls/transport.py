@@ -1,8 +1,7 @@
-"""TLS over TCP: encrypted frames between two sides that have proved who they are.
+"""Mutual TLS (mTLS) over TCP: encrypted channels between authenticated endpoints.
 
-A connection that others dial reaches the node only once its handshake is over. From then on all is
-as for TCP, and as cheap: no task per connection, one read and at most one write per channel and
-pass.
+An inbound connection reaches the node only after its TLS handshake. From then on, it works like a
+TCP channel: no task per connection, and one read and at most one write per event loop iteration.
 """
 
 from __future__ import annotations
@@ -34,19 +33,18 @@ if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
 
 READ_BYTES = 64 * 1024
-"""What is read at once. The library keeps a buffer of that size for each connection that needs it,
-for as long as it lives."""
+"""The size of one socket read. A connection's TLS buffer can grow to this and never shrinks."""
 
 
 class TlsChannel(TcpChannel):
-    """One encrypted connection.
+    """One TLS connection.
 
     Args:
-        sock: Connected.
-        session: Its handshake is over.
-        doorbell: Whom to ring.
-        buffer: What is read into; shared by all channels of a transport, empty between calls.
-        frame_bytes_max: The largest frame that is sent or taken.
+        sock: A connected socket.
+        session: A session whose handshake is complete.
+        doorbell: The poller to register with.
+        buffer: A scratch buffer for reads, shared by all channels of a transport.
+        frame_bytes_max: The maximum size of a sent or received frame.
     """
 
     def __init__(
@@ -61,10 +59,10 @@ class TlsChannel(TcpChannel):
         self._session = session
         self._wrap = self._wrap_sealed
         self._ended = ""
-        """Why nothing more can be read; what came before is taken first."""
+        """Why no more data can be read. Data received earlier is returned first."""
         session.watch(self)
         if session.arrived.pending:
-            doorbell.ring(self)  # what came with the end of the handshake rings for nobody
+            doorbell.ring(self)  # data read along with the handshake will not wake the poller
 
     @property
     def who(self) -> Identity:
@@ -72,7 +70,7 @@ class TlsChannel(TcpChannel):
         return self._session.who
 
     def receive_nowait(self) -> list[bytes]:
-        """See the port. One read: what does not fit in it rings again by itself."""
+        """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
         if not self._open:
             raise ChannelClosed(f"{self._remote}: {self._mute}")
         self._raise_fault()
@@ -86,11 +84,11 @@ class TlsChannel(TcpChannel):
         if not frames:
             self._raise_fault()
         if self._cutter.fault or self._ended or length == len(self._buffer):
-            self._poller.ring(self)  # the rest on the next pass
+            self._poller.ring(self)  # continue in the next iteration
         return self._session.believe(self, frames)
 
     def expel(self, why: str) -> None:
-        """End it because the other side's certificate counts no more. It rings."""
+        """Close the channel because the peer's credentials were revoked, and wake the poller."""
         self._ended = why
         self._poller.ring(self)
 
@@ -108,7 +106,7 @@ class TlsChannel(TcpChannel):
             self._ended = "closed by the other side"
 
     def _decrypt(self) -> int:
-        """Put what has arrived into the buffer, which is free again; return how much it is."""
+        """Decrypt the received data into the scratch buffer, and return its length."""
         session, length = self._session, 0
         try:
             while length < len(self._buffer) and (session.arrived.pending or session.tls.pending()):
@@ -119,13 +117,13 @@ class TlsChannel(TcpChannel):
                     break
                 length += count
         except ssl.SSLWantReadError:
-            pass  # the rest of a record is on its way
+            pass  # the TLS record is incomplete
         except ssl.SSLError as error:
             self._ended = reason(error)
         return length
 
     def close(self) -> None:
-        """See the port. What has not left is lost."""
+        """See ``Channel.close``. Unsent data is lost."""
         if self._open and not self._unsent:
             with contextlib.suppress(OSError):
                 self._sock.send(self._session.farewell())
@@ -141,12 +139,12 @@ class TlsChannel(TcpChannel):
 
 
 class TlsTransport:
-    """Makes encrypted channels for ``tls://host:port``; for one thread.
+    """The transport for ``tls://host:port`` URLs. It is not thread-safe.
 
     Args:
-        credentials: What this side shows, and how it judges what it is shown.
-        frame_bytes_max: The largest frame that is sent or taken.
-        dial: Opens the connection below.
+        credentials: The local certificate and the rules for verifying peers.
+        frame_bytes_max: The maximum size of a sent or received frame.
+        dial: The function that opens the underlying TCP connection.
     """
 
     schemes: tuple[str, ...] = ("tls",)
@@ -163,7 +161,7 @@ class TlsTransport:
         self._buffer = bytearray(READ_BYTES)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
-        """See the port."""
+        """See ``Transport.connect``."""
         where = address.parse(url, *self.schemes)
         session = Session(self._credentials, listening=False)
         stream = await self._dial(url, where, CONNECT_TIMEOUT_S)
@@ -178,7 +176,7 @@ class TlsTransport:
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AbstractAsyncContextManager[str]:
-        """See the port. Who is refused is told why, and so is the log."""
+        """See ``Transport.listen``. A failed handshake is logged and reported to the client."""
         return self._listen(url, doorbell, accept)
 
     @contextlib.asynccontextmanager
