@@ -1,8 +1,8 @@
-"""The flight recorder: a node's latest events, in two files of bounded size beside its log.
+"""The flight recorder: a node's recent log events, in two rotating files in its data directory.
 
-It takes what the node logs, as one JSON object on a line, also where nobody keeps the logs.
-``paxos replay`` runs an incident again from the files of all nodes. Losing it harms nothing: it is
-written without a sync, and never holds the node up for long.
+Events are written as JSON Lines, whether or not the regular log is kept. ``paxos replay`` uses the
+files of all nodes to reproduce an incident. Recording is best effort: it does not fsync, and losing
+the files does not affect the node.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ EVENTS_NAME = "events.jsonl"
 BEFORE_NAME = "events.before.jsonl"
 
 FILE_BYTES_MAX = 512 * 1024
-"""Some 4,000 events. Then the file takes the place of the one before."""
+"""Size at which the file is rotated, replacing the previous one. Roughly 4,000 events."""
 
 STANDING = ("began", "leader changed")
-"""Each file begins with the latest of these: without them, later events cannot be understood."""
+"""Each file starts with the latest of these events, which are needed to interpret the others."""
 
 
 class FlightRecorder:
-    """Writes events down until it is closed.
+    """Appends events to the flight recorder files.
 
     Args:
         directory: The node's data directory.
-        bytes_max: Size of one file.
+        bytes_max: The size at which a file is rotated.
     """
 
     def __init__(self, directory: Path, bytes_max: int = FILE_BYTES_MAX) -> None:
@@ -38,11 +38,11 @@ class FlightRecorder:
         self._standing: dict[str, str] = {}
 
     def note(self, event: str, **fields: object) -> None:
-        """Write an event down. What cannot be written is counted, and told once it can."""
+        """Record an event. Failed writes are counted in the ``lost`` field of the next event."""
         lost = {"lost": self._lost} if self._lost else {}
         line = json.dumps({"at": time.time(), "event": event, **fields, **lost}, default=str)
         try:
-            # Opened each time: events are rare, and a file that was deleted comes back.
+            # Open the file each time: events are rare, and this recreates a deleted file.
             with self._path.open("ab") as file:
                 if not file.tell():
                     file.writelines(f"{each}\n".encode() for each in self._standing.values())
@@ -51,25 +51,25 @@ class FlightRecorder:
             if is_full:
                 self._path.replace(self._before)
             self._lost = 0
-        except OSError:  # a full disk
+        except OSError:  # for example, a full disk
             self._lost += 1
         if event in STANDING:
             self._standing[event] = line
 
 
 def read_events(directory: Path) -> list[dict[str, Any]]:
-    """Return the events of a data directory, the oldest first.
+    """Return the recorded events of a data directory, oldest first.
 
-    A line that was cut off by a crash is left out.
+    A line that was truncated by a crash is skipped.
 
     Raises:
-        OSError: There are none, or they cannot be read.
+        OSError: The files do not exist or cannot be read.
     """
     before, latest = directory / BEFORE_NAME, directory / EVENTS_NAME
     texts = [path.read_text("utf-8", "replace") for path in (before, latest) if path.exists()]
     if not texts:
         raise FileNotFoundError(f"{directory}: no events are kept there")
-    lines = dict.fromkeys(line for text in texts for line in text.splitlines())  # some stand twice
+    lines = dict.fromkeys(line for text in texts for line in text.splitlines())  # deduplicate
     return [event for line in lines if (event := _event(line))]
 
 

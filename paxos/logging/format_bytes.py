@@ -1,8 +1,8 @@
-"""Commands and results as a person can read them: bytes of which nobody says what they mean.
+"""Readable, truncated rendering of opaque commands and results.
 
-They are text, or msgpack, as all machines of this library and most others have them; else their
-bytes are shown. Owns how much is shown. What comes out is one line of which a terminal obeys
-nothing: ``repr`` escapes what is not printable.
+The bytes are shown as text or as a msgpack array if they parse as one, and as a bytes literal
+otherwise. The output is one line that is safe for a terminal, because ``repr`` escapes unprintable
+characters.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from typing import Any
 from msgpack import OutOfData, Unpacker, UnpackException
 
 SHOWN_MAX = 160
-"""Characters."""
+"""Maximum length of the output, in characters."""
 
-_READ_MAX = 1024  # bytes: more than is shown of anything
-_CONTEXT = 16  # bytes shown before and behind the first that differs
+_READ_MAX = 1024  # bytes to decode; more than is ever shown
+_CONTEXT = 16  # bytes shown on each side of the first difference
 _as_utf_8 = codecs.getincrementaldecoder("utf-8")
-_control = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")  # of no text
+_control = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")  # these indicate binary data
 
 
 def format_bytes(data: bytes) -> str:
-    """Return what ``data`` says, shortened."""
+    """Return a readable, truncated form of ``data``."""
     some = data[:_READ_MAX]
     shown = _text(some) or _array(some) or repr(some)
     return shown if len(shown) <= SHOWN_MAX else f"{shown[: SHOWN_MAX - 3]}..."
 
 
 def format_pair(one: bytes, other: bytes) -> tuple[str, str]:
-    """Return the same of two that differ, so that this shows."""
+    """Format two different byte strings so that the difference is visible."""
     shown = format_bytes(one), format_bytes(other)
     if shown[0] != shown[1]:
         return shown
@@ -45,7 +45,7 @@ def _from(data: bytes, start: int) -> str:
 
 
 def _text(data: bytes) -> str:
-    """Return a text in quotes; empty if it is none. A last character may be cut."""
+    """Return ``data`` as quoted text, or "" if it is binary. The last character may be partial."""
     try:
         text = _as_utf_8().decode(data)
     except UnicodeDecodeError:
@@ -54,7 +54,7 @@ def _text(data: bytes) -> str:
 
 
 def _array(data: bytes) -> str:
-    """Return a msgpack array, as far as it is there; empty if it is none."""
+    """Format a possibly truncated msgpack array. Return "" if ``data`` is not one."""
     unpacker = Unpacker(max_buffer_size=_READ_MAX, strict_map_key=False)
     unpacker.feed(data)
     shown: list[str] = []
@@ -64,7 +64,7 @@ def _array(data: bytes) -> str:
         if unpacker.tell() != len(data):
             return ""
     except OutOfData:
-        shown.append("...")  # the rest was cut off
+        shown.append("...")  # the data was truncated
     except (UnpackException, ValueError, RecursionError):
         return ""
     return f"[{', '.join(shown)}]"

@@ -1,7 +1,7 @@
-"""Log lines that anybody can cause by the thousand: the first at once, then one that counts.
+"""A rate limit for warnings that a remote client can trigger at will.
 
-What happens a hundred times a second is one thing to know, and must not push everything else out
-of the log.
+The first occurrence is logged immediately. Repeats are counted and summarized once per interval, so
+that they cannot flood the log.
 """
 
 from __future__ import annotations
@@ -9,33 +9,33 @@ from __future__ import annotations
 from paxos.logging.setup import NodeLog
 
 INTERVAL_S = 60.0
-"""One line for so long."""
+"""Each kind of warning is logged at most once in this interval."""
 
 KINDS_MAX = 100
-"""Lines that are told apart; strangers choose some of the words."""
+"""Maximum number of kinds that are tracked. Remote clients control parts of the texts."""
 
 _OTHER = ("more of many kinds", "")
 
 
 class LogRateLimiter:
-    """Warnings, told apart by what happened and why.
+    """Rate-limits warnings, keyed by event and reason.
 
     Args:
-        log: Where they go.
+        log: The logger to write to.
     """
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
-        self._counts: dict[tuple[str, str], tuple[float, int]] = {}  # since when, and how many
+        self._counts: dict[tuple[str, str], tuple[float, int]] = {}  # interval start, and count
 
     def warn(self, event: str, why: str, now: float, **fields: object) -> None:
-        """Log a line, or count it if there was one like it a short while ago.
+        """Log a warning, or only count it if the same one was logged recently.
 
         Args:
-            event: What happened.
-            why: The reason; it tells lines apart, so it should name no single connection.
-            now: The time.
-            fields: What else the first line says.
+            event: The event name.
+            why: The reason. It is part of the key, so it should not identify a single connection.
+            now: The current time.
+            fields: Additional fields for the first occurrence.
         """
         key = (event, why)
         if key not in self._counts and len(self._counts) >= KINDS_MAX:
@@ -48,7 +48,7 @@ class LogRateLimiter:
             self._counts[key] = (known[0], known[1] + 1)
 
     def tell(self, now: float) -> None:
-        """Log the counts that are due; called now and then."""
+        """Log the summaries that are due. Call this periodically."""
         for key, (since, count) in list(self._counts.items()):
             if now - since < INTERVAL_S:
                 continue

@@ -1,10 +1,11 @@
-"""Logging: what a node says about itself, as events with fields, through structlog.
+"""Structured logging with structlog.
 
-Owns the set-up of structlog for our own processes. Inside somebody else's program nothing is set
-up: events go where it has configured structlog to send them, or else to the logger "paxos" of
-``logging``, which is silent until the program has configured that.
-The core never logs; a log line never carries a command or a value. A line that cannot be written is
-lost and counted: a node never ends because of its log.
+This project's own programs call ``configure``. When a node is embedded, the library configures
+nothing: events use the application's structlog configuration if there is one, and otherwise go to
+the standard ``logging`` logger "paxos", which is silent by default.
+
+The core never logs. A line that cannot be written is dropped and counted, so a logging failure
+never stops a node.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNI
 def configure(
     log_format: LogFormat = "console", level: str = "info", stream: TextIO | None = None
 ) -> None:
-    """Set structlog up for this process, once, before any node is opened.
+    """Configure structlog for this process. Call it once, before opening a node.
 
     Args:
-        log_format: "console" for people, "json" for machines: one object per line.
-        level: The lowest level that is printed: "debug", "info" or "warning".
-        stream: Where to; standard error if None.
+        log_format: "console" for readable text, or "json" for one JSON object per line.
+        level: The minimum level: "debug", "info" or "warning".
+        stream: The output stream. Defaults to standard error.
     """
     stream = sys.stderr if stream is None else stream
     structlog.configure(
@@ -45,7 +46,7 @@ def configure(
 
 
 def log_line(log_format: LogFormat, event: str, **fields: object) -> str:
-    """Return a warning as ``configure`` would print it: for who writes to the log by himself."""
+    """Format a warning as ``configure`` would, for callers that write to the log directly."""
     line: Any = {"event": event, **fields}
     for process in _processors(log_format, colours=False):
         line = process(None, "warning", line)
@@ -66,7 +67,7 @@ def _processors(log_format: LogFormat, *, colours: bool) -> list[Any]:
 
 
 def _make_visible(_logger: object, _method: str, event: dict[str, Any]) -> dict[str, Any]:
-    """Keep what peers and strangers said from acting on a terminal, or looking like a line."""
+    """Escape string fields, so that remote text cannot control the terminal or forge a line."""
     return {
         name: value
         if not isinstance(value, str)
@@ -78,15 +79,15 @@ def _make_visible(_logger: object, _method: str, event: dict[str, Any]) -> dict[
 
 
 _BLOCKS = frozenset({"exception", "stack"})
-"""Fields of several lines."""
+"""Fields that may span several lines."""
 
 
 class NodeLog:
-    """A logger that nothing gets past which happens where the lines go.
+    """A logger that does not raise when its output cannot be written.
 
     Args:
-        bound: What takes the events; the program's own, where it has configured structlog.
-        recorder: Takes them as well, but for those that only matter when something is looked for.
+        bound: The underlying structlog logger.
+        recorder: A flight recorder that also receives all events above debug level.
     """
 
     def __init__(
@@ -99,21 +100,21 @@ class NodeLog:
         self._lost = 0
 
     def debug(self, event: str, **fields: object) -> None:
-        """Log what only matters when something is looked for."""
+        """Log a debugging detail."""
         self._log(self._bound.debug, event, fields)
 
     def info(self, event: str, **fields: object) -> None:
-        """Log what is well."""
+        """Log a normal event."""
         self._record(event, fields)
         self._log(self._bound.info, event, fields)
 
     def warning(self, event: str, **fields: object) -> None:
-        """Log what somebody should know."""
+        """Log an event that an operator should know about."""
         self._record(event, fields)
         self._log(self._bound.warning, event, fields)
 
     def error(self, event: str, **fields: object) -> None:
-        """Log what somebody should mend."""
+        """Log a problem that an operator should fix."""
         self._record(event, fields)
         self._log(self._bound.error, event, fields)
 
@@ -127,12 +128,12 @@ class NodeLog:
                 self._bound.warning("log lines were lost", lines=self._lost)
                 self._lost = 0
             log(event, **fields)
-        except (OSError, ValueError):  # a full disk, a closed pipe; a closed file, an encoding
+        except (OSError, ValueError):  # full disk, broken pipe, closed file or encoding error
             self._lost += 1
 
 
 recorder: ContextVar[FlightRecorder | None] = ContextVar("recorder", default=None)
-"""What the loggers that are made in this context write events down with."""
+"""The flight recorder for loggers that are created in this context."""
 
 
 def logger(**fields: object) -> NodeLog:
@@ -148,10 +149,10 @@ def logger(**fields: object) -> NodeLog:
 
 
 _LOGGING = logging.getLogger("paxos")
-_LOGGING.addHandler(logging.NullHandler())  # or warnings would be printed where nothing is set up
+_LOGGING.addHandler(logging.NullHandler())  # keeps warnings off stderr unless logging is set up
 
 
 def _as_line(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
-    """Return an event as a line of text: ``leader changed: node=1 leader=2``."""
+    """Format an event as one line, such as ``leader changed: node=1 leader=2``."""
     text = escape(str(event.pop("event")))
     return f"{text}: " + " ".join(f"{name}={escape(str(each))}" for name, each in event.items())

@@ -1,1 +1,1 @@
-"""What a machine asks a node while it runs: metrics, health, readiness, and word to systemd."""
+"""Monitoring: Prometheus metrics, health and readiness probes, the dashboard, and systemd."""

@@ -1,10 +1,9 @@
-"""The page that shows a whole cluster, ``/``, and the document that it is drawn from.
+"""The read-only cluster dashboard at ``/``, and its data at ``/status.json``.
 
-Owns what is asked for it, and that many who look cost no more than one. The page itself is a file
-beside this one; nothing that it shows can change anything.
+The data is cached, so many viewers cost no more than one. The page is ``cluster.html``.
 
 The node reads with its own permissions, and the port has no authentication. So unless the operator
-opts in, a cluster with TLS or ACLs has every stored value redacted here.
+opts in, all stored values are redacted if the cluster has TLS or ACLs.
 """
 
 from __future__ import annotations
@@ -44,29 +43,29 @@ if TYPE_CHECKING:
     from paxos.runtime.node import Node
 
 EVERY_S = 1.0
-"""Whoever asks sooner after another is told the same."""
+"""How long the document is cached."""
 
 SITES_EVERY_S = 10.0
-"""Likewise for the sites of a fleet: all keys are looked at for them."""
+"""Minimum time for which the fleet's sites are cached. Reading them scans all keys."""
 
 PAUSE = 50
-"""How many times as long as a look at the sites took it is not repeated."""
+"""The sites are also cached for at least this multiple of the time that the scan took."""
 
 SITES_MAX = 100
-"""Sites that are shown, those with trouble first."""
+"""Maximum number of sites shown. Unhealthy sites come first."""
 
 TIMEOUT_S = 2.0
-"""For a replica that hangs: the rest is shown without it."""
+"""Timeout for each replica. The page is shown without those that do not respond."""
 
 
 class ClusterPage:
-    """What one node shows of its cluster.
+    """The dashboard that one node serves.
 
     Args:
         node: The node.
-        machines: Its state machines.
-        client: A client of the cluster that reads this node's own state.
-        transport_for: Finds the transport for a URL.
+        machines: The node's state machines.
+        client: A client that reads from this node's local state.
+        transport_for: Returns the transport for a URL.
         values: Whether to show stored values; "auto" shows them until the cluster has ACLs.
     """
 
@@ -91,11 +90,11 @@ class ClusterPage:
         self._fleets: dict[str, _Fleet] = {}
 
     async def page(self) -> Page:
-        """Return the page; it asks for the document by itself."""
+        """Return the HTML page, whose script polls the JSON document."""
         return Page(200, self._html, "text/html; charset=utf-8", self._policy)
 
     async def document(self) -> Page:
-        """Return the state of the cluster as JSON: that of ``paxos status --json``, and more."""
+        """Return the cluster's state as JSON, a superset of ``paxos status --json``."""
         async with self._one_at_a_time:
             if trio.current_time() >= self._until:
                 self._latest = json.dumps(await self._look(), ensure_ascii=False).encode()
@@ -136,9 +135,9 @@ class ClusterPage:
         }
 
     async def _machines_document(self, found: list[Diagnostic]) -> dict[str, Any]:
-        """Say what the configurations and task logs hold, as far as this node can tell now.
+        """Summarize the configuration stores and task logs from this node's local state.
 
-        ``found`` gets what this node may not see, where the cluster has rights.
+        A diagnostic is appended to ``found`` for each state machine that this node may not read.
         """
         configurations: dict[str, Any] = {}
         fleets: dict[str, Any] = {}
@@ -157,26 +156,26 @@ class ClusterPage:
                 text, _, remedy = str(error).partition("; ")
                 found.append(Diagnostic(f"{name} is not shown: {text}", remedy))
             except (NoReplicaReachable, RequestRefused):
-                pass  # a replica that fetches its state has nothing to tell of it yet
+                pass  # the replica is still downloading its state
         return {"configurations": configurations, "fleets": fleets, "tasks": tasks}
 
 
 class _Fleet:
-    """The sites of one configuration, as this node's own state has them.
+    """The cached site status of one configuration store, from this node's local state.
 
     Args:
-        client: A client that reads this node's state.
-        machine: The name of the configuration.
+        client: A client that reads from this node's local state.
+        machine: The name of the configuration store.
     """
 
     def __init__(self, client: Client, machine: str) -> None:
-        # A hundred thousand keys take a quarter of a second, in which a node must not stand still.
+        # Process the keys in a thread, so that a large store does not stall the node.
         self._sites = Sites(client, machine, "local", trio.to_thread.run_sync)
         self._latest: dict[str, Any] = {}
         self._until = 0.0
 
     async def document(self) -> dict[str, Any]:
-        """Return how many sites are in which state, and those to show; empty if there are none."""
+        """Return the site counts by state and the sites to show. Empty if there are no sites."""
         if trio.current_time() >= self._until:
             began = trio.current_time()
             found = await self._sites.read()
@@ -190,7 +189,7 @@ class _Fleet:
 
 
 def _redacted_site(site: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a site with the names of its settings, but no values and no text of its programs."""
+    """Return a site with its setting names, but without values or application messages."""
     return {
         **site,
         "detail": site["detail"] and HIDDEN,
@@ -218,7 +217,7 @@ async def _tasks(log: TaskLogClient) -> dict[str, Any]:
 
 
 def _policy(html: str) -> str:
-    """Allow the browser what stands in the page itself, and to ask this node: nothing else."""
+    """Return a Content Security Policy that allows only the inline code and same-origin fetches."""
     allowed = {
         part: " ".join(
             f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
@@ -239,7 +238,7 @@ async def looking(
     transport_for: connect.TransportFor,
     values: HttpValues = "auto",
 ) -> AsyncIterator[ClusterPage]:
-    """Have what a node shows of its cluster inside the context."""
+    """Provide a node's dashboard for the duration of the context."""
     cluster = node.status()["cluster_id"]
     async with connect.open_client(
         [node.url], cluster=cluster, near=node.url, timeout=TIMEOUT_S, transport_for=transport_for

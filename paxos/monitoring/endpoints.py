@@ -1,7 +1,6 @@
-"""The pages of one node over HTTP: ``/metrics``, ``/healthz``, ``/readyz``, and its cluster's.
+"""A node's HTTP endpoints: ``/metrics``, ``/healthz``, ``/readyz`` and the dashboard.
 
-Owns what the first three mean. The node's task only hands out its figures; the text is made in a
-thread.
+The event loop only collects the values. The metrics are rendered in a worker thread.
 """
 
 from __future__ import annotations
@@ -31,11 +30,11 @@ NO_CLIENT_LIBRARY = (
 
 
 class NodePages:
-    """What a node's pages say.
+    """The handlers of the health, readiness and metrics endpoints.
 
     Args:
-        figures: Returns those of the node, at once.
-        metrics: Makes the metrics; None where their library is not installed.
+        figures: Returns the node's current metrics without blocking.
+        metrics: Renders the metrics, or None if ``prometheus_client`` is not installed.
     """
 
     def __init__(self, figures: Callable[[], NodeMetrics], metrics: StatusMetrics | None) -> None:
@@ -44,29 +43,29 @@ class NodePages:
         self._one_at_a_time = trio.CapacityLimiter(1)
 
     async def health(self) -> Page:
-        """Say that the process works: it has answered."""
+        """Liveness probe: always return 200."""
         return Page(200, b"ok\n")
 
     async def readiness(self) -> Page:
-        """Say whether the node serves clients, or why not."""
+        """Readiness probe: return 200 if the node can serve clients, else 503 with the reason."""
         why = why_not_ready(self._figures())
         return Page(503, f"{why}\n".encode()) if why else Page(200, b"ready\n")
 
     async def metrics(self) -> Page:
-        """Return the metrics."""
+        """Return the metrics in the Prometheus text format."""
         if self._metrics is None:
             return Page(501, f"{NO_CLIENT_LIBRARY}\n".encode())
         text = await trio.to_thread.run_sync(
             self._metrics.text,
             self._figures(),
-            abandon_on_cancel=True,  # a disk that does not answer holds up one thread, no more
+            abandon_on_cancel=True,  # a hung disk blocks at most one thread
             limiter=self._one_at_a_time,
         )
         return Page(200, text, self._metrics.kind)
 
 
 def why_not_ready(figures: NodeMetrics) -> str:
-    """Return why a node does not serve clients; empty if it does."""
+    """Return why a node cannot serve clients, or an empty string if it is ready."""
     replica, shell = figures
     if replica.removed or shell.removal is not None:
         return "removed from the cluster"
@@ -85,17 +84,17 @@ async def serving(
     node: NodeId,
     cluster: ClusterPage,
 ) -> AsyncIterator[str]:
-    """Serve the pages of a node inside the context, whose value is their URL.
+    """Serve a node's HTTP endpoints for the duration of the context, and yield their URL.
 
     Args:
-        where: Host and port to listen on.
-        figures: Returns those of the node, at once.
-        directory: Its data directory; None if its log is not on a disk.
-        node: Its id, for the log.
-        cluster: What it shows of the whole cluster.
+        where: The host and port to listen on.
+        figures: Returns the node's current metrics without blocking.
+        directory: The node's data directory, or None if its log is not on disk.
+        node: The node's ID, for logging.
+        cluster: The dashboard.
 
     Raises:
-        TransportError: The address cannot be listened on.
+        TransportError: Listening on the address failed.
     """
     log = logger(node=node)
     metrics = _metrics_or_none(directory)

@@ -1,8 +1,7 @@
-"""GET and HEAD over HTTP/1.1, for a few small pages: one request per connection.
+"""A minimal HTTP/1.1 server for GET and HEAD, with one request per connection.
 
-Owns the bounds that keep whoever asks from costing a node anything: how many connections, how large
-a request, how long both take. Knows nothing of what the pages say. Nothing that happens here ends
-the node.
+It limits the number of connections, the request size and the connection lifetime, so that HTTP
+clients cannot overload the node. No error in this server stops the node.
 """
 
 from __future__ import annotations
@@ -18,21 +17,21 @@ from transports.address import Address, bind, bound_url
 from transports.isolation import serve_isolated
 
 CONNECTIONS_MAX = 16
-"""Open at once; one more is closed unheard. A few monitors ask every few seconds."""
+"""Maximum number of open connections. Further ones are closed without a response."""
 
 REQUEST_BYTES_MAX = 16 * 1024
-"""A request line and its headers; browsers with many cookies send some 8 KiB."""
+"""Maximum size of the request line and headers. A browser with many cookies sends about 8 KiB."""
 
 TIMEOUT_S = 5.0
-"""From the connection to its end: below the 10 s after which Prometheus gives up."""
+"""Maximum lifetime of a connection. It is below Prometheus's default scrape timeout of 10 s."""
 
 READ_BYTES = 4096
 
 
 class Page(NamedTuple):
-    """An answer: a status code of HTTP, a text in UTF-8, and what kind of text it is.
+    """An HTTP response: status code, UTF-8 body and content type.
 
-    ``policy`` says what a browser may load and run for it.
+    ``policy`` is the value of the Content-Security-Policy header.
     """
 
     status: int
@@ -42,11 +41,11 @@ class Page(NamedTuple):
 
 
 class HttpServer:
-    """Serves pages by their path.
+    """Routes requests to handlers by path.
 
     Args:
-        pages: What makes each page, by its path.
-        log: For what a page raised.
+        pages: The handler for each path.
+        log: Receives the exceptions of handlers.
     """
 
     def __init__(self, pages: dict[str, Callable[[], Awaitable[Page]]], log: NodeLog) -> None:
@@ -57,10 +56,10 @@ class HttpServer:
     async def run(
         self, where: Address, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Listen on an address, and serve until cancelled. Starts with the URL that was bound.
+        """Listen on an address and serve until canceled. ``nursery.start`` returns the bound URL.
 
         Raises:
-            TransportError: It cannot be listened on.
+            TransportError: Listening on the address failed.
         """
         sock = await bind(f"http://{where}", where, CONNECTIONS_MAX)
         task_status.started(bound_url("http", sock))
@@ -74,7 +73,7 @@ class HttpServer:
             with trio.move_on_after(TIMEOUT_S):
                 await self._answer(stream)
         except h11.ProtocolError:
-            pass  # it went before it had its answer, or listens to none
+            pass  # the client disconnected, or cannot take a response
         finally:
             self._connections -= 1
 
@@ -111,16 +110,16 @@ class HttpServer:
             return Page(404, f"there are: {', '.join(self._pages)}\n".encode())
         try:
             return await make()
-        except Exception as error:  # noqa: BLE001 - a node goes on, whatever is wrong with a page
+        except Exception as error:  # noqa: BLE001 - a handler must not stop the node
             self._log.error("a page failed", path=path, why=f"{type(error).__name__}: {error}")
             return Page(500, b"this page failed; the node's log says why\n")
 
 
 async def _next_request(stream: trio.SocketStream, http: h11.Connection) -> h11.Request | None:
-    """Return the request, or None if the connection ends before it.
+    """Return the request, or None if the connection closes first.
 
     Raises:
-        h11.RemoteProtocolError: It is none, or too large.
+        h11.RemoteProtocolError: The request is malformed or too large.
     """
     while True:
         event = http.next_event()
@@ -131,7 +130,7 @@ async def _next_request(stream: trio.SocketStream, http: h11.Connection) -> h11.
 
 
 async def _close_politely(stream: trio.SocketStream) -> None:
-    """Take the rest of what was sent, up to a bound: a reset would take the answer with it."""
+    """Drain a limited amount of input, since closing on unread data could discard the response."""
     await stream.send_eof()
     for _ in range(REQUEST_BYTES_MAX // READ_BYTES):
         if not await stream.receive_some(READ_BYTES):

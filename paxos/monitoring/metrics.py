@@ -1,8 +1,8 @@
-"""A node's status as Prometheus' text: what is measured, under which name, and in which unit.
+"""A node's Prometheus metrics: their names, units and help texts.
 
-Owns the names, which dashboards and alerts rely on: they are only ever added. Everything comes from
-what ``paxos status`` shows too, and from the operating system. Labels take few values: no client,
-key or address is one.
+Dashboards and alerts rely on the names, so metrics are only ever added. The values come from the
+node's status and from the operating system. Labels have low cardinality: none holds a client, key
+or address.
 """
 
 from __future__ import annotations
@@ -50,8 +50,11 @@ GAUGES = {
     "paxos_differing_nodes": "Nodes that gave other results to the same commands.",
     "paxos_certificate_end_timestamp_seconds": "When the node's certificate ends, if it has one.",
 }
-"""Every gauge with its explanation. Slots are gauges because they may go back a little when a node
-starts again: Prometheus takes a counter that does so to have begun anew."""
+"""The help text of each gauge.
+
+Slots are gauges, not counters, because they can decrease slightly after a restart, which Prometheus
+would treat as a counter reset.
+"""
 
 QUOTA_GAUGES = {
     "paxos_state_bytes": "Size of a state machine's current data.",
@@ -63,14 +66,14 @@ QUOTA_GAUGES = {
 
 
 class StatusMetrics(Collector):
-    """Makes the text.
+    """Renders a node's metrics in the Prometheus text format.
 
     Args:
-        directory: The node's data directory; None if its log is not on a disk.
+        directory: The node's data directory, or None if its log is not on disk.
     """
 
     kind = CONTENT_TYPE_LATEST
-    """What kind of text it is, for HTTP."""
+    """The HTTP content type."""
 
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
@@ -80,15 +83,15 @@ class StatusMetrics(Collector):
         ProcessCollector(registry=self._registry)
 
     def text(self, figures: NodeMetrics) -> bytes:
-        """Return the metrics of a node.
+        """Render the metrics of a node.
 
-        Reads files, so call it in a thread; one call at a time.
+        This reads files, so call it in a worker thread. It is not thread-safe.
         """
         self._figures = figures
         return text_of(self) + text_of(self._registry)
 
     def collect(self) -> Iterable[Metric]:
-        """Return what the node says, for the library."""
+        """Yield the node's metrics to ``prometheus_client``."""
         replica, shell = self._figures
         who = {
             "node": str(replica.node),

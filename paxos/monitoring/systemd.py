@@ -1,6 +1,6 @@
-"""Word to the service manager that started this process: systemd's ``sd_notify``, in one datagram.
+"""The systemd ``sd_notify`` protocol.
 
-systemd then knows when a node answers clients (``Type=notify``), and shows what it does.
+With ``Type=notify``, it lets systemd know when a node is ready, and display the node's status.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ VARIABLE = "NOTIFY_SOCKET"
 
 
 def tell_service_manager(*lines: str) -> None:
-    """Send lines like "READY=1" to whoever ``$NOTIFY_SOCKET`` names; do nothing without one.
+    """Send lines such as "READY=1" to ``$NOTIFY_SOCKET``. Do nothing if it is not set.
 
-    A manager that does not listen is logged, and ends no node.
+    A failure to send is logged, not raised.
     """
     address = os.environ.get(VARIABLE, "")
     if not address:
         return
-    # "@" stands for the first byte of a name that is in no file system.
+    # A leading "@" denotes a socket in the abstract namespace.
     where = f"\0{address[1:]}" if address.startswith("@") else address
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:

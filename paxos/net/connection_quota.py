@@ -1,7 +1,8 @@
-"""Places that are shared fairly: who takes many of them crowds out itself, and nobody else.
+"""A connection limit with fair eviction.
 
-Owns the choice of who has to go when there is one more than there are places. Holders belong to
-parties: an address, or whoever proved who he is. Knows no connections.
+Connections are grouped by address or authenticated name. When the limit is exceeded, the oldest
+connection of the largest group is evicted, so one client cannot starve the others. A holder is any
+hashable value that stands for a connection, and a party is its group.
 """
 
 from __future__ import annotations
@@ -13,29 +14,30 @@ Holder = TypeVar("Holder", bound=Hashable)
 
 
 class ConnectionQuota(Generic[Holder]):
-    """A number of places.
+    """A fixed number of connection slots.
 
     Args:
-        count: How many.
+        count: The number of slots.
     """
 
     def __init__(self, count: int) -> None:
         self._count = count
         self._party_of: dict[Holder, str] = {}
-        self._holders: dict[str, dict[Holder, None]] = {}  # by party, the oldest first
+        self._holders: dict[str, dict[Holder, None]] = {}  # by party, oldest first
 
     def __len__(self) -> int:
         return len(self._party_of)
 
     def held_by(self, party: str) -> int:
-        """Return how many places a party has."""
+        """Return the number of slots that a party holds."""
         return len(self._holders.get(party, ()))
 
     def take(self, holder: Holder, party: str) -> Holder | None:
-        """Give ``holder`` a place.
+        """Give ``holder`` a slot.
 
         Returns:
-            Who has to go for it: the oldest of the party that has most. None while there is room.
+            The holder to evict if the limit is exceeded, which is the oldest of the largest party.
+                Otherwise None.
         """
         self._party_of[holder] = party
         self._holders.setdefault(party, {})[holder] = None
@@ -47,7 +49,7 @@ class ConnectionQuota(Generic[Holder]):
         return leaving
 
     def leave(self, holder: Holder) -> None:
-        """Take back its place, if it has one."""
+        """Release the holder's slot, if it has one."""
         party = self._party_of.pop(holder, None)
         if party is not None:
             holders = self._holders[party]
@@ -57,5 +59,5 @@ class ConnectionQuota(Generic[Holder]):
 
 
 def host_of(remote: str) -> str:
-    """Return the address in ``host:port``, which several connections may share."""
+    """Return the host part of ``host:port``."""
     return remote.rpartition(":")[0]

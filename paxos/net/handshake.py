@@ -1,22 +1,24 @@
-"""The first frame each way on every channel: who are you, and are we of one cluster?
+"""The connection handshake: the formats of ``Hello``, ``Welcome`` and ``Rejected``, and validation.
 
-Owns the format of Hello, Welcome and Rejected, and the rules by which a Hello is refused. Knows
-nothing of channels, time or tasks. It guards invariant 8: a message counts for a voter only if the
-channel it came on was opened by exactly that (node, incarnation).
+The dialing side sends ``Hello``, and the listening side responds with ``Welcome`` or ``Rejected``.
+This upholds invariant 8: a message is attributed to a voter only if exactly that (node,
+incarnation) completed the handshake on its channel. This module does no I/O.
 
-The format has a version of its own, in front of everything else, and Rejected will never change
-its layout: a node of another version can always be told, in words, why it was refused. Whatever
-bytes arrive, ``decode`` raises nothing but ``HandshakeInvalid``, and builds nothing large.
+Each frame starts with the handshake version. The layout of ``Rejected`` will never change, so every
+release can read why it was refused. For any input, ``decode`` raises only ``HandshakeInvalid`` and
+allocates little memory.
 
-How releases meet: Hello and Welcome say which feature (``paxos.core.config``) their sender
-understands. What says the first has the form of version 1, which knows no features: that is how
-clients greet, and how they are answered (``reply``). Anything else has the form of version 2, with
-room at its end for what later releases add. Two replicas say all that they understand, on each new
-connection anew, so that a node is known for what it is as soon as it has been upgraded.
+``Hello`` and ``Welcome`` carry the sender's feature level (see ``paxos.core.config``). Level 1 is
+encoded as handshake version 1, which has no feature field; ``reply`` responds in the same form.
+Higher levels use version 2, which later releases may extend at the end. Replicas send their highest
+level on every connection, so peers see an upgrade as soon as the node reconnects.
 
-Behind the feature, where every release looks at as much as it knows, stand the state machines; how
-far the receiver's log was known to reach, so that it sees whether its data directory is an older
-copy (``paxos.core.peer_log_positions``); and the settings that must be the same on all nodes.
+Version 2 has these optional fields after the feature level, and ignores any others:
+
+- the names of the state machines
+- the last known end of the receiver's log, for rollback detection (see
+  ``paxos.core.peer_log_positions``)
+- the settings that must be the same on all nodes
 """
 
 from __future__ import annotations
@@ -36,10 +38,10 @@ from paxos.net.peer_identity import Identity, Role
 from paxos.net.shared_settings import refused_differences
 
 PROTOCOL_VERSION = 2
-"""Of the handshake. Later versions are refused in words, and so tell which one they may try."""
+"""The handshake version. A later version gets a ``Rejected`` that names this one to retry with."""
 
 HANDSHAKE_BYTES_MAX = 64 * 1024
-"""A Welcome that names a hundred nodes has room; nothing in a handshake needs more."""
+"""Maximum size of a handshake frame, enough for a ``Welcome`` that lists 100 nodes."""
 
 CLUSTER_CHARS_MAX = 64
 URL_CHARS_MAX = 512
@@ -50,7 +52,7 @@ REASON_CHARS_MAX = 2_000
 MEMBERS_MAX = 100
 
 _VERSION_FIRST = 1
-"""Of handshakes that say nothing of features."""
+"""The handshake version without a feature level."""
 
 _MAGIC = b"mpaxos"
 _PREFIX = struct.Struct(">6sHB")
@@ -59,19 +61,19 @@ _NUMBER_MAX = 2**63 - 1
 
 
 WENT_BACK = "this data directory went back"
-"""A refusal that begins so comes from a node that was told how far its log once reached."""
+"""Prefix of the refusal from a node that has detected its own rollback. Peers match on it."""
 
 
 MUST_BE_THE_SAME = "it must be the same on every node"
-"""What is said of a setting that differs ends so."""
+"""Suffix of the message about differing settings. Other code matches on it."""
 
 
 class HandshakeInvalid(PaxosError):
-    """What came is not a handshake, or not one that can be understood. The text says why."""
+    """A frame is not a valid handshake."""
 
 
 class VersionForeign(HandshakeInvalid):
-    """The other side speaks another version of the protocol; the text says both."""
+    """The remote side uses another protocol version. The message gives both versions."""
 
     def __init__(self, theirs: int) -> None:
         super().__init__(
@@ -82,11 +84,11 @@ class VersionForeign(HandshakeInvalid):
 
 
 class HandshakeRefused(PaxosError):
-    """The other side refused us; the text is its own, for a person."""
+    """The remote side refused the connection. The message is its reason."""
 
 
 class Kind(Enum):
-    """What the side that dials is."""
+    """The kind of process that is dialing."""
 
     REPLICA = 0
     CLIENT = 1
@@ -94,19 +96,21 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """What the side that dialled says first.
+    """The first frame from the dialing side.
 
     Attributes:
-        cluster: The cluster id it belongs to; a client may leave it empty, for any.
-        kind: Whether it is a replica or a client. The rest matters for a replica only.
-        node: Its node id.
-        incarnation: Of its data directory.
-        boot: Drawn at random when its process started: tells two processes with one id apart.
-        expected: The node id it means to reach.
-        feature: The highest that it understands.
-        machines: Names of the state machines that it runs; see ``machines_text``.
-        your_log: How far the log of ``expected`` was known to reach.
-        settings: Those that must be the same on all nodes; see ``paxos.net.shared_settings``.
+        cluster: The sender's cluster ID. A client may leave it empty to accept any cluster.
+        kind: Whether the sender is a replica or a client. Clients use only ``feature`` of the
+            remaining fields.
+        node: The sender's node ID.
+        incarnation: The incarnation of its data directory.
+        boot: A random number generated at process start, which distinguishes two processes with the
+            same node ID.
+        expected: The ID of the node that it intends to reach.
+        feature: The highest feature level that it supports.
+        machines: The names of its state machines; see ``machines_text``.
+        your_log: The last known end of the log of ``expected``.
+        settings: The settings that must match; see ``paxos.net.shared_settings``.
     """
 
     cluster: str
@@ -123,18 +127,18 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Welcome:
-    """The answer that opens the channel: who was reached, and where the others are.
+    """The response that accepts a connection. It identifies the node and lists the members.
 
     Attributes:
-        cluster: The cluster id.
-        node: Node id of the side that answers.
-        incarnation: Of its data directory.
-        boot: Drawn at random when its process started.
-        members: URL by node id, so that a client can follow a leader hint.
-        feature: The highest that it understands.
-        machines: Names of the state machines that it runs; see ``machines_text``.
-        your_log: How far the log of the side that dialled was known to reach.
-        settings: Those that must be the same on all nodes; see ``paxos.net.shared_settings``.
+        cluster: The cluster ID.
+        node: The responding node's ID.
+        incarnation: The incarnation of its data directory.
+        boot: A random number generated at process start.
+        members: URL by node ID, so that a client can follow a leader hint.
+        feature: The highest feature level that it supports.
+        machines: The names of its state machines; see ``machines_text``.
+        your_log: The last known end of the dialing side's log.
+        settings: The settings that must match; see ``paxos.net.shared_settings``.
     """
 
     cluster: str
@@ -150,9 +154,9 @@ class Welcome:
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """The answer that ends the channel. ``reason`` is for a person: who is wrong, what to do.
+    """The response that refuses a connection.
 
-    ``version`` is that of the handshake which its sender speaks.
+    ``reason`` is a readable explanation, and ``version`` is the sender's handshake version.
     """
 
     reason: str
@@ -163,9 +167,9 @@ Handshake = Hello | Welcome | Rejected
 
 
 def machines_text(names: Iterable[str]) -> str:
-    """Return the names of state machines as a handshake says them: in order, cut if they are long.
+    """Return the names of state machines for a handshake: sorted, and truncated if too long.
 
-    Nothing is said of them where none run, and by releases that did not know of it.
+    The field is empty on nodes that run none, and absent in releases that predate it.
     """
     return ", ".join(sorted(names))[:MACHINES_CHARS_MAX]
 
@@ -200,17 +204,17 @@ def encode(handshake: Handshake) -> bytes:
                 handshake,
             )
         case Rejected():
-            # Plain UTF-8 behind the prefix, for ever: every version must be able to read it.
+            # This must stay plain UTF-8 after the prefix, so that every version can read it.
             reason = handshake.reason[:REASON_CHARS_MAX]
             return _PREFIX.pack(_MAGIC, handshake.version, _REJECTED) + reason.encode()
 
 
 def decode(frame: bytes) -> Handshake:
-    """Return what ``frame`` says.
+    """Decode a handshake frame.
 
     Raises:
-        VersionForeign: It is a handshake of another protocol version.
-        HandshakeInvalid: It is not a handshake.
+        VersionForeign: The frame is a handshake of another protocol version.
+        HandshakeInvalid: The frame is not a handshake.
     """
     if len(frame) > HANDSHAKE_BYTES_MAX:
         raise HandshakeInvalid(f"{len(frame)} bytes are too many for a handshake")
@@ -232,10 +236,10 @@ def decode(frame: bytes) -> Handshake:
 
 
 def decode_hello(frame: bytes) -> Hello:
-    """Return the Hello that the side which dialled must say first.
+    """Decode the ``Hello`` that the dialing side must send first.
 
     Raises:
-        HandshakeInvalid: ``frame`` is anything else.
+        HandshakeInvalid: The frame is not a ``Hello``.
     """
     handshake = decode(frame)
     if isinstance(handshake, Hello):
@@ -244,11 +248,11 @@ def decode_hello(frame: bytes) -> Hello:
 
 
 def decode_answer(frame: bytes) -> Welcome:
-    """Return the Welcome that answers a Hello.
+    """Decode the response to a ``Hello``, and return it if it is a ``Welcome``.
 
     Raises:
-        HandshakeRefused: The other side refused us, and this is its reason.
-        HandshakeInvalid: ``frame`` is neither.
+        HandshakeRefused: The response is a ``Rejected``.
+        HandshakeInvalid: The frame is neither.
     """
     handshake = decode(frame)
     if isinstance(handshake, Welcome):
@@ -259,7 +263,7 @@ def decode_answer(frame: bytes) -> Welcome:
 
 
 def late_refusal(frame: bytes) -> str | None:
-    """Return the reason if a frame is a Rejected: who dialled may refuse the answer likewise."""
+    """Return the reason if a frame is a ``Rejected``. The dialing side may refuse a ``Welcome``."""
     try:
         said = decode(frame)
     except HandshakeInvalid:
@@ -268,22 +272,22 @@ def late_refusal(frame: bytes) -> str | None:
 
 
 def reply(hello: Hello, me: Welcome) -> Welcome:
-    """Return ``me`` as the sender of ``hello`` can read it."""
+    """Return ``me`` in a form that the sender of ``hello`` can decode."""
     return replace(me, feature=FEATURE_FIRST) if hello.feature == FEATURE_FIRST else me
 
 
 def refusal(
     hello: Hello, me: Welcome, voters: Mapping[NodeId, Voter], feature: int = FEATURE_FIRST
 ) -> str | None:
-    """Return why ``me`` must not talk to the sender of ``hello``, or None if it may.
+    """Validate a ``Hello``. Return the reason to refuse it, or None to accept it.
 
-    Whether another live process claims the same node id is not seen here: that needs the channels.
+    The caller must check separately whether another process already uses the same node ID.
 
     Args:
-        hello: What the side that dialled said.
-        me: What this node would answer.
-        voters: Every member of the cluster by node id, with its incarnation.
-        feature: What the cluster's members must understand. Clients need not.
+        hello: The frame from the dialing side.
+        me: This node's own ``Welcome``.
+        voters: All members by node ID, with their incarnations.
+        feature: The feature level that members must support. Clients are exempt.
     """
     if hello.cluster != me.cluster and not (hello.kind is Kind.CLIENT and not hello.cluster):
         return (
@@ -309,11 +313,12 @@ def refusal(
 
 
 def impostor(frame: bytes, who: Identity) -> str:
-    """Return why a handshake is not from whom its sender's certificate speaks for, or "".
+    """Check a handshake against the sender's certificate. Return the mismatch, or "" if none.
 
-    Both sides ask so of the first frame that comes. A node says who it is, and must be just that.
-    Any identity may ask as clients do, a node's too. A proxy passes on how nodes answer clients.
-    What is no handshake claims nothing.
+    Both sides apply this to the first frame that they receive. A sender that claims a node ID must
+    hold that node's certificate, except that a proxy may relay a ``Welcome``. Any identity,
+    including a node, may connect as a client. A frame that is not a handshake claims no identity,
+    so it passes.
     """
     try:
         said = decode(frame)
@@ -330,13 +335,13 @@ def impostor(frame: bytes, who: Identity) -> str:
 def misdirection(
     welcome: Welcome, me: Hello, expected: Voter, feature: int = FEATURE_FIRST
 ) -> str | None:
-    """Return why ``welcome`` is not from ``expected``, which ``me`` dialled, or None if it is.
+    """Validate a ``Welcome``. Return the reason to refuse it, or None to accept it.
 
     Args:
-        welcome: The answer.
-        me: What this node said.
-        expected: Whom it meant to reach.
-        feature: What the cluster's members must understand.
+        welcome: The response.
+        me: The ``Hello`` that this node sent.
+        expected: The voter that this node dialed.
+        feature: The feature level that members must support.
     """
     if welcome.cluster != me.cluster:
         return (
@@ -356,7 +361,7 @@ def misdirection(
 def _unlike(
     member: Voter, theirs: Hello | Welcome, mine: Hello | Welcome, me: NodeId, feature: int
 ) -> str | None:
-    """Return why a member that is who it should be must not take part as it is."""
+    """Return why a member's feature level, state machines or settings are incompatible, or None."""
     reason = _outdated(member, theirs.feature, feature)
     reason = reason or _differing(member, theirs.machines, me, mine.machines)
     if reason is None and feature >= FEATURE_COPIES:
@@ -366,7 +371,7 @@ def _unlike(
 
 
 def differing_settings(member: NodeId, me: NodeId, found: Iterable[tuple[str, str, str]]) -> str:
-    """Return what is to be said of settings that differ: (key, theirs, mine)."""
+    """Describe differing settings, each given as (key, their value, this node's value)."""
     texts = [
         f"{key} is {theirs} on node {member} and {mine} on node {me}" for key, theirs, mine in found
     ]
@@ -383,7 +388,7 @@ def _outdated(member: Voter, understands: int, feature: int) -> str | None:
 
 
 def _differing(member: Voter, theirs: str, me: NodeId, mine: str) -> str | None:
-    """Refuse a member that runs other machines: commands to them would not do the same on both."""
+    """Refuse a member with different state machines, because the replicas would diverge."""
     if not theirs or not mine or theirs == mine:
         return None
     return (
@@ -403,7 +408,7 @@ def _foreign_incarnation(member: Voter, incarnation: int) -> str:
 def _frame(kind: int, fields: list[object], said: Hello | Welcome) -> bytes:
     version = _VERSION_FIRST if said.feature == FEATURE_FIRST else PROTOCOL_VERSION
     if version != _VERSION_FIRST:
-        # Text and numbers only: releases before this one take no bytes here, even unread.
+        # Use only strings and numbers: earlier releases reject bytes, even in fields they ignore.
         batch, place = said.your_log
         more: list[object] = [said.machines, [batch, place.hex()] if batch else [], said.settings]
         while more and not more[-1]:
@@ -417,15 +422,15 @@ def _frame(kind: int, fields: list[object], said: Hello | Welcome) -> bytes:
 
 
 _Said = tuple[int, str, LogEnd, str]
-"""The feature, the machines, how far the receiver's log reached, and the settings."""
+"""The optional fields: feature level, state machines, end of the receiver's log, and settings."""
 
 
 _UNSAID: tuple[object, ...] = (FEATURE_FIRST, "", [], "")
-"""The same of a release that stops before."""
+"""Defaults for the optional fields that the sender omitted."""
 
 
 def _fields(body: bytes, count: int, version: int) -> tuple[list[object], _Said]:
-    """Return the ``count`` fields, and what is said behind them."""
+    """Return the ``count`` required fields, and the optional fields after them."""
     try:
         fields = msgpack.unpackb(
             body,
@@ -435,13 +440,13 @@ def _fields(body: bytes, count: int, version: int) -> tuple[list[object], _Said]
             max_map_len=0,
             max_ext_len=0,
         )
-    # msgpack raises ValueError and its children for all bad input, and UnpackException beside them.
+    # For bad input, msgpack raises ValueError, its subclasses, or UnpackException.
     except (ValueError, msgpack.UnpackException) as error:
         raise HandshakeInvalid(f"malformed: {error or type(error).__name__}") from error
     if isinstance(fields, list):
         if version == _VERSION_FIRST and len(fields) == count:
             return fields, (FEATURE_FIRST, "", NO_LOG_END, "")
-        # What stands behind the settings is of a later release.
+        # Fields after the settings come from a later release and are ignored.
         if version != _VERSION_FIRST and len(fields) > count:
             feature, machines, your_log, settings = [
                 *fields[count:],
@@ -506,7 +511,7 @@ def _welcome(fields: list[object], said: _Said) -> Welcome:
 
 
 def _number(value: object) -> int:
-    # bool is an int to isinstance, and must not pass for one on the wire.
+    # isinstance would accept a bool as an int.
     if type(value) is not int or not 0 <= value <= _NUMBER_MAX:
         raise HandshakeInvalid("malformed: not a number within 0..2**63-1")
     return value

@@ -1,9 +1,8 @@
-"""Who a certificate speaks for: a node, a client, a worker, an administrator, or a proxy.
+"""Mapping of an authenticated certificate to an identity: a role and a name.
 
-Owns the names in certificates and what they mean. A certificate of the cluster's own authority
-carries ``paxos://CLUSTER/ROLE/NAME``. The names in one of another authority are looked up in the
-cluster file. Knows nothing of TLS. It guards one promise: a certificate speaks for one identity, or
-for none.
+A certificate from the cluster's own certificate authority (CA) carries the URI
+``paxos://CLUSTER/ROLE/NAME``. Names from an external CA are mapped by ``[tls.names]`` in the
+cluster file. Invariant: a certificate maps to exactly one identity, or is rejected.
 """
 
 from __future__ import annotations
@@ -24,26 +23,26 @@ _NODE = "node "
 
 
 class Role(Enum):
-    """What somebody may do in a cluster."""
+    """The role of an identity in a cluster."""
 
     NODE = "node"
     CLIENT = "client"
     WORKER = "worker"
     ADMINISTRATOR = "administrator"
     PROXY = "proxy"
-    """Stands in front of nodes: clients take it for them, nodes take it for a client."""
+    """A reverse proxy in front of nodes. Clients accept it as a node, and nodes as a client."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whom a certificate speaks for.
+    """The identity of a certificate or token.
 
     Attributes:
-        role: What it is; None if the certificate does not count here.
-        name: A node's id, or the name that it was given.
-        ends: When the certificate ends, in seconds since 1970.
-        fault: Why it does not count; empty if it does.
-        token: The hash of the token that was shown in place of a certificate.
+        role: The role, or None if the certificate is not accepted.
+        name: A node's ID, or the name that was assigned.
+        ends: When the certificate expires, in seconds since the Unix epoch.
+        fault: Why the certificate is not accepted, or empty if it is.
+        token: The hash of the token, if one was presented instead of a certificate.
     """
 
     role: Role | None
@@ -57,9 +56,10 @@ class Identity:
 
     @property
     def proved_name(self) -> str:
-        """The name that rights are granted to: the same in each role. Empty if there is none.
+        """The name that ACL grants refer to, or empty if there is none.
 
-        Behind that of who showed a token stands its hash: the rights say whether it counts.
+        Except for nodes, it does not depend on the role. For a token, the token's hash is appended,
+        so that the ACL can check whether the token is still valid.
         """
         if self.role is None:
             return ""
@@ -67,29 +67,29 @@ class Identity:
             return node_name(self.name)
         if self.token:
             return f"{self.name}{PROVED_BY}{self.token}"
-        # Names that other authorities gave may be any text.
+        # A name from an external CA can be any text, including one that imitates a node's.
         return self.name if is_name(self.name) and not self.name.startswith(_NODE) else ""
 
     def is_node(self, node: int) -> bool:
-        """Whether it is this node, and no other."""
+        """Return whether this is the identity of ``node``."""
         return self.role is Role.NODE and self.name == str(node)
 
 
 def node_name(node: int | str) -> str:
-    """Return the name that a node's rights are granted to."""
+    """Return a node's name in ACL grants."""
     return f"{_NODE}{node}"
 
 
 def uri(cluster: str, role: Role, name: str) -> str:
-    """Return the name that a certificate of the cluster's own authority carries."""
+    """Return the URI that identifies a certificate from the cluster's own CA."""
     return f"{SCHEME}://{cluster}/{role.value}/{name}"
 
 
 def check_name(role: Role, name: str) -> str:
-    """Return ``name`` if somebody of that role can be called so.
+    """Validate ``name`` for a role, and return it.
 
     Raises:
-        ValueError: It cannot; the text says what is wanted.
+        ValueError: The name is invalid.
     """
     if role is Role.NODE:
         if not (name.isascii() and name.isdecimal() and name[0] != "0"):
@@ -107,10 +107,10 @@ def _is_plain(character: str) -> bool:
 
 
 def parse_identity(text: str) -> tuple[Role, str]:
-    """Return role and name of what a cluster file says, like ``node 3`` or ``client``.
+    """Parse an identity in a cluster file, such as ``node 3`` or ``client``, into role and name.
 
     Raises:
-        ValueError: It says something else; the text says what is wanted.
+        ValueError: The text is not a valid identity.
     """
     word, _, name = text.partition(" ")
     try:
@@ -128,13 +128,13 @@ def identify(
     names: Mapping[str, str],
     revoked: Mapping[str, str],
 ) -> Identity:
-    """Return whom a certificate speaks for; its ``fault`` says why it does not count here.
+    """Return the identity of a certificate. Its ``fault`` is set if it is not accepted.
 
     Args:
-        certificate: As ``ssl.SSLSocket.getpeercert`` tells it; its authority was checked.
-        cluster: The cluster's id; empty for any.
-        names: What names mean that another authority gave; one ``*`` in each stands for any text.
-        revoked: Serial numbers of certificates that count no more.
+        certificate: An already verified certificate, from ``ssl.SSLSocket.getpeercert``.
+        cluster: The cluster ID, or empty to accept any cluster.
+        names: Maps names from an external CA to identities. A key may have one ``*`` wildcard.
+        revoked: The revoked certificates, by serial number.
     """
     ends = ssl.cert_time_to_seconds(certificate["notAfter"])
     carried = list(_names(certificate))
@@ -169,12 +169,12 @@ def identify(
 
 
 def serial(certificate: Mapping[str, Any]) -> str:
-    """Return the serial number in the form in which revoked ones are written."""
+    """Return a certificate's serial number in the form that the revocation list uses."""
     return str(certificate["serialNumber"]).lower().lstrip("0")
 
 
 def _names(certificate: Mapping[str, Any]) -> Iterator[str]:
-    """The alternative names, or where there are none the common name."""
+    """Yield the subject alternative names, or the common name if there are none."""
     alternative = certificate.get("subjectAltName", ())
     for _, name in alternative:
         yield str(name)

@@ -1,12 +1,11 @@
-"""One wake-up for all channels of a node.
+"""The poller: lets one task wait for all channels of a node.
 
-Owns the selector in which every socket of a node is registered, and the list of channels that rang
-from elsewhere. Never touches a channel's frames, and knows no transport by name. It guards one
-promise: a ring is never lost. Whoever rings before, while or after the node's one task goes to
-sleep wakes it, and the channel is in what the next ``wait`` returns.
+Sockets are registered in one selector. Other channels, tasks and threads call ``ring`` to wake the
+waiting task. Invariant: a wake-up is never lost. Whether ``ring`` is called before or during
+``wait``, the task wakes and the channel is returned.
 
-One registration per socket for its whole life, and one wait per pass over all of them, is what
-makes this cheaper than a task per connection.
+Each socket is registered once, and each event loop iteration waits once for all of them. This is
+cheaper than a task per connection.
 """
 
 from __future__ import annotations
@@ -25,14 +24,14 @@ if TYPE_CHECKING:
     from paxos.transport import Channel
 
 YIELD_S = 0.005
-"""A doorbell with patience lets other tasks run this often, however busy it is."""
+"""With ``patience_s`` set, a busy poller yields to other tasks at this interval."""
 
 _READ = selectors.EVENT_READ
 _WRITE = selectors.EVENT_WRITE
 
 
 class _Watched:
-    """What to do when a registered socket is ready."""
+    """The channel or callbacks of a registered socket."""
 
     __slots__ = ("channel", "flush", "readable")
 
@@ -48,30 +47,30 @@ class _Watched:
 
 
 class _Alarm:
-    """Rings at a deadline that is put off again and again, without being told so each time.
+    """A timer whose deadline is cheap to postpone.
 
-    A timeout around every wait would cost more than the wait. This one task sleeps until the first
-    deadline it was given, looks what the deadline is by then, and sleeps on if that is later.
+    A trio timeout around every wait would cost more than the wait itself. Instead, one task sleeps
+    until the earliest deadline that was set, and sleeps again if the deadline has since moved.
 
     Args:
-        ring: What to call.
+        ring: Called at the deadline.
     """
 
     def __init__(self, ring: Callable[[], None]) -> None:
         self._ring = ring
-        self._deadline = math.inf  # when to ring; infinite once it has rung
+        self._deadline = math.inf  # infinite after the timer has fired
         self._sleep = trio.CancelScope()
         self._life = trio.CancelScope()
         trio.lowlevel.spawn_system_task(self._run)
 
     def set(self, deadline: float) -> None:
-        """Ring at ``deadline``, and no more at any that was set before."""
+        """Fire at ``deadline``, replacing any previous deadline."""
         self._deadline = deadline
-        if deadline < self._sleep.deadline:  # to assign costs more than to ask
+        if deadline < self._sleep.deadline:  # comparing is cheaper than assigning
             self._sleep.deadline = deadline
 
     def end(self) -> None:
-        """Never ring again."""
+        """Stop the timer permanently."""
         self._life.cancel()
 
     async def _run(self) -> None:
@@ -86,76 +85,76 @@ class _Alarm:
 
 
 class Poller:
-    """What a node's one task waits on. One task waits; anyone, from any thread, may ring.
+    """Waits for channels to become ready. One task may wait; any task or thread may wake it.
 
-    A context manager: leaving it releases the selector. Channels must be closed before that.
+    Use it as a context manager, and close all channels before leaving the context.
 
     Attributes:
-        patience_s: How long ``wait`` keeps the whole run waiting with it before it lets others go
-            on. What comes so soon is had for a third less than through the run. Assign to it in a
-            process whose other tasks can wait so long. It does not count while a channel is open
-            whose frames are carried by tasks, as those of WebSocket are: they would wait too.
+        patience_s: How long ``wait`` may block the whole trio event loop before it yields. Data
+            that arrives within this time is received with less overhead. Set it only if the other
+            tasks of the process tolerate the delay. It is ignored while a task-driven channel, such
+            as a WebSocket, is open, because blocking would delay that channel.
     """
 
     def __init__(self) -> None:
         self.patience_s = 0.0
-        self._yielded = -math.inf  # when other tasks could last run
-        self._sockets: set[Channel] = set()  # the channels that need no task
-        self._of_tasks: Channel | None = None  # another one: the last that rang
+        self._yielded = -math.inf  # when other tasks last had a chance to run
+        self._sockets: set[Channel] = set()  # channels that are registered in the selector
+        self._of_tasks: Channel | None = None  # the task-driven channel that was ready last
         self._selector = selectors.DefaultSelector()
         self._rung: dict[Channel, None] = {}
-        """Channels that rang since the last ``wait``, in that order."""
+        """Channels passed to ``ring`` since the last ``wait``, in order."""
         self._rung_for_all = False
-        """Somebody rang without a channel: the next ``wait`` returns at once."""
+        """Whether ``ring`` was called without a channel, so that the next ``wait`` returns."""
         self._sleeping = False
-        """The task waits, or is about to, and has not looked at what rang: poke it."""
+        """Whether the task is or may soon be asleep, so that ``ring`` must write to the socket."""
         self._alarm: _Alarm | None = None
         self._poke, self._poked = socket.socketpair()
         for end in (self._poke, self._poked):
             end.setblocking(False)
         self.watch_readable(self._poked, self._hear_poke)
 
-    # --- ringing ------------------------------------------------------------------------------
+    # --- waking -----------------------------------------------------------------------------------
 
     def ring(self, channel: Channel | None = None) -> None:
-        """Put ``channel`` into what the next ``wait`` returns, and wake the task that waits.
+        """Wake the waiting task, and include ``channel``, if given, in the result of ``wait``.
 
-        Without a channel it only wakes it. Safe from any task and any thread.
+        This is safe to call from any task or thread.
         """
         if channel is None:
             self._rung_for_all = True
         else:
             self._rung[channel] = None
-        # Order matters for rings from threads: the ring is written before `_sleeping` is read, and
-        # `wait` sets `_sleeping` before it reads the rings. One of the two sees the other.
+        # The order matters across threads: `ring` records the wake-up and then reads `_sleeping`,
+        # while `wait` sets `_sleeping` and then reads the wake-ups. At least one sees the other.
         if self._sleeping:
             self._sleeping = False
             try:
                 self._poke.send(b"\0")
             except BlockingIOError:
-                pass  # full of pokes that were not heard yet: the task is awake already
+                pass  # the socket is full of unread wake-ups, so the task will wake anyway
 
-    # --- registering, for transports ----------------------------------------------------------
+    # --- registration, for transports -------------------------------------------------------------
 
     def watch_channel(
         self, sock: socket.socket, channel: Channel, flush: Callable[[], None]
     ) -> None:
-        """Register a channel's socket: readable puts ``channel`` into what ``wait`` returns.
+        """Register a channel's socket, so that ``wait`` returns the channel when it is readable.
 
         Args:
-            sock: Non-blocking. Stays registered until ``forget``.
-            channel: What to return.
-            flush: Called, inside ``wait``, when the socket is writable after ``want_writable``.
+            sock: A non-blocking socket. It stays registered until ``forget``.
+            channel: The channel to return.
+            flush: Called inside ``wait`` when the socket is writable, after ``want_writable``.
         """
         self._selector.register(sock, _READ, _Watched(channel, None, flush))
         self._sockets.add(channel)
 
     def watch_readable(self, sock: socket.socket, readable: Callable[[], None]) -> None:
-        """Register any other socket: ``readable`` is called, inside ``wait``, when it is so."""
+        """Register another socket. ``wait`` calls ``readable`` whenever the socket is readable."""
         self._selector.register(sock, _READ, _Watched(None, readable, None))
 
     def want_writable(self, sock: socket.socket, wanted: bool) -> None:
-        """Ask for the channel's ``flush`` to be called when ``sock`` is writable, or no longer."""
+        """Enable or disable calls of the channel's ``flush`` when ``sock`` is writable."""
         key = self._selector.get_key(sock)
         self._selector.modify(sock, _READ | _WRITE if wanted else _READ, key.data)
 
@@ -166,17 +165,17 @@ class Poller:
     # --- waiting ------------------------------------------------------------------------------
 
     async def wait(self, deadline: float) -> list[Channel]:
-        """Wait until a channel has something to take, somebody rang, or the deadline has come.
+        """Wait until a channel is ready, ``ring`` is called, or the deadline passes.
 
-        A checkpoint, so that a busy node does not starve the other tasks of its process; with
-        ``patience_s`` only every ``YIELD_S``.
+        This is a trio checkpoint, so a busy node does not starve other tasks. With ``patience_s``
+        set, a busy node yields only every ``YIELD_S``.
 
         Args:
-            deadline: On trio's clock, absolute; ``math.inf`` for none.
+            deadline: An absolute time on trio's clock, or ``math.inf`` for no deadline.
 
         Returns:
-            The channels with frames to take or that are closed, each once. Empty at the deadline
-            and after a ring without a channel. A channel may turn out to have nothing yet.
+            The channels that have frames or were closed, each listed once. The list may be empty,
+                and a listed channel may turn out to have no complete frame yet.
         """
         ready: dict[Channel, None] = {}
         self._sleeping = True
@@ -187,7 +186,7 @@ class Poller:
             patience_s = 0.0
         arrived = self._collect(ready, 0 if due else min(patience_s, deadline - now))
         if arrived or due or self._rung or self._rung_for_all:
-            # Going to sleep to be woken at once would cost several times a checkpoint.
+            # A checkpoint is much cheaper than sleeping and being woken immediately.
             self._sleeping = False
             if not patience_s or now - self._yielded > YIELD_S:
                 self._yielded = now
@@ -201,7 +200,7 @@ class Poller:
             self._sleeping, self._yielded = False, trio.current_time()
             self._collect(ready)
         self._rung_for_all = False
-        # A copy and single pops are safe beside a thread that rings; iterating is not.
+        # Another thread may call `ring`, so iterate over a copy and delete entries one by one.
         for channel in list(self._rung):
             del self._rung[channel]
             ready[channel] = None
@@ -210,7 +209,7 @@ class Poller:
         return list(ready)
 
     def _collect(self, ready: dict[Channel, None], patience_s: float = 0) -> bool:
-        """Ask the selector what is ready, or soon will be. Returns whether anything was."""
+        """Poll the selector, blocking for up to ``patience_s``. Return whether any was ready."""
         keys = self._selector.select(patience_s)
         for key, mask in keys:
             watched: _Watched = key.data
@@ -225,14 +224,14 @@ class Poller:
 
     def _hear_poke(self) -> None:
         try:
-            self._poked.recv(4096)  # if there are more, the next wait ends at once
+            self._poked.recv(4096)  # any remaining bytes make the next wait return immediately
         except BlockingIOError:
             pass
 
-    # --- the end ------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Release the selector and what is registered in it. Idempotent; closes no channel."""
+        """Release the selector and its registrations. Idempotent. Does not close any channel."""
         self._sleeping = False
         if self._alarm is not None:
             self._alarm.end()

@@ -1,10 +1,10 @@
-"""What must be the same on every node, as handshakes say it, and how two nodes differ.
+"""The settings that must be the same on every node, and their comparison in the handshake.
 
-Owns the list of such settings, and which of them would make states differ if they did. It must
-never know a connection: who is refused, and who only told, is decided there.
+A difference in a ``REFUSED`` setting would make replicas diverge, so the peer is refused. Other
+differences only cause a warning.
 
-The Python release is among them. A command that recurses very deep fails on one and not on another;
-while a cluster goes from one to the next they are mixed, so that is told and not refused.
+The Python version is compared too, because a deeply recursive command can fail on one version and
+succeed on another. It only causes a warning, since versions are mixed during a rolling upgrade.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from paxos.core.limits import Limits
 PYTHON = "python"
 
 REFUSED = ("alpha", "sessions_max", "session_requests_max")
-"""With these different, nodes would decide under different rules, or give different results."""
+"""If these differed, nodes would decide under different rules or return different results."""
 
 TOLD = (PYTHON, "snapshot_log_bytes", "snapshot_entries")
-"""These may differ for a while: snapshots at different slots only cannot be compared."""
+"""These may differ temporarily. Snapshots taken at different slots just cannot be compared."""
 
 Difference = tuple[str, str, str]
-"""A key, what the other node has, and what this one has."""
+"""A setting's key, the other node's value, and this node's value."""
 
 
 def settings_text(alpha: int, limits: Limits) -> str:
-    """Return this node's settings as a handshake says them."""
+    """Return this node's settings, encoded for the handshake."""
     values = {
         "alpha": alpha,
         "sessions_max": limits.sessions_max,
@@ -39,13 +39,13 @@ def settings_text(alpha: int, limits: Limits) -> str:
 
 
 def differences(theirs: str, mine: str) -> list[Difference]:
-    """Return which settings differ. Of what only one of them names, nothing is known."""
+    """Return the settings that differ, ignoring those that only one side sent."""
     other, own = _read(theirs), _read(mine)
     return [(key, other[key], own[key]) for key in own if other.get(key, own[key]) != own[key]]
 
 
 def refused_differences(theirs: str, mine: str) -> list[Difference]:
-    """Return those for which a member must be refused."""
+    """Return the differences for which a member must be refused."""
     return [each for each in differences(theirs, mine) if each[0] in REFUSED]
 
 

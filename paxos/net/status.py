@@ -13,22 +13,24 @@ if TYPE_CHECKING:
 
 
 NEWS = 0
-"""Number of a StatusAnswer that nobody asked for: only the members, because they have changed. A
-client that knows nothing of that takes it for an answer to somebody else."""
+"""The request number of an unsolicited ``StatusAnswer`` that announces a membership change.
+
+Clients of earlier releases ignore it, because it matches none of their requests.
+"""
 
 
 def status_document(fields: Mapping[str, Any]) -> bytes:
-    """Return a status as JSON in UTF-8."""
+    """Encode a status as UTF-8 JSON."""
     return json.dumps(fields, separators=(",", ":")).encode()
 
 
 def members_document(urls: Mapping[NodeId, str]) -> bytes:
-    """Return who the members are and where they listen, as JSON in UTF-8."""
+    """Encode the members and their URLs as UTF-8 JSON."""
     return status_document({"members": {str(node): url for node, url in sorted(urls.items())}})
 
 
 def members_from(document: bytes) -> dict[NodeId, str] | None:
-    """Return what ``members_document`` was told; None if this is no such document."""
+    """Decode the output of ``members_document``. Return None for any other input."""
     try:
         members = json.loads(document)["members"]
         return {int(node): str(url) for node, url in members.items()}

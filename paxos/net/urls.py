@@ -1,6 +1,6 @@
-"""URLs of nodes as people write them: which two are one address.
+"""Normalization and deduplication of node URLs.
 
-Knows no names: ``localhost`` and ``127.0.0.1`` are two, for they need not be one everywhere.
+Host names are not resolved, so ``localhost`` and ``127.0.0.1`` are different addresses.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ from urllib.parse import urlsplit
 
 
 def plain(url: str) -> str:
-    """Return ``url`` without what makes no difference: capitals, and a slash at the end."""
+    """Normalize ``url``: lowercase the scheme and host, and remove trailing slashes."""
     try:
         parts = urlsplit(url.strip())
     except ValueError:
-        return url  # whoever dials it says what is wrong with it
+        return url  # the transport reports the error when the URL is dialed
     return f"{parts.scheme}://{parts.netloc.lower()}{parts.path.rstrip('/')}"
 
 
 def distinct(urls: Iterable[str]) -> tuple[str, ...]:
-    """Return each address once, in order, as it was written first."""
+    """Remove duplicate addresses, keeping the order and the first spelling of each."""
     found: dict[str, str] = {}
     for url in urls:
         found.setdefault(plain(url), url)
@@ -27,5 +27,5 @@ def distinct(urls: Iterable[str]) -> tuple[str, ...]:
 
 
 def troubles_text(reasons: Mapping[str, str]) -> str:
-    """Return why there was no answer at each URL. A reason may name its URL already."""
+    """Join the connection error of each URL into one message, without repeating a URL."""
     return "; ".join(f"{url}: {why.removeprefix(f'{url}: ')}" for url, why in reasons.items())

@@ -1,5 +1,5 @@
-"""Who is at the other end, and how it proves that: certificates, and what they mean here.
+"""Authentication: mutual TLS (mTLS) credentials, tokens, and the certificate authority (CA).
 
-Identities and credentials need the standard library only. ``authority`` makes certificates, and
-needs the extra ``secure``.
+Using certificates requires only the standard library. Issuing them with ``authority`` requires the
+``secure`` extra.
 """

@@ -1,7 +1,7 @@
-"""Encrypted connections of clients that have no certificates: they judge as browsers do.
+"""TLS for clients without a certificate, which verify the server as a browser does.
 
-For proxies in front of nodes, which show a certificate of the web. Nodes themselves want one in
-return. Owns nothing but this judgement; who the client is must be told in another way.
+This is for reaching a reverse proxy that has a publicly trusted certificate. Nodes themselves
+require the client to authenticate. These credentials do not identify the client.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ NO_CERTIFICATES = (
 
 
 class AnonymousCredentials:
-    """Shows nothing, and takes what the system's authorities say of the host that was dialled."""
+    """Presents no certificate, and verifies the host name against the system's trusted CAs."""
 
     takes_proxies = True
     """See ``Credentials``."""
@@ -34,26 +34,26 @@ class AnonymousCredentials:
         return ssl.create_default_context()
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
-        """Return what a new connection is encrypted with; visitors dial, and never listen."""
+        """Return the TLS context for a new connection. These credentials never listen."""
         return self._context
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
-        """Return who is at the other end. Whether it is the right host was seen by then."""
+        """Return the server's identity, as a proxy. TLS has already verified the host name."""
         names = [str(name) for _, name in certificate.get("subjectAltName", ())]
         ends = ssl.cert_time_to_seconds(certificate["notAfter"])
         return Identity(Role.PROXY, ", ".join(names), ends)
 
     def shown_token(self, _frame: bytes) -> Mapping[str, Any]:
-        """Nobody shows a visitor a token."""
+        """Return an empty mapping, because only listeners receive tokens."""
         return {}
 
     def impostor(self, frame: bytes, who: Identity) -> str:
-        """Return why the sender of a connection's first frame is not ``who``."""
+        """Return why a connection's first frame does not match ``who``, or "" if it does."""
         return handshake.impostor(frame, who)
 
     def refusal(self, why: str) -> bytes:
-        """Return the frame that tells somebody why he is refused."""
+        """Return the frame that refuses a connection with the reason ``why``."""
         return handshake.encode(handshake.Rejected(why))
 
     def watch(self, channel: Expelled) -> None:
-        """Nobody tells a visitor what was revoked."""
+        """Do nothing, because these credentials have no revocation list."""

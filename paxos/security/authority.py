@@ -1,8 +1,11 @@
-"""The authority of one cluster, as files beside its cluster file.
+"""A cluster's certificate authority (CA), stored in the ``tls`` directory by the cluster file.
 
-Owns the directory ``tls``: the authority's certificate and key, what it issued, and which of that
-counts no more. A certificate and its key share a file, so that both change at once. Whoever has
-``authority.key`` can join as any node: only ``paxos cert`` reads it, and no node needs it.
+The directory holds the CA's certificate and key, a register of issued certificates, and the
+revocation list. Each issued certificate shares a file with its key, so that both are replaced
+atomically.
+
+Anyone who has ``authority.key`` can impersonate any node. It is needed only to issue certificates,
+never to run a node.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ _TIME = "%Y-%m-%dT%H:%M:%SZ"
 
 
 class AuthorityRefused(PaxosError):
-    """It cannot be done; ``advice`` says what can."""
+    """A CA operation is not possible here. ``advice`` suggests a fix."""
 
     def __init__(self, reason: str, advice: str) -> None:
         super().__init__(reason)
@@ -44,14 +47,14 @@ class AuthorityRefused(PaxosError):
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A certificate that was issued.
+    """An issued certificate.
 
     Attributes:
-        role: What it speaks for.
-        name: Who that is.
-        serial: Its number, in hex.
-        ends: In seconds since 1970.
-        revoked: Whether it counts no more.
+        role: The role of its identity.
+        name: The name of its identity.
+        serial: Its serial number, in hex.
+        ends: When it expires, in seconds since the Unix epoch.
+        revoked: Whether it was revoked.
     """
 
     role: Role
@@ -65,11 +68,11 @@ class Issued:
 
 
 def settings_for(role: Role, name: str) -> TlsSettings:
-    """Return what ``[tls]`` says in a cluster file that is for this one.
+    """Return the ``[tls]`` table for the cluster file of one identity.
 
     Args:
-        role: Who uses the file for commands and programs.
-        name: The same.
+        role: The role that commands and applications authenticate with.
+        name: The name that they authenticate with.
     """
     return TlsSettings(
         authority=f"{DIRECTORY}/{_AUTHORITY}",
@@ -84,19 +87,19 @@ def _file_name(role: Role, name: str) -> str:
 
 
 FIRST_SETTINGS = settings_for(Role.ADMINISTRATOR, ADMINISTRATOR)
-"""``[tls]`` in the file of a new cluster."""
+"""The ``[tls]`` table of a new cluster."""
 
 
 UPGRADE_SETTINGS = replace(FIRST_SETTINGS, plain=True)
-"""The same in that of a cluster that runs without encryption."""
+"""The ``[tls]`` table of a running plaintext cluster that is migrating to TLS."""
 
 
 class Authority:
-    """The authority of a cluster.
+    """The certificate authority of a cluster.
 
     Args:
-        directory: That of the cluster file.
-        cluster: The cluster's id.
+        directory: The directory that contains the cluster file.
+        cluster: The cluster ID.
     """
 
     def __init__(self, directory: Path, cluster: str) -> None:
@@ -104,11 +107,11 @@ class Authority:
         self._cluster = cluster
 
     def found(self, nodes: Iterable[int]) -> None:
-        """Make the authority, a certificate for each node, and one for the first administrator.
+        """Create the CA, and issue certificates for each node and the first administrator.
 
         Raises:
-            MakingUnavailable: The package that makes certificates is missing.
-            OSError: A file could not be written. Some may be there.
+            MakingUnavailable: The ``cryptography`` package is not installed.
+            OSError: A file could not be written. Files written before it remain.
         """
         made = certificates.make_authority(self._cluster)
         self.directory.mkdir()
@@ -125,14 +128,14 @@ class Authority:
 
     @property
     def can_issue(self) -> bool:
-        """Whether the authority's key is here."""
+        """Whether the CA's private key is present."""
         return (self.directory / _AUTHORITY_KEY).exists()
 
     def require_key(self) -> None:
-        """Refuse to go on where nothing can be issued.
+        """Check that certificates can be issued from this directory.
 
         Raises:
-            AuthorityRefused: The authority's key is not here.
+            AuthorityRefused: The CA's private key is missing.
         """
         if not self.can_issue:
             raise AuthorityRefused(
@@ -143,28 +146,28 @@ class Authority:
 
     @property
     def revoked(self) -> Path:
-        """Where it is written which certificates count no more."""
+        """The path of the revocation list."""
         return self.directory / _REVOKED
 
     def path(self, role: Role, name: str, directory: Path | None = None) -> Path:
-        """Return where a certificate is, here or in the directory of another cluster file."""
+        """Return a certificate's path, optionally under another cluster file's ``directory``."""
         return (directory / DIRECTORY if directory else self.directory) / _file_name(role, name)
 
     def issue(
         self, role: Role, name: str, days: float = certificates.DAYS, directory: Path | None = None
     ) -> Issued:
-        """Make a certificate and its key, in place of one that is there for the same.
+        """Issue a certificate and key, replacing any existing file for the same identity.
 
         Args:
-            role: What it is to speak for.
-            name: Who that is.
-            days: How long it counts.
-            directory: Of another cluster file, for whom it is made; None for this one.
+            role: The role of the identity.
+            name: The name of the identity.
+            days: The validity period.
+            directory: The directory of another cluster file to write to, or None for this one.
 
         Raises:
-            AuthorityRefused: The authority's key is not here.
-            MakingUnavailable: The package that makes certificates is missing.
-            ValueError: Nobody can be called so.
+            AuthorityRefused: The CA's private key is missing.
+            MakingUnavailable: The ``cryptography`` package is not installed.
+            ValueError: The name is invalid.
             OSError: A file could not be read or written.
         """
         check_name(role, name)
@@ -173,18 +176,18 @@ class Authority:
         key = (self.directory / _AUTHORITY_KEY).read_bytes()
         made = certificates.issue(authority, key, self._cluster, role, name, days)
         ends = time.strftime(_TIME, time.gmtime(made.ends))
-        # First the register: what is not in it could not be revoked.
+        # Write the register first, because a certificate that it lacks cannot be revoked.
         _append(self.directory / _ISSUED, f"{made.serial} {ends} {role.value} {name}\n")
         _write(self.path(role, name, directory), made.certificate + made.key)
         return Issued(role, name, made.serial, made.ends, revoked=False)
 
     def issued(self) -> list[Issued]:
-        """Return all certificates that were ever issued here, in that order.
+        """Return all certificates that this CA has issued, oldest first.
 
         Raises:
-            AuthorityRefused: There is no register here.
-            CredentialsInvalid: The file of revoked ones cannot be used.
-            OSError: It could not be read.
+            AuthorityRefused: The register does not exist.
+            CredentialsInvalid: The revocation list is invalid.
+            OSError: The register could not be read.
         """
         try:
             lines = (self.directory / _ISSUED).read_text(encoding="ascii").splitlines()
@@ -202,10 +205,11 @@ class Authority:
         return found
 
     def revoke(self, role: Role, name: str) -> list[Issued]:
-        """Let no certificate count any more that was issued for this one; return those that did.
+        """Revoke all valid certificates of an identity, and return them.
 
         Raises:
-            AuthorityRefused, OSError: As ``issued``.
+            AuthorityRefused: The register does not exist.
+            OSError: A file could not be read or written.
         """
         now = time.time()
         found = [
@@ -220,7 +224,7 @@ class Authority:
         return found
 
     def _make_plain(self) -> None:
-        """Make of what an editor saved a file that lines in UTF-8 can be added to."""
+        """Convert the revocation list to UTF-8 with a final newline, so lines can be appended."""
         plain = (read_text(self.revoked).removesuffix("\n") + "\n").encode()
         if plain != self.revoked.read_bytes():
             mode = self.revoked.stat().st_mode
@@ -228,7 +232,7 @@ class Authority:
             self.revoked.chmod(mode)
 
     def equip(self, settings: TlsSettings, directory: Path) -> None:
-        """Put beside another cluster file what its ``[tls]`` names and all share.
+        """Copy the CA certificate and the revocation list to another cluster file's directory.
 
         Raises:
             OSError: A file could not be read or written.
@@ -240,7 +244,7 @@ class Authority:
 
 
 def unequip(settings: TlsSettings, directory: Path) -> None:
-    """Delete what ``equip`` put into a directory."""
+    """Delete the files that ``equip`` copied to a directory."""
     for each in _named(settings):
         first = directory / each.parts[0]
         if first.is_dir():
@@ -250,22 +254,22 @@ def unequip(settings: TlsSettings, directory: Path) -> None:
 
 
 def _named(settings: TlsSettings) -> list[Path]:
-    """The files that all share; those with a place of their own on each machine are left out."""
+    """Return the shared files, except those outside the cluster file's directory."""
     named = (Path(each) for each in (settings.authority, settings.revoked) if each)
     return [each for each in named if not each.is_absolute() and ".." not in each.parts]
 
 
 def joining(settings: TlsSettings, node: int) -> TlsSettings:
-    """Return what ``[tls]`` says in the file of a node that joins.
+    """Return the ``[tls]`` table for the cluster file of a joining node.
 
-    Commands on its machine show the node's own certificate: an administrator's stays at home.
+    Commands on that machine use the node's certificate, so the administrator's is not copied.
     """
     own = settings.node_certificate.replace(NODE, str(node))
     return replace(settings, certificate=own, key=settings.node_key.replace(NODE, str(node)))
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Write a file that only its owner may read: durable, and whole at any moment."""
+    """Write a file atomically and durably, readable only by its owner."""
     beside = path.with_name(f".{path.name}.tmp")
     beside.unlink(missing_ok=True)
     with open(os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:

@@ -1,7 +1,7 @@
-"""Makes keys and certificates: an authority of a cluster's own, and what it issues.
+"""Generation of keys and X.509 certificates for a cluster's certificate authority (CA).
 
-Owns what stands in a certificate. Knows no files. Needs the package ``cryptography``, which comes
-with the extra ``secure``; to use certificates takes the standard library only.
+This module does no file I/O. It requires the ``cryptography`` package from the ``secure`` extra;
+using the certificates requires only the standard library.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from paxos.net.peer_identity import Role, uri
 
 AUTHORITY_DAYS = 3650
 DAYS = 365
-"""How long what it issues counts, unless somebody says otherwise."""
+"""The default validity period of an issued certificate."""
 
 _CLOCKS_DIFFER = datetime.timedelta(hours=1)
-"""Certificates count from a little before they are made: clocks of other machines are behind."""
+"""Certificates are backdated by this much to tolerate clock skew."""
 
 
 class MakingUnavailable(ConfigurationInvalid):
-    """The package that makes certificates is missing; the text says how to get it."""
+    """The ``cryptography`` package is not installed. The message explains how to install it."""
 
 
 class Made(NamedTuple):
-    """A new certificate.
+    """A new certificate and its key.
 
     Attributes:
-        certificate: In PEM form.
-        key: Its private key, in PEM form, without a password.
-        serial: Its number, in hex.
-        ends: In seconds since 1970.
+        certificate: The certificate, in PEM format.
+        key: The unencrypted private key, in PEM format.
+        serial: The serial number, in hex.
+        ends: When it expires, in seconds since the Unix epoch.
     """
 
     certificate: bytes
@@ -41,7 +41,7 @@ class Made(NamedTuple):
 
 
 def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> Made:
-    """Make an authority whose certificates speak for the members and clients of one cluster."""
+    """Create a self-signed CA for the nodes and clients of one cluster."""
     c = _cryptography()
     key = c.ec.generate_private_key(c.ec.SECP256R1())
     name = _name(c, f"paxos cluster {cluster}")
@@ -57,29 +57,29 @@ def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> Made:
 def issue(
     authority: bytes, authority_key: bytes, cluster: str, role: Role, name: str, days: float = DAYS
 ) -> Made:
-    """Make a certificate for ``name``, and a key of its own.
+    """Generate a key and issue a certificate for ``name``.
 
     Args:
-        authority: The certificate of the authority, in PEM form.
-        authority_key: Its key, likewise.
-        cluster: The cluster's id.
-        role: What it speaks for.
-        name: Who that is; a node's id, if it is a node.
-        days: How long it counts; negative for one that has ended, in tests.
+        authority: The CA certificate, in PEM format.
+        authority_key: The CA's private key, in PEM format.
+        cluster: The cluster ID.
+        role: The role of the identity.
+        name: The name of the identity. For a node, this is its ID.
+        days: The validity period. Tests use a negative value to get an expired certificate.
     """
     c = _cryptography()
     above = c.x509.load_pem_x509_certificate(authority)
     signing = c.serialization.load_pem_private_key(authority_key, None)
     key = c.ec.generate_private_key(c.ec.SECP256R1())
     sign = dict.fromkeys(_USES, False) | {"digital_signature": True}
-    # Only nodes and what stands in front of them are dialled: no other can pass for one.
+    # Only nodes and proxies may act as TLS servers, so that a client cannot impersonate one.
     uses = [c.oid.ExtendedKeyUsageOID.CLIENT_AUTH]
     if role in (Role.NODE, Role.PROXY):
         uses.append(c.oid.ExtendedKeyUsageOID.SERVER_AUTH)
     identity = c.x509.UniformResourceIdentifier(uri(cluster, role, name))
     subject = _name(c, f"{role.value} {name}")
     builder = (
-        # Nothing counts for longer than the authority: so its end is told weeks before as well.
+        # Never outlive the CA, so that the expiry warning also covers the CA's expiry.
         _builder(c, subject, above.subject, key.public_key(), days, above.not_valid_after_utc)
         .add_extension(c.x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(c.x509.KeyUsage(**sign), critical=True)

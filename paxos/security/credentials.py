@@ -1,9 +1,11 @@
-"""What one process shows of itself on encrypted connections, and whose word it takes.
+"""The mutual TLS (mTLS) credentials of a process: its certificate, trusted CAs and revocations.
 
-Owns the files of certificates: they are read here, and read again once they change, so that a
-renewed certificate counts from the next connection on, without a restart. What cannot be used is
-refused at the start. Later it leaves what was there before in force, is logged, and is retried. TLS
-1.3 only, and both sides must show a certificate, or a client a token, if the cluster knows any.
+Only TLS 1.3 is allowed. Both sides must present a certificate, except that a client may
+authenticate with a token if the cluster has any.
+
+The files are reloaded when they change, so new connections use a renewed certificate without a
+restart. Invalid files are an error at startup. If a reload fails, the error is logged, the previous
+credentials stay in use, and the reload is retried.
 """
 
 from __future__ import annotations
@@ -31,23 +33,23 @@ if TYPE_CHECKING:
 
 
 LOOK_INTERVAL_S = 1.0
-"""How often the files are looked at, at the most."""
+"""Minimum interval between checks of the files for changes."""
 
 
 ENDS_SOON_S = 30 * 86_400.0
-"""From so long before its end a certificate is spoken of."""
+"""Expiry warnings start this long before a certificate expires."""
 
 
 _SHOWN = "paxos token"
-"""What a token stands under where a certificate would."""
+"""The key under which a token's hash is stored in place of a peer certificate."""
 
 
 listening: dict[str, Credentials] = {}
-"""By URL, what the nodes of this process show where they listen encrypted."""
+"""The credentials of each TLS listener in this process, by URL."""
 
 
 class Expelled(Protocol):
-    """A channel that can be ended when the other side's certificate is revoked."""
+    """A channel that can be closed when its peer's certificate is revoked."""
 
     @property
     def who(self) -> Identity:
@@ -61,7 +63,7 @@ class Expelled(Protocol):
         """See ``paxos.transport.Channel``."""
 
     def expel(self, why: str) -> None:
-        """End it, and ring."""
+        """Close the channel and wake its poller."""
 
 
 class _Loaded(NamedTuple):
@@ -71,16 +73,16 @@ class _Loaded(NamedTuple):
 
 
 class Credentials:
-    """The certificates of one process.
+    """The TLS credentials of one process.
 
     Args:
-        files: Where they are.
+        files: The paths of the certificate, key, CAs and revocation list.
 
     Attributes:
-        tokens: Whose the tokens are that count, by their hashes. A node that listens keeps them.
+        tokens: The owners of the valid tokens, by token hash. A listening node keeps this current.
 
     Raises:
-        CredentialsInvalid: They cannot be used.
+        CredentialsInvalid: The files are missing or invalid.
     """
 
     tokens: Mapping[str, str] = MappingProxyType({})
@@ -93,23 +95,23 @@ class Credentials:
         self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
         self._channels: WeakSet[Expelled] = WeakSet()
         self._judged = self._revoked.value, self.tokens
-        """The revoked ones, and the tokens, that all channels were held against."""
+        """The revocation list and tokens against which all channels were last checked."""
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
-        """Return what a new connection is encrypted with."""
+        """Return the TLS context for a new connection."""
         self._refresh()
         loaded = self._tls.value
         if not listening:
             return loaded.dialling
-        # As long as there is no token, nobody gets further without a certificate.
+        # A client certificate is optional only if the cluster has tokens.
         wanted = ssl.CERT_OPTIONAL if self.tokens else ssl.CERT_REQUIRED
         loaded.listening.verify_mode = wanted
         return loaded.listening
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
-        """Return whom the other side's certificate speaks for, as things stand now.
+        """Return the peer's identity, taking the current revocations and tokens into account.
 
-        Or its token, where ``shown_token`` gave what stands in the place of a certificate.
+        ``certificate`` is a peer certificate, or the result of ``shown_token``.
         """
         if not certificate:
             return Identity(None, "somebody", math.inf, "it shows no certificate")
@@ -124,27 +126,27 @@ class Credentials:
         return self._identity(certificate)
 
     def shown_token(self, frame: bytes) -> Mapping[str, Any]:
-        """Return what stands for a certificate if the very first frame shows a token."""
+        """Return a stand-in certificate if a connection's first frame is a token, else ``{}``."""
         token = shown_in(frame)
         return {_SHOWN: token} if token else {}
 
     def impostor(self, frame: bytes, who: Identity) -> str:
-        """Return why the sender of a connection's first frame is not ``who``; empty if it may be.
+        """Return why ``who`` is rejected or does not match a connection's first frame, or "".
 
-        See ``paxos.net.handshake.impostor``. What is no handshake claims nothing.
+        See ``paxos.net.handshake.impostor``.
         """
         return (who.fault and f"{who}: {who.fault}") or handshake.impostor(frame, who)
 
     def refusal(self, why: str) -> bytes:
-        """Return the frame that tells somebody why he is refused."""
+        """Return the frame that refuses a connection with the reason ``why``."""
         return handshake.encode(handshake.Rejected(why))
 
     def watch(self, channel: Expelled) -> None:
-        """Have ``end_revoked`` look at a channel for as long as it is used."""
+        """Register a channel to be checked by ``end_revoked`` for as long as it exists."""
         self._channels.add(channel)
 
     def end_revoked(self) -> None:
-        """End the channels whose other side's certificate or token was revoked meanwhile."""
+        """Close the channels whose peer's certificate or token has been revoked."""
         self._refresh()
         present = self._revoked.value, self.tokens
         if present == self._judged:
@@ -157,18 +159,18 @@ class Credentials:
 
     @property
     def own(self) -> Identity:
-        """Whom this process' certificate speaks for."""
+        """The identity of this process's certificate."""
         self._refresh()
         return self._identity(self._tls.value.own)
 
     @property
     def lets_in_plain(self) -> bool:
-        """Whether a port of this process takes connections without encryption, too."""
+        """Whether listeners also accept plaintext connections."""
         return self._files.plain
 
     @property
     def takes_proxies(self) -> bool:
-        """Whether a proxy may stand in front of the nodes that this process dials."""
+        """Whether this process may reach nodes through a reverse proxy that terminates TLS."""
         return self.own.role is not Role.NODE
 
     def _is_due(self) -> bool:
@@ -182,9 +184,9 @@ class Credentials:
     def _refresh(self) -> None:
         if not self._is_due():
             return
-        # Separately: a certificate that cannot be used must not delay a revocation, or the reverse.
+        # Reload separately, so that a bad certificate does not delay a revocation, or vice versa.
         if any([self._tls.refresh(), self._revoked.refresh()]):
-            from paxos.logging.setup import logger  # clients start sooner without
+            from paxos.logging.setup import logger  # lazy, for faster client startup
 
             own = self._identity(self._tls.value.own)
             logger().info("certificates read again", own=str(own), ends=day(own.ends))
@@ -194,14 +196,14 @@ class Credentials:
 
 
 def day(moment: float) -> str:
-    """Return the day of a moment in seconds since 1970, as people write it."""
+    """Format an expiry time, in seconds since the Unix epoch, as a UTC date."""
     if moment == math.inf:
-        return "it is revoked"  # tokens have no other end
+        return "it is revoked"  # tokens do not expire, so callers print "until it is revoked"
     return time.strftime("%Y-%m-%d", time.gmtime(moment))
 
 
 def warning(identity: Identity, now: float) -> str:
-    """Return what is to be said of a certificate whose end is near; empty if it is not."""
+    """Return a warning if a certificate has expired or expires soon, else an empty string."""
     left_s = identity.ends - now
     if left_s > ENDS_SOON_S:
         return ""
@@ -211,24 +213,24 @@ def warning(identity: Identity, now: float) -> str:
 
 def _load(files: CredentialFiles) -> _Loaded:
     listening = _context(files, ssl.PROTOCOL_TLS_SERVER)
-    # Nobody resumes a session here, and a ticket for a client that has gone breaks its connection.
+    # Sessions are never resumed, and sending a ticket to a client that has closed causes a reset.
     listening.num_tickets = 0
     dialling = _context(files, ssl.PROTOCOL_TLS_CLIENT)
     return _Loaded(listening, dialling, _own(files, listening))
 
 
 def trusting(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
-    """Return a context that shows nothing, and wants a certificate whose authority counts.
+    """Return a TLS context that verifies the peer against the CAs, and has no certificate.
 
     Raises:
-        CredentialsInvalid: There is none to trust.
+        CredentialsInvalid: The CA file is missing or invalid.
     """
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Names of machines prove nothing here: a certificate says which node it is.
+    # Nodes are identified by the ID in their certificate, not by host name.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    # A company may trust one of its intermediate authorities, and not all below its root.
+    # Allow trusting one intermediate CA without trusting everything under its root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         context.load_verify_locations(files.authority)
@@ -269,9 +271,9 @@ def _refuse_password() -> str:
 
 
 def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]:
-    """Return what our own certificate says, as others will see it.
+    """Validate this process's certificate, and return it as a peer would see it.
 
-    It is shown to ourselves, in memory: so what others would refuse is found at the start.
+    An in-memory handshake with itself detects at startup what peers would reject later.
     """
     naive = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     naive.check_hostname = False

@@ -1,8 +1,8 @@
-"""Hot reload of a value that comes from files, with retries.
+"""Hot reload of a value from files, with retries.
 
-A load can fail without the files being wrong for good: a renewed certificate may become valid in a
-few seconds, or its permissions may be fixed. So a change counts as handled only once it has loaded.
-Until then the previous value stays in use, and each ``refresh`` tries again.
+A load can fail temporarily: a renewed certificate may become valid in a few seconds, or its
+permissions may be fixed. A change is therefore considered handled only once it has loaded. Until
+then, the previous value stays in use and each ``refresh`` retries.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ T = TypeVar("T")
 
 
 class Reloading(Generic[T]):
-    """The latest value that could be loaded from some files.
+    """The latest value that was successfully loaded from a set of files.
 
     Args:
-        paths: The files; None stands for one that is not configured.
-        load: Reads them. Raises CredentialsInvalid if they cannot be used.
+        paths: The files. None entries are ignored.
+        load: Reads the files. Raises ``CredentialsInvalid`` if they are invalid.
 
     Raises:
         CredentialsInvalid: The first load failed.
@@ -30,12 +30,12 @@ class Reloading(Generic[T]):
     def __init__(self, paths: Iterable[Path | None], load: Callable[[], T]) -> None:
         self._paths = [path for path in paths if path is not None]
         self._load = load
-        self._error = ""  # of the latest load; logged once, however often it repeats
+        self._error = ""  # from the last load; kept so that a repeated error is logged once
         self._versions = self._stat()
         self.value = load()
 
     def refresh(self) -> bool:
-        """Load the files if they changed, or if the last load failed; return whether it did."""
+        """Reload if the files changed or the last load failed. Return True if it reloaded."""
         versions = self._stat()  # before the load, so that a change during it is seen next time
         if versions == self._versions and not self._error:
             return False
@@ -43,7 +43,7 @@ class Reloading(Generic[T]):
             self.value = self._load()
         except CredentialsInvalid as error:
             if str(error) != self._error:
-                from paxos.logging.setup import logger  # clients start sooner without
+                from paxos.logging.setup import logger  # lazy, for faster client startup
 
                 logger().error("new certificates cannot be used, the old ones stay", why=str(error))
             self._error = str(error)

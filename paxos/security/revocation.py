@@ -1,7 +1,7 @@
-"""The file of certificates that count no more: a serial number in hex on each line.
+"""The certificate revocation list: a text file with one hex serial number per line.
 
-People write it too, with what ``openssl`` and their editors give them. It guards that no line is
-passed over: one that is not understood would let in whom it names.
+Operators may edit it, so the parser accepts the formats that ``openssl`` and other tools print. An
+invalid line is an error, because skipping it would admit a revoked certificate.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from paxos.input.text import InputInvalid, read_text
 from paxos.security.settings import CredentialsInvalid
 
 _LINE = re.compile(r"(?:serial=|0x)?([0-9a-f]+(?::[0-9a-f]{2})*)(?:\s+(.*))?", re.I).fullmatch
-_IN_PAIRS = re.compile(r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I)  # as Windows shows one
+_IN_PAIRS = re.compile(r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I)  # the format on Windows
 
 
 def read_revoked(path: Path | None) -> Mapping[str, str]:
-    """Return what is told of each certificate that counts no more, by its serial number.
+    """Return the comment of each revoked certificate, by serial number.
 
     Raises:
-        CredentialsInvalid: The file cannot be read, or a line of it names no certificate.
+        CredentialsInvalid: The file cannot be read, or a line has no valid serial number.
     """
     if path is None:
         return {}

@@ -1,6 +1,6 @@
-"""The table ``[tls]`` of a cluster file: where certificates are, and what their names mean.
+"""The ``[tls]`` table of a cluster file: certificate paths and the mapping of names to identities.
 
-Owns the meaning of its keys. Reads no certificate.
+This module validates the table. It does not read the certificates.
 """
 
 from __future__ import annotations
@@ -23,27 +23,27 @@ KEYS: Mapping[str, str] = {
     "plain": "true while a plain cluster is upgraded: connections without encryption count too",
     "names": 'names in certificates of another authority: {"db1.example.com" = "node 1"}',
 }
-"""Every key of the table; the files are in PEM form, and relative to the cluster file."""
+"""A description of each key. Paths are relative to the cluster file, and certificates are PEM."""
 
 NODE = "{node}"
 
 
 class CredentialsInvalid(ConfigurationInvalid):
-    """Certificates that cannot be used; the text names the file and says what to do."""
+    """The TLS files are missing or invalid. The message names the file and the fix."""
 
 
 @dataclass(frozen=True, slots=True)
 class CredentialFiles:
-    """Where a process finds its own certificate, and what it needs to judge others.
+    """The paths of a process's certificate and key, and its settings for verifying peers.
 
     Attributes:
-        certificate: PEM: its certificate, and those between it and the authority.
-        authority: PEM: the certificates of the authorities whose word counts.
-        key: PEM: the private key, if it is not in the file of the certificate.
-        revoked: A serial number in hex at the beginning of each line; anything may follow it.
-        cluster: The cluster's id; empty for any.
-        names: What the names mean that another authority gave; see ``identity.identify``.
-        plain: Whether connections without encryption are let in, too.
+        certificate: PEM file with the certificate and any intermediate certificates.
+        authority: PEM file with the certificates of the trusted CAs.
+        key: PEM file with the private key, unless the certificate file contains it.
+        revoked: The revocation list. Each line is a hex serial number and an optional comment.
+        cluster: The cluster ID, or empty to accept any cluster.
+        names: Maps names from an external CA to identities; see ``paxos.net.peer_identity``.
+        plain: Whether plaintext connections are also accepted.
     """
 
     certificate: Path
@@ -57,7 +57,7 @@ class CredentialFiles:
 
 @dataclass(frozen=True, slots=True)
 class TlsSettings:
-    """What ``[tls]`` says; see ``KEYS``. Empty where it says nothing."""
+    """The contents of ``[tls]``, as described in ``KEYS``. Omitted keys are empty."""
 
     authority: str
     node_certificate: str = ""
@@ -71,16 +71,16 @@ class TlsSettings:
     def files(
         self, path: Path, cluster: str, node: int | None, *, shows_token: bool = False
     ) -> CredentialFiles:
-        """Return where the certificates are of a node, or of a client if ``node`` is None.
+        """Return the credential files of a node, or of a client if ``node`` is None.
 
         Args:
             path: The cluster file.
-            cluster: Its cluster.
-            node: Which node.
-            shows_token: A client needs no certificate then.
+            cluster: The cluster ID.
+            node: The node ID.
+            shows_token: Whether the client authenticates with a token, and needs no certificate.
 
         Raises:
-            CredentialsInvalid: None is named.
+            CredentialsInvalid: The required certificate is not configured.
         """
 
         def found(name: str) -> Path | None:
@@ -102,10 +102,10 @@ class TlsSettings:
 
 
 def read_settings(values: Mapping[str, Any]) -> TlsSettings:
-    """Check what a cluster file says.
+    """Validate a ``[tls]`` table and return its settings.
 
     Raises:
-        ValueError: It cannot be used; the text names the key.
+        ValueError: The table is invalid. The message names the key.
     """
     for key, value in values.items():
         if key not in KEYS:
@@ -130,6 +130,6 @@ def read_settings(values: Mapping[str, Any]) -> TlsSettings:
 
 
 def said(settings: TlsSettings) -> dict[str, Any]:
-    """Return the keys that say something, the table of names last."""
+    """Return the keys that are set, with the ``names`` table last."""
     found = {each.name: getattr(settings, each.name) for each in fields(settings)}
     return {key: value for key, value in found.items() if value}

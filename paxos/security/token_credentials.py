@@ -1,8 +1,7 @@
-"""Encrypted connections of clients that show a token in place of a certificate.
+"""TLS credentials for clients that authenticate with a token instead of a certificate.
 
-They judge the nodes as every client does, by the cluster's authority. Owns the moment at which the
-token leaves: first of all, and only once the other side has proved to be a node, or a proxy that
-may stand in front of one.
+The client verifies nodes against the cluster's CA, like any other client. It sends the token as the
+first frame, and only after the server has authenticated as a node or a proxy.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ from paxos.security.tokens import frame_of
 
 
 class TokenCredentials(Credentials):
-    """Shows a token.
+    """Credentials that present a token.
 
     Args:
-        files: Whose word counts, and what was revoked. Its certificate is not read.
-        token: As ``paxos access token`` printed it.
+        files: The trusted CAs and the revocation list. The certificate is not read.
+        token: The token printed by ``paxos access token``.
 
     Raises:
-        CredentialsInvalid: The files cannot be used.
+        CredentialsInvalid: The files are missing or invalid.
     """
 
     def __init__(self, files: CredentialFiles, token: str) -> None:
@@ -43,23 +42,23 @@ class TokenCredentials(Credentials):
         self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
-        """Return what a new connection is encrypted with."""
+        """Return the TLS context for a new connection."""
         ensure(not listening, "a node shows its certificate, and no token")
         self._refresh()
         return self._context.value
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
-        """Return whom the other side's certificate speaks for."""
+        """Return the identity of the peer's certificate."""
         self._refresh()
         return self._identity(certificate)
 
     def watch(self, channel: Expelled) -> None:
-        """Show the token on a new channel, whose other side has proved who it is."""
+        """Send the token on a new channel whose peer has authenticated."""
         channel.send_nowait([frame_of(self._token)])
 
     @property
     def own(self) -> Identity:
-        """Who this process is: the nodes know the name."""
+        """A placeholder identity. Only the nodes know the name that the token belongs to."""
         return Identity(Role.CLIENT, "with a token", math.inf)
 
     def _refresh(self) -> None:

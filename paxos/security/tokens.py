@@ -1,8 +1,8 @@
-"""Tokens: what programs show that cannot have certificates.
+"""Bearer tokens, for clients that cannot use certificates.
 
-Owns how a token looks, how it travels, and its hash, which is all that the cluster keeps. It is the
-first frame on an encrypted connection whose other side has proved that it is a node: never on any
-other. Who has it is whom it was made for, so it is kept as a key is.
+The cluster stores only a token's hash. A client sends its token as the first frame of a TLS
+connection, and only to an authenticated server. Anyone who has a token can act as its owner, so
+protect it like a private key.
 """
 
 from __future__ import annotations
@@ -11,27 +11,27 @@ import secrets
 from hashlib import sha256
 
 ENVIRONMENT = "PAXOS_TOKEN"
-"""Commands and programs show the token that this variable holds, and no certificate."""
+"""If this environment variable is set, clients present its token instead of a certificate."""
 
 _BYTES = 32
 _MARK = b"paxos token "
 
 
 def new_token() -> str:
-    """Return a token that nobody can guess."""
+    """Generate a random token."""
     return f"paxos-{secrets.token_urlsafe(_BYTES)}"
 
 
 def hash_of(token: str) -> str:
-    """Return what the cluster keeps of a token. It is random and long: a plain hash will do."""
+    """Return the hash that the cluster stores. Tokens are long and random, so it needs no salt."""
     return sha256(token.encode()).hexdigest()
 
 
 def frame_of(token: str) -> bytes:
-    """Return the frame that shows a token."""
+    """Return the frame that presents a token."""
     return _MARK + token.encode()
 
 
 def shown_in(frame: bytes) -> str:
-    """Return the hash of the token that a frame shows; empty if it shows none."""
+    """Return the hash of the token in a frame, or an empty string if it is not a token frame."""
     return sha256(frame[len(_MARK) :]).hexdigest() if frame.startswith(_MARK) else ""
