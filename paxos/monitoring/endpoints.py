@@ -24,8 +24,7 @@ if TYPE_CHECKING:
     from paxos.runtime.metrics import NodeMetrics
 
 NO_CLIENT_LIBRARY = (
-    "metrics need a library that is not installed; install it with: pip install"
-    " 'multipaxos[metrics]'"
+    "metrics require prometheus_client; install it with: pip install 'multipaxos[metrics]'"
 )
 
 

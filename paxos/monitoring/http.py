@@ -86,7 +86,7 @@ class HttpServer:
                 return
             page = await self._page_for(request)
         except h11.RemoteProtocolError as error:
-            page = Page(error.error_status_hint, f"no request of HTTP: {error}\n".encode())
+            page = Page(error.error_status_hint, f"invalid HTTP request: {error}\n".encode())
         headers = [
             ("Content-Type", page.kind),
             ("Content-Length", str(len(page.text))),
@@ -103,16 +103,16 @@ class HttpServer:
 
     async def _page_for(self, request: h11.Request) -> Page:
         if request.method not in (b"GET", b"HEAD"):
-            return Page(405, b"only GET and HEAD\n")
+            return Page(405, b"only GET and HEAD are allowed\n")
         path = request.target.partition(b"?")[0].decode("ascii", "replace")
         make = self._pages.get(path)
         if make is None:
-            return Page(404, f"there are: {', '.join(self._pages)}\n".encode())
+            return Page(404, f"not found; available paths: {', '.join(self._pages)}\n".encode())
         try:
             return await make()
         except Exception as error:  # noqa: BLE001 - a handler must not stop the node
             self._log.error("a page failed", path=path, why=f"{type(error).__name__}: {error}")
-            return Page(500, b"this page failed; the node's log says why\n")
+            return Page(500, b"internal error; see the node's log\n")
 
 
 async def _next_request(stream: trio.SocketStream, http: h11.Connection) -> h11.Request | None:

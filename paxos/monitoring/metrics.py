@@ -31,24 +31,24 @@ if TYPE_CHECKING:
 
 GAUGES = {
     "paxos_has_leader": "1 if the node knows of a leader.",
-    "paxos_is_leader": "1 if the node leads.",
-    "paxos_promised_round": "Round of the highest ballot promised: each election takes a new one.",
+    "paxos_is_leader": "1 if the node is the leader.",
+    "paxos_promised_round": "Round of the highest promised ballot. Increases with elections.",
     "paxos_decided_slot": "Last slot up to which the node knows every decision.",
-    "paxos_applied_slot": "Last slot that the node's state machines reflect; none of a witness.",
-    "paxos_snapshot_slot": "Last slot in the node's latest snapshot; 0 without one.",
+    "paxos_applied_slot": "Last slot applied to the state machines. Absent on a witness.",
+    "paxos_snapshot_slot": "Last slot in the node's latest snapshot, or 0 if there is none.",
     "paxos_configuration_version": "Version of the latest decided configuration.",
-    "paxos_voters": "Voters of the latest configuration.",
-    "paxos_voters_connected": "Those of them with which the node is connected, itself included.",
-    "paxos_client_connections": "Open connections of clients.",
-    "paxos_client_sessions": "Clients whose results are remembered.",
-    "paxos_pending_bytes": "Commands that a leader has taken and not yet decided.",
-    "paxos_disk_used_bytes": "Log and snapshots on disk, reserved space included.",
-    "paxos_disk_free_bytes": "What is left on the disk of the data directory.",
-    "paxos_disk_full": "1 if the node has no room for votes.",
-    "paxos_damaged_places": "Places of the log found damaged at the start and not mended yet.",
-    "paxos_snapshot_failed": "1 if the last snapshot could not be taken.",
-    "paxos_differing_nodes": "Nodes that gave other results to the same commands.",
-    "paxos_certificate_end_timestamp_seconds": "When the node's certificate ends, if it has one.",
+    "paxos_voters": "Number of voters in the latest configuration.",
+    "paxos_voters_connected": "Number of voters connected to the node, including itself.",
+    "paxos_client_connections": "Number of open client connections.",
+    "paxos_client_sessions": "Number of client sessions in the session table.",
+    "paxos_pending_bytes": "Size of the commands that the leader has received but not decided.",
+    "paxos_disk_used_bytes": "Disk space used by the log and snapshots, including preallocation.",
+    "paxos_disk_free_bytes": "Free space on the file system of the data directory.",
+    "paxos_disk_full": "1 if the node has too little disk space to vote.",
+    "paxos_damaged_places": "Corrupt log regions found at startup and not yet repaired.",
+    "paxos_snapshot_failed": "1 if the last snapshot could not be saved or downloaded.",
+    "paxos_differing_nodes": "Number of nodes whose results diverged from this node's.",
+    "paxos_certificate_end_timestamp_seconds": "Expiry time of the node's TLS certificate, if any.",
 }
 """The help text of each gauge.
 
@@ -58,9 +58,9 @@ would treat as a counter reset.
 
 QUOTA_GAUGES = {
     "paxos_state_bytes": "Size of a state machine's current data.",
-    "paxos_history_bytes": "Size of its history: old values, or finished tasks.",
-    "paxos_state_quota_bytes": "State size at which it refuses commands that add data.",
-    "paxos_history_quota_bytes": "History size above which it discards the oldest entries.",
+    "paxos_history_bytes": "Size of a state machine's history: old values, or finished tasks.",
+    "paxos_state_quota_bytes": "State size at which commands that add data are rejected.",
+    "paxos_history_quota_bytes": "History size above which the oldest entries are discarded.",
 }
 """Gauges with the label ``machine``, in the order of the fields of ``Usage``."""
 
@@ -98,7 +98,7 @@ class StatusMetrics(Collector):
             "part": shell.part.name.lower(),
             "version": self._version,
         }
-        yield InfoMetricFamily("paxos_node", "Who the node is.", who)
+        yield InfoMetricFamily("paxos_node", "ID, member role and version of the node.", who)
         gauges = _gauges(self._figures)
         if self._directory is not None:
             disk = os.statvfs(self._directory)
@@ -110,8 +110,10 @@ class StatusMetrics(Collector):
             for machine, usage in shell.quotas.items():
                 gauge.add_metric([machine], usage[position])
             yield gauge
-        yield CounterMetricFamily("paxos_syncs_total", "Durable writes.", shell.syncs)
-        yield CounterMetricFamily("paxos_sync_seconds_total", "How long they took.", shell.sync_s)
+        yield CounterMetricFamily("paxos_syncs_total", "Number of log fsyncs.", shell.syncs)
+        yield CounterMetricFamily(
+            "paxos_sync_seconds_total", "Total duration of log fsyncs.", shell.sync_s
+        )
         yield CounterMetricFamily(
             "paxos_snapshot_sent_bytes_total",
             "Bytes of snapshots sent to peers and clients.",

@@ -61,7 +61,10 @@ async def test_get_and_head_are_answered_and_other_methods_refused() -> None:
         posted = await client.post(f"{url}/hello", content=b"x" * 10_000)
         assert (posted.status_code, posted.headers["allow"]) == (405, "GET, HEAD")
         absent = await client.get(f"{url}/")
-        assert (absent.status_code, absent.text) == (404, "there are: /hello, /broken\n")
+        assert (absent.status_code, absent.text) == (
+            404,
+            "not found; available paths: /hello, /broken\n",
+        )
 
 
 async def test_server_listens_on_an_ipv6_address() -> None:
