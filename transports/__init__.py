@@ -105,7 +105,7 @@ def transport_for(
     try:
         scheme = urlsplit(url).scheme
     except ValueError as error:
-        raise TransportError(f"{url!r} is not a url: {error}") from error
+        raise TransportError(f"{url!r} is not a valid URL: {error}") from error
     make = _makers.get(scheme)
     if make is not None:
         return make()
@@ -122,8 +122,8 @@ def transport_for(
     if scheme == "tls":
         if credentials is None:
             raise TransportError(
-                f"{url}: both sides of tls:// show certificates, and none is named here: use a"
-                " cluster.toml whose [tls] names one"
+                f"{url}: tls:// requires a certificate (mutual TLS), but none is configured: use a"
+                " cluster.toml that sets a certificate in [tls]"
             )
         from transports.tls.transport import TlsTransport
 

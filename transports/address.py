@@ -83,7 +83,7 @@ def path_of(url: str) -> str:
     """
     path = urlsplit(url).path or "/"
     if not path.isascii() or not path.isprintable() or " " in path:
-        raise TransportError(f"{url!r}: write spaces and other letters of a path as %XX")
+        raise TransportError(f"{url!r}: percent-encode spaces and non-ASCII characters as %XX")
     return path
 
 

@@ -36,7 +36,7 @@ This saves quiet connections the fixed memory cost of an ``Unpacker``, about 40 
 SHORT_BYTES_MAX = 0xFFFF
 """The largest frame whose length fits in a two-byte header field."""
 
-SPEAKS_TLS = "it speaks TLS, and this port speaks none: its url is not tls:// or wss://"
+SPEAKS_TLS = "TLS connection to a plaintext port: its URL is not tls:// or wss://"
 _TLS_BEGINS = [0x16, 0x03]
 _HTTP_BEGINS = (list(b"HTTP"), list(b"GET "))
 
@@ -192,11 +192,11 @@ class FrameCutter:
         frames: list[bytes] = []
         for each in objects:
             if not isinstance(each, bytes):
-                self.fault = f"a {type(each).__name__} where a frame must be"
+                self.fault = f"expected a frame, got {type(each).__name__}"
                 if objects[:2] == _TLS_BEGINS:
                     self.fault = SPEAKS_TLS
                 elif objects[:4] in _HTTP_BEGINS:
-                    self.fault = "it speaks HTTP, as ws:// and wss:// do, and this side does not"
+                    self.fault = "peer uses HTTP (ws:// or wss://), but this side does not"
                 break
             frames.append(each)
         return frames

@@ -105,7 +105,7 @@ async def dial_by(proxy: Proxy, url: str, where: Address, timeout_s: float) -> t
     except trio.TooSlowError:
         why = f"no tunnel within {timeout_s:g} s"
     except trio.BrokenResourceError:
-        why = "it broke the connection"
+        why = "connection reset by the proxy"
     except _NoTunnel as error:
         why = str(error)
     except BaseException:
@@ -131,26 +131,26 @@ async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, where: Address) 
     try:
         request = h11.Request(method="CONNECT", target=str(where), headers=headers)
     except (h11.LocalProtocolError, UnicodeEncodeError):
-        raise _NoTunnel("no host is called so; write xn--... for letters beyond ASCII") from None
+        raise _NoTunnel("invalid host name; write non-ASCII names as xn--...") from None
     await stream.send_all(connection.send(request) or b"")
     while True:
         try:
             event = connection.next_event()
         except h11.RemoteProtocolError as error:
-            raise _NoTunnel(f"its answer is no HTTP: {error}") from None
+            raise _NoTunnel(f"invalid HTTP response: {error}") from None
         if event is h11.NEED_DATA:
             came = await stream.receive_some(ANSWER_BYTES_MAX)
             if not came:
-                raise _NoTunnel("it closed the connection")
+                raise _NoTunnel("connection closed by the proxy")
             connection.receive_data(came)
         elif isinstance(event, h11.Response):
             break
     if event.status_code == 407:
-        told = "refused" if proxy.login else "none is given"
-        raise _NoTunnel(f"it wants a user and a password, and {told} (HTTP status 407)")
+        why = "credentials were rejected" if proxy.login else "no credentials are configured"
+        raise _NoTunnel(f"proxy authentication failed: {why} (HTTP status 407)")
     if not 200 <= event.status_code < 300:
         reason = ascii(event.reason.decode("latin-1"))[1:-1]
-        raise _NoTunnel(f"it refuses with HTTP status {event.status_code} {reason}".rstrip())
+        raise _NoTunnel(f"CONNECT refused with HTTP status {event.status_code} {reason}".rstrip())
     if connection.trailing_data[0]:
         # The client speaks first in a tunnel, so this data came from the proxy itself.
-        raise _NoTunnel("it sent more than an answer")
+        raise _NoTunnel("unexpected data after the CONNECT response")

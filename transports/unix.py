@@ -116,11 +116,13 @@ def _remove_if_left_behind(path: Path) -> None:
 
 def _reason(error: OSError, path: Path) -> str:
     if error.errno == errno.EADDRINUSE and path.is_socket():
-        return "it is in use: another process listens there; stop it, or choose another path"
+        return (
+            "the socket is in use: another process listens there; stop it, or choose another path"
+        )
     if error.errno == errno.EADDRINUSE:
-        return "something is there that is no socket; choose another path"
+        return "the path exists and is not a socket; choose another path"
     if error.errno == errno.ENOENT:
-        return f"there is no directory {path.parent}; make it first"
+        return f"directory {path.parent} does not exist; create it first"
     if error.errno in (None, errno.ENAMETOOLONG):  # Python rejects a long path without an errno
         return "the path is too long for a socket; choose one of less than 100 bytes"
     return f"cannot listen there: {error.strerror}"

@@ -231,7 +231,7 @@ class WebSocketChannel:
         both.cancel()
 
     def _cut(self, message: str | bytes) -> None:
-        fault = "text where frames must be"
+        fault = "expected a binary message, got text"
         if isinstance(message, bytes):
             frames = self._cutter.cut(message)
             fault = self._cutter.fault
@@ -354,7 +354,7 @@ class WebSocketTransport:
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         if isinstance(self._credentials, AnonymousCredentials):
-            raise TransportError(f"{url}: cannot be listened on: {NO_CERTIFICATES}")
+            raise TransportError(f"{url}: cannot listen: {NO_CERTIFICATES}")
         path = address.path_of(url)
         listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
         bound = address.bound_url(self.schemes[0], listener) + path.removesuffix("/")
@@ -548,7 +548,7 @@ def _text(error: Exception) -> str:
     if isinstance(error, trio_websocket.ConnectionRejected):
         why = "no paxos node listens there"
         if error.status_code == _UPGRADE_REQUIRED:
-            why = "it may speak TLS only: then its url is wss://"
+            why = "the server may require TLS; try wss://"
         if error.status_code == _FORBIDDEN and error.body == _FORBIDDEN_TEXT:
             why = _FORBIDDEN_TEXT.decode()
         return f"refused with HTTP status {error.status_code}: {why}"

@@ -244,7 +244,7 @@ def decode_hello(frame: bytes) -> Hello:
     handshake = decode(frame)
     if isinstance(handshake, Hello):
         return handshake
-    raise HandshakeInvalid("the side that dialled must say Hello first")
+    raise HandshakeInvalid("the first frame from the dialing side must be a Hello")
 
 
 def decode_answer(frame: bytes) -> Welcome:
@@ -329,7 +329,7 @@ def impostor(frame: bytes, who: Identity) -> str:
     is_passed_on = who.role is Role.PROXY and isinstance(said, Welcome)
     if who.is_node(said.node) or is_passed_on:
         return ""
-    return f"the certificate of {who} cannot speak for node {said.node}: a node shows its own"
+    return f"the certificate of {who} is not valid for node {said.node}: each node needs its own"
 
 
 def misdirection(
@@ -382,8 +382,8 @@ def _outdated(member: Voter, understands: int, feature: int) -> str | None:
     if understands >= feature:
         return None
     return (
-        f"node {member.node} understands feature {understands}, and the cluster has feature "
-        f"{feature}: run the release there that the other nodes run"
+        f"node {member.node} supports feature level {understands}, but the cluster requires level "
+        f"{feature}: upgrade it to the release that the other nodes run"
     )
 
 
@@ -400,8 +400,8 @@ def _differing(member: Voter, theirs: str, me: NodeId, mine: str) -> str | None:
 def _foreign_incarnation(member: Voter, incarnation: int) -> str:
     return (
         f"node {member.node} has incarnation {member.incarnation:x} in this cluster, "
-        f"not {incarnation:x}: its data directory was copied or made again; "
-        "a lost directory makes a new node with a new id"
+        f"not {incarnation:x}: its data directory was copied or recreated; "
+        "a node that lost its directory must join with a new id"
     )
 
 
@@ -495,7 +495,7 @@ def _welcome(fields: list[object], said: _Said) -> Welcome:
     cluster, node, incarnation, boot, rows = fields
     members: dict[NodeId, str] = {}
     if not isinstance(rows, list):
-        raise HandshakeInvalid("malformed: members are no list")
+        raise HandshakeInvalid("malformed: members are not a list")
     for row in rows:
         if not isinstance(row, list) or len(row) != 2:
             raise HandshakeInvalid("malformed: a member is not a pair")

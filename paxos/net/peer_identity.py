@@ -97,7 +97,7 @@ def check_name(role: Role, name: str) -> str:
     elif not name or len(name) > NAME_CHARS_MAX or not all(map(_is_plain, name)):
         marks = " ".join(sorted(_NAME_MARKS))
         raise ValueError(
-            f"{name!r} is no name: it must have 1 to {NAME_CHARS_MAX} letters, digits and {marks}"
+            f"{name!r} is not a valid name: use 1 to {NAME_CHARS_MAX} letters, digits and {marks}"
         )
     return name
 
@@ -145,12 +145,12 @@ def identify(
             theirs, _, rest = name.removeprefix(f"{SCHEME}://").partition("/")
             word, _, own = rest.partition("/")
             if cluster and theirs != cluster:
-                fault = f"its certificate is of cluster {theirs}, not of {cluster}"
+                fault = f"its certificate belongs to cluster {theirs}, not {cluster}"
             elif word in {role.value for role in Role}:
                 found[Role(word), own] = None
         else:
             found |= dict.fromkeys(_mapped(name, names))
-    called = carried[0] if carried else "somebody without a name"
+    called = carried[0] if carried else "unnamed peer"
     if serial(certificate) in revoked:
         return Identity(None, called, ends, "its certificate was revoked")
     if len(found) == 1:
@@ -159,11 +159,11 @@ def identify(
     if found:
         many = " and ".join(f"{role.value} {name}" for role, name in found)
         return Identity(
-            None, called, ends, f"its certificate speaks for {many}: one must be enough"
+            None, called, ends, f"its certificate maps to {many}; only one identity is allowed"
         )
     fault = fault or (
-        f"no name in its certificate ({', '.join(carried) or 'there is none'}) means anything here:"
-        " [tls.names] in cluster.toml says what names mean"
+        f"no name in its certificate ({', '.join(carried) or 'there is none'}) maps to an identity:"
+        " add one to [tls.names] in cluster.toml"
     )
     return Identity(None, called, ends, fault)
 

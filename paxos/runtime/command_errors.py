@@ -84,7 +84,7 @@ class CommandErrors:
                     "states differ: the same commands gave other results",
                     other=voter.node,
                     slot=slot,
-                    hint="is a state machine deterministic, and the same release on both?",
+                    hint="check that state machines are deterministic and the same on both nodes",
                 )
         self._differing = differing
 

@@ -397,7 +397,7 @@ class Connections:
                 task_status.started(bound)
         finally:
             for connection in list(self._connections.values()):
-                self._drop(connection, "this node stops")
+                self._drop(connection, "this node is stopping")
 
     async def listen(
         self, url: str, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
@@ -479,7 +479,7 @@ class Connections:
                     self._drop(connection, f"silent for {now - connection.heard:.1f} s")
             for connection in self._unfinished.overdue(now):
                 self._reject_frame(
-                    connection, f"no whole frame in {self._options.frame_timeout_s:g} s"
+                    connection, f"no complete frame within {self._options.frame_timeout_s:g} s"
                 )
             self._bound_outboxes()
             if self._leaving:
@@ -531,7 +531,7 @@ class Connections:
     def _end_leaving(self, now: float) -> None:
         for node in [node for node, until in self._leaving.items() if now >= until]:
             del self._leaving[node]
-            self._forget(node, f"node {node} is no member any more")
+            self._forget(node, f"node {node} is no longer a member")
         self._dial_members()
 
     def _forget(self, node: NodeId, why: str) -> None:
@@ -588,7 +588,7 @@ class Connections:
         if not size and not self._unfinished.holds(connection):
             return  # the common case
         if connection.origin is None and size > handshake.HANDSHAKE_BYTES_MAX:
-            self._reject_frame(connection, "more than a handshake before it said who it is")
+            self._reject_frame(connection, "too much data before the handshake")
             return
         is_amid_frame = channel.is_amid_frame
         excess = self._unfinished.note(
@@ -596,7 +596,7 @@ class Connections:
         )
         while excess is not None:
             most = self._options.unfinished_bytes_max
-            self._reject_frame(excess, f"frames that are not whole hold over {most} bytes")
+            self._reject_frame(excess, f"partial frames exceed the limit of {most} bytes")
             excess = self._unfinished.excess()
 
     def _reject_frame(self, connection: _Connection, why: str) -> None:
@@ -671,7 +671,7 @@ class Connections:
         """Disconnect a client that does not read its responses, if it is still connected."""
         connection = self._clients.get(client)
         if connection is not None:
-            why = "it does not read its answers"
+            why = "client does not read its responses"
             fields = {
                 "remote": connection.channel.remote,
                 "unsent_bytes": connection.channel.unsent_bytes,
@@ -715,7 +715,7 @@ class Connections:
         connection = self._open(channel, None)
         leaving = self._greetings.take(connection, connection.party)
         if leaving is not None:
-            why = f"{GREETINGS_MAX} others have not said yet who they are either"
+            why = f"evicted: more than {GREETINGS_MAX} pending handshakes"
             now = trio.current_time()
             self._repeats.warn("connection refused", why, now, remote=leaving.channel.remote)
             self._drop(leaving, why)
@@ -883,7 +883,7 @@ class Connections:
         return self._refuse(
             connection,
             f"{handshake.WENT_BACK}: node {self._welcome.node} once held batch {end.batch} of its"
-            " log, and lacks it now. It is an older copy, or its disk lost what it had synced",
+            " log, and lacks it now. It is an older copy, or its disk lost fsynced writes",
         )
 
     def _hear_refusal(self, peer: Voter, reason: str) -> None:
@@ -929,18 +929,18 @@ class Connections:
             return None
         idle = self._longest_idle(for_operator)
         if idle is not None:
-            self._drop(idle, "it is idle, and another client needs its place")
+            self._drop(idle, "evicted at the connection limit: idle")
             return None
         crowding = self._most_crowding(for_operator, party)
         if crowding is not None:
-            why = "its address or name has most connections, and another needs a place"
+            why = "evicted at the connection limit: its address or name has the most connections"
             remote = crowding.channel.remote
             self._repeats.warn("client cut off", why, trio.current_time(), remote=remote)
             self._drop(crowding, why)
             return None
         node = self._welcome.node
         if for_operator:
-            return f"node {node} has {count} connections of operators, and none is idle: ask later"
+            return f"node {node} has {count} connections of operators, none idle: retry later"
         return (
             f"node {node} has {count} client connections, its limit, and none of them is idle:"
             " try another node, or raise clients_max"
@@ -966,7 +966,7 @@ class Connections:
                 ]
                 fullest = max(own, key=lambda connection: connection.channel.unsent_bytes)
                 why, remote = (
-                    "its address or name does not read its answers",
+                    "clients of this address or name do not read their responses",
                     fullest.channel.remote,
                 )
                 fields = {"remote": remote, "unsent_bytes": size}

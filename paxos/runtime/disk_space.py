@@ -87,7 +87,7 @@ class DiskSpaceKeeper:
                 # A write is in flight on another thread and may be switching to the reserved space,
                 # so this reading is unreliable. Check again after the write.
                 full = self.full
-            self._note(full, why or f"room for {room_bytes} bytes")
+            self._note(full, why or f"only {room_bytes} bytes available")
             if why is None and not self.full:
                 await self._wanted.wait()
             else:

@@ -78,7 +78,7 @@ def recover(storage: Storage, identity: Identity) -> Recovery:
     recovered = replay(loaded.records, snapshot, loaded.compacted_through, unknown)
     told = recovered.peer_logs.get(Voter(identity.node, identity.incarnation))
     if told is not None and isinstance(storage, DetectsRollback) and storage.lacks(told):
-        raise older_copy(identity.node, told, "it was told when it ran last")
+        raise older_copy(identity.node, told, "a peer reported during its last run")
     if isinstance(storage, DetectsRollback):
         _mark_start(storage, identity.node)
     return Recovery(recovered, findings)
@@ -102,8 +102,8 @@ def older_copy(node: NodeId, end: LogEnd, source: str) -> WentBack:
     """Return the error that stops a node whose data directory was rolled back."""
     return WentBack(
         f"the data directory of node {node} went back: its log once held batch {end.batch}, as"
-        f" {source}, and lacks it now. It was put back from an older copy, or its disk lost what it"
-        f" had synced. Its data is kept; {_replacement(node)}"
+        f" {source}, and lacks it now. It was restored from an older copy, or its disk lost"
+        f" fsynced writes. Its data is kept; {_replacement(node)}"
     )
 
 
@@ -118,8 +118,8 @@ def _damage_text(node: NodeId, damage: Damage) -> str:
 
 def _replacement(node: NodeId) -> str:
     return (
-        f"node {node} is not run, and must never vote again, because it could forget what it voted"
-        " for. Look at it with 'paxos inspect', and replace it by a new node with one command:"
+        f"node {node} cannot run, and must never vote again, because it may have lost earlier"
+        " votes. Examine it with 'paxos inspect', and replace it with a new node:"
         f" paxos member replace {node} --url URL NEW_DIRECTORY"
     )
 

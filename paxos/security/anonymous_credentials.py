@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from paxos.security.credentials import Expelled
 
 NO_CERTIFICATES = (
-    "no certificates are named here, so that only a proxy can be reached that shows one of the web"
-    " for this host; for a node use a cluster.toml whose [tls] names one"
+    "no certificate is configured, so only a proxy with a publicly trusted certificate can be"
+    " reached; for a node, use a cluster.toml that sets a certificate in [tls]"
 )
 
 

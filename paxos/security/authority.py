@@ -119,8 +119,8 @@ class Authority:
         _write(self.directory / _AUTHORITY, made.certificate)
         _write(
             self.directory / _REVOKED,
-            b"# Certificates that count no more: `paxos cert revoke` adds them. Every node reads"
-            b" its own copy.\n",
+            b"# Revoked certificates, added by `paxos cert revoke`. Every node reads its own"
+            b" copy.\n",
         )
         for node in nodes:
             self.issue(Role.NODE, str(node))
@@ -139,9 +139,9 @@ class Authority:
         """
         if not self.can_issue:
             raise AuthorityRefused(
-                f"{self.directory / _AUTHORITY_KEY}: the key of the authority is not here",
-                "Run this where `paxos init --secure` ran, or where you keep that file. Where a"
-                " company's authority makes the certificates, ask that.",
+                f"{self.directory / _AUTHORITY_KEY}: the CA's private key is missing",
+                "Run this where `paxos init --secure` ran, or where you keep that file. If you use"
+                " an external CA, request the certificate from that CA.",
             )
 
     @property
@@ -193,7 +193,7 @@ class Authority:
             lines = (self.directory / _ISSUED).read_text(encoding="ascii").splitlines()
         except FileNotFoundError as error:
             raise AuthorityRefused(
-                f"{self.directory / _ISSUED}: nobody issued certificates here",
+                f"{self.directory / _ISSUED}: no certificates were issued here",
                 "Run this where `paxos init --secure` ran.",
             ) from error
         revoked = read_revoked(self.revoked)

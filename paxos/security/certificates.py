@@ -155,8 +155,8 @@ def _cryptography() -> _Cryptography:
         from cryptography.x509 import oid
     except ImportError as error:
         raise MakingUnavailable(
-            f"certificates are made with the package 'cryptography' ({error}): install the extra,"
+            f"issuing certificates requires the package 'cryptography' ({error}): run"
             " pip install 'multipaxos[secure]', or 'pip install cryptography'; only the machine"
-            " that makes certificates needs it"
+            " that issues certificates needs it"
         ) from error
     return _Cryptography(x509, oid, hashes, serialization, ec)

@@ -114,13 +114,13 @@ class Credentials:
         ``certificate`` is a peer certificate, or the result of ``shown_token``.
         """
         if not certificate:
-            return Identity(None, "somebody", math.inf, "it shows no certificate")
+            return Identity(None, "unknown client", math.inf, "peer presented no certificate")
         if _SHOWN in certificate:
             token = certificate[_SHOWN]
             name = self.tokens.get(token)
             if name is None:
-                why = "its token does not count here: it was revoked, or never made"
-                return Identity(None, "somebody", math.inf, why)
+                why = "invalid token: it was revoked or never issued"
+                return Identity(None, "unknown client", math.inf, why)
             return Identity(Role.CLIENT, name, math.inf, token=token)
         self._refresh()
         return self._identity(certificate)
@@ -207,7 +207,7 @@ def warning(identity: Identity, now: float) -> str:
     left_s = identity.ends - now
     if left_s > ENDS_SOON_S:
         return ""
-    when = f"ends on {day(identity.ends)}" if left_s > 0 else f"ended on {day(identity.ends)}"
+    when = f"{'expires' if left_s > 0 else 'expired'} on {day(identity.ends)}"
     return f"the certificate of {identity} {when}: renew it"
 
 
@@ -235,7 +235,7 @@ def trusting(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
     try:
         context.load_verify_locations(files.authority)
     except OSError as error:
-        raise _unusable(files.authority, error, "certificates of authorities") from error
+        raise _unusable(files.authority, error, "CA certificates") from error
     return context
 
 
@@ -256,17 +256,19 @@ def _load_certificate(context: ssl.SSLContext, files: CredentialFiles) -> None:
 
 def _unusable(path: Path, error: OSError, wanted: str) -> CredentialsInvalid:
     if isinstance(error, ssl.SSLError):
-        return CredentialsInvalid(f"{path}: does not hold {wanted} in PEM form ({error.reason})")
+        return CredentialsInvalid(
+            f"{path}: does not contain {wanted} in PEM format ({error.reason})"
+        )
     return CredentialsInvalid(
-        f"{error.filename or path}: cannot be read ({error.strerror}); `paxos cert issue` makes a"
-        " certificate, and [tls] in cluster.toml names it"
+        f"{error.filename or path}: cannot be read ({error.strerror}); check the path in [tls] in"
+        " cluster.toml, or create a certificate with `paxos cert issue`"
     )
 
 
 def _refuse_password() -> str:
     raise CredentialsInvalid(
-        "a private key is locked with a password, and nobody is there to type it: store it without"
-        " one, on an encrypted disk"
+        "password-protected private keys are not supported: store the key without a password, on"
+        " an encrypted disk"
     )
 
 
@@ -290,8 +292,8 @@ def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]
                 continue
     except ssl.SSLCertVerificationError as error:
         raise CredentialsInvalid(
-            f"{files.certificate}: nobody would take this certificate: {error.verify_message};"
-            f" the authorities are those of {files.authority}"
+            f"{files.certificate}: peers would reject this certificate: {error.verify_message};"
+            f" the trusted CAs are in {files.authority}"
         ) from error
     except ssl.SSLError as error:
         raise CredentialsInvalid(

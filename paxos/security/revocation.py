@@ -28,7 +28,7 @@ def read_revoked(path: Path | None) -> Mapping[str, str]:
     try:
         lines = read_text(path).splitlines()
     except (OSError, InputInvalid) as error:
-        raise CredentialsInvalid(f"{path}: revoked certificates cannot be read: {error}") from error
+        raise CredentialsInvalid(f"{path}: cannot read the revocation list: {error}") from error
     revoked = {}
     for number, line in enumerate(map(str.strip, lines), 1):
         if not line or line[0] == "#":
@@ -39,7 +39,7 @@ def read_revoked(path: Path | None) -> Mapping[str, str]:
         if found is None:
             raise CredentialsInvalid(
                 f"{path}: line {number} does not begin with a serial number in hex, as `openssl"
-                " x509 -noout -serial -in FILE` prints it; put # in front of a remark"
+                " x509 -noout -serial -in FILE` prints it; start comments with #"
             )
         revoked[found[1].replace(":", "").lower().lstrip("0")] = found[2] or ""
     return revoked

@@ -14,14 +14,14 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.net.peer_identity import parse_identity
 
 KEYS: Mapping[str, str] = {
-    "authority": "file: certificates of the authorities whose word counts; all others are refused",
-    "node_certificate": "file: what a node shows, with its key; {node} stands for the node's id",
+    "authority": "file: certificates of the trusted certificate authorities (CAs)",
+    "node_certificate": "file: a node's certificate and key; {node} is replaced by the node ID",
     "node_key": "file: the key of a node, if it is not in the same file; {node} as above",
-    "certificate": "file: what programs and commands show that read this file, with its key",
-    "key": "file: its key, if it is not in the same file",
-    "revoked": "file: serial numbers of certificates that count no more, one a line",
-    "plain": "true while a plain cluster is upgraded: connections without encryption count too",
-    "names": 'names in certificates of another authority: {"db1.example.com" = "node 1"}',
+    "certificate": "file: certificate and key of the commands and clients that use this file",
+    "key": "file: the key of that certificate, if it is not in the same file",
+    "revoked": "file: serial numbers of revoked certificates, one per line",
+    "plain": "true while a cluster migrates to TLS: plaintext connections are accepted too",
+    "names": 'identities of names from an external CA: {"db1.example.com" = "node 1"}',
 }
 """A description of each key. Paths are relative to the cluster file, and certificates are PEM."""
 
@@ -115,13 +115,15 @@ def read_settings(values: Mapping[str, Any]) -> TlsSettings:
         if key not in ("names", "plain") and (not isinstance(value, str) or not value):
             raise ValueError(f"key {key!r} is {value!r}; it must name a file")
     if "authority" not in values:
-        raise ValueError("key 'authority' is missing: without it anybody's certificate would do")
+        raise ValueError("key 'authority' is missing: it must name the file of the trusted CAs")
     names = values.get("names", {})
     if not isinstance(names, dict):
         raise ValueError("key 'names' must be a table: write [tls.names] on a line of its own")
     for name, meaning in names.items():
         if name.count("*") > 1 or not name.strip("*"):
-            raise ValueError(f"name {name!r}: it may have one *, beside other characters")
+            raise ValueError(
+                f"name {name!r}: it may have at most one *, and needs other characters"
+            )
         try:
             parse_identity(meaning if isinstance(meaning, str) else "")
         except ValueError as error:

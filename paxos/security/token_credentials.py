@@ -43,7 +43,7 @@ class TokenCredentials(Credentials):
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
         """Return the TLS context for a new connection."""
-        ensure(not listening, "a node shows its certificate, and no token")
+        ensure(not listening, "a node must use a certificate, not a token")
         self._refresh()
         return self._context.value
 

@@ -73,7 +73,7 @@ def test_issued_directory_is_all_that_a_client_needs(founded: Path, tmp_path: Pa
     # Who has it cannot make certificates of his own.
     refused = paxos("cert", "issue", "node", "1", str(tmp_path / "n"), "--config", str(file.path))
     assert refused.exit_code == 2
-    assert "the key of the authority is not here" in refused.output
+    assert "the CA's private key is missing" in refused.output
     assert not (tmp_path / "n").exists()
 
 

@@ -92,7 +92,7 @@ def test_client_certificate_is_for_clients_until_it_is_revoked(
     try:
         secure.spawn(3)
         secure.wait_ready(3)
-        why = "the certificate of client alice cannot speak for node 3"
+        why = "the certificate of client alice is not valid for node 3"
         wait_until(lambda: why in secure.log(1) + secure.log(2), "the others refuse it")
         wait_until(lambda: why in secure.log(3), "it is told why")
         assert secure("config", "put", "k", "26").exit_code == 0
@@ -120,8 +120,8 @@ def test_node_shows_a_renewed_certificate_without_a_restart(secure: Replicas) ->
 
     wait_until(is_new, "node 1 shows the new certificate")
     told = secure("status")
-    assert "node 1: the certificate of node 1 ends on" in told.stderr
-    assert "this command: the certificate of administrator admin ends on" in told.stderr
+    assert "node 1: the certificate of node 1 expires on" in told.stderr
+    assert "this command: the certificate of administrator admin expires on" in told.stderr
     wait_until(lambda: "certificate ends soon" in secure.log(1), "the log says so")
     assert secure("cert", "renew").exit_code == 0
 

@@ -105,7 +105,7 @@ def test_plain_cluster_becomes_a_secure_one_while_clients_write(
         urls = ",".join(plain.urls.values())
         refused = paxos("config", "get", "count", "--endpoints", urls, "--timeout", "2s")
         assert refused.exit_code != 0
-        assert "speaks TLS only" in refused.output or "it may speak TLS only" in refused.output
+        assert "requires TLS" in refused.output or "the server may require TLS" in refused.output
 
 
 def test_cluster_with_certificates_needs_none_found(tmp_path: Path) -> None:

@@ -140,13 +140,13 @@ def test_clients_write_read_and_watch_a_secure_cluster_through_nginx(
         # Without a certificate nginx lets nobody through; nor would a client believe this one.
         refused = paxos("config", "get", "k", "--endpoints", urls, "--timeout", "2s")
         assert refused.exit_code != 0
-        assert "use a cluster.toml whose [tls] names one" in refused.output
+        assert "use a cluster.toml that sets a certificate in [tls]" in refused.output
         # A node never takes a proxy for another node.
         node = {ENVIRONMENT: str(secure.config.parent / "node.toml")}
         text = secure.config.read_text().replace("administrator-admin", "node-2")
         Path(node[ENVIRONMENT]).write_text(text)
         told = paxos("config", "get", "k", "--endpoints", urls, "--timeout", "2s", env=node)
-        assert "proxy outside listens there, and only a node may" in told.output
+        assert "the server authenticated as proxy outside, not as a node" in told.output
     assert re.search(r'"GET /[123] HTTP/1.1" 101', log.read_text())
 
 
@@ -194,4 +194,4 @@ def test_clients_need_no_file_where_nginx_has_a_certificate_of_the_web(
                 *("config", "get", "k", "--timeout", "2s"),
                 *("--endpoints", urls.replace("localhost", "127.0.0.1")),
             )
-            assert "its certificate is for another address" in told.output
+            assert "peer certificate does not match the IP address" in told.output

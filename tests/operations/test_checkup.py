@@ -118,4 +118,4 @@ def test_certificate_that_ends_soon_is_found() -> None:
     own = Identity(Role.CLIENT, "alice", ends=100 * DAY_S)
     assert said(preflight.certificate(own, 0)) == []
     (soon,) = said(preflight.certificate(own, 95 * DAY_S))
-    assert "alice ends on 1970-04-11" in soon
+    assert "alice expires on 1970-04-11" in soon

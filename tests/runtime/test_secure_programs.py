@@ -63,7 +63,7 @@ async def test_clients_of_two_secure_clusters_each_show_their_own_certificate(
         mixed = replace(other, tls=one.tls, path=one.path)
         async with client_of(mixed, timeout=1) as stranger:
             with pytest.raises(
-                paxos.RequestRefused, match="an authority whose word does not count"
+                paxos.RequestRefused, match=r"is signed by (an untrusted CA|a CA that the peer)"
             ):
                 await stranger.config.put("which", "stolen")
 

@@ -151,8 +151,8 @@ def test_credentials_that_nobody_would_take_are_refused_at_the_start(
     nonsense.write_text("no certificate")
     for path, why in (
         (ended, "expired"),
-        (foreign, "nobody would take this certificate"),
-        (nonsense, "does not hold a certificate and its key in PEM form"),
+        (foreign, "peers would reject this certificate"),
+        (nonsense, "does not contain a certificate and its key in PEM format"),
         (tmp_path / "absent.pem", "cannot be read"),
     ):
         with pytest.raises(CredentialsInvalid, match=why) as caught:
@@ -174,12 +174,12 @@ def test_key_with_a_password_is_refused_and_nobody_is_asked(
         serialization.BestAvailableEncryption(b"secret"),
     )
     path.write_bytes(pem[: pem.index(b"-----BEGIN PRIVATE")] + locked)
-    with pytest.raises(CredentialsInvalid, match="locked with a password"):
+    with pytest.raises(CredentialsInvalid, match="password-protected private keys"):
         Credentials(certificates.files(path))
 
 
 def test_end_of_a_certificate_is_told_weeks_before() -> None:
     who = Identity(Role.NODE, "1", ends=1_900_000_000)
     assert warning(who, who.ends - ENDS_SOON_S - 1) == ""
-    assert warning(who, who.ends - 1) == "the certificate of node 1 ends on 2030-03-17: renew it"
-    assert warning(who, who.ends + 1) == "the certificate of node 1 ended on 2030-03-17: renew it"
+    assert warning(who, who.ends - 1) == "the certificate of node 1 expires on 2030-03-17: renew it"
+    assert warning(who, who.ends + 1) == "the certificate of node 1 expired on 2030-03-17: renew it"

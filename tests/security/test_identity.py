@@ -63,10 +63,10 @@ def test_name_that_another_authority_gave_means_what_the_cluster_file_says(
         ((("DNS", "db2.example.com"),), "no name in its certificate (db2.example.com)"),
         ((("DNS", "cameras.example.com"),), "no name in its certificate"),
         ((("URI", f"paxos://{CLUSTER}/king/1"),), "no name in its certificate"),
-        ((("URI", f"paxos://{'cd' * 16}/node/1"),), f"of cluster {'cd' * 16}, not of {CLUSTER}"),
+        ((("URI", f"paxos://{'cd' * 16}/node/1"),), f"to cluster {'cd' * 16}, not {CLUSTER}"),
         (
             (("DNS", "db1.example.com"), ("email", "anna@example.com")),
-            "speaks for node 1 and administrator anna",
+            "maps to node 1 and administrator anna",
         ),
     ],
 )
@@ -95,7 +95,7 @@ def test_identity_that_makes_no_sense_is_refused(text: str) -> None:
 
 @pytest.mark.parametrize("name", ["", "a b", "a/b", "x" * 65])
 def test_name_that_no_certificate_can_have_is_refused(name: str) -> None:
-    with pytest.raises(ValueError, match="is no name"):
+    with pytest.raises(ValueError, match="is not a valid name"):
         check_name(Role.CLIENT, name)
 
 

@@ -49,8 +49,8 @@ def test_settings_written_and_read_are_equal(settings: TlsSettings | None) -> No
         ("authority = 1", "key 'authority' is 1; it must name a file"),
         ('authority = "a"\nnames = 1', "'names' must be a table"),
         ('authority = "a"\n[tls.names]\na = "king"', "name 'a' is 'king'; write \"node 3\""),
-        ('authority = "a"\n[tls.names]\n"*" = "client"', r"it may have one \*, beside other"),
-        ('authority = "a"\n[tls.names]\n"*a*" = "client"', r"it may have one \*, beside other"),
+        ('authority = "a"\n[tls.names]\n"*" = "client"', r"at most one \*, and needs other"),
+        ('authority = "a"\n[tls.names]\n"*a*" = "client"', r"at most one \*, and needs other"),
     ],
 )
 def test_settings_that_make_no_sense_are_refused_by_name(text: str, why: str) -> None:

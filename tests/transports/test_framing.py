@@ -175,4 +175,4 @@ def test_cut_of_junk_behind_frames_never_touches_the_frames(
 
 @pytest.mark.parametrize("said", [b"HTTP/1.1 400 Bad Request\r\n", b"GET / HTTP/1.1\r\n"])
 def test_cut_of_http_says_which_urls_speak_that(said: bytes) -> None:
-    assert cut_all([said]) == ([], "it speaks HTTP, as ws:// and wss:// do, and this side does not")
+    assert cut_all([said]) == ([], "peer uses HTTP (ws:// or wss://), but this side does not")

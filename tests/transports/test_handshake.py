@@ -228,7 +228,7 @@ def test_encode_of_too_many_members_is_the_callers_mistake() -> None:
 def test_hello_is_the_only_thing_the_dialling_side_may_say() -> None:
     assert handshake.decode_hello(handshake.encode(HELLO)) == HELLO
     for other in (WELCOME, Rejected("no")):
-        with pytest.raises(HandshakeInvalid, match="must say Hello"):
+        with pytest.raises(HandshakeInvalid, match="must be a Hello"):
             handshake.decode_hello(handshake.encode(other))
 
 
@@ -297,8 +297,8 @@ def test_member_that_understands_less_than_the_cluster_is_refused_with_what_to_d
     ):
         assert (reason is not None) == refused
         if reason is not None:
-            assert f"node {node} understands feature 1" in reason
-            assert "the cluster has feature 2: run the release" in reason
+            assert f"node {node} supports feature level 1" in reason
+            assert "the cluster requires level 2: upgrade it" in reason
     assert handshake.refusal(CLIENT, WELCOME, VOTERS, feature=2) is None
 
 

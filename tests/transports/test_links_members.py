@@ -160,7 +160,7 @@ def test_peer_that_understands_less_than_the_cluster_asks_is_refused_in_words() 
         one.links.follow(MEMBERS, 4, FEATURE)
         old = await world.stranger()
         old.say(replace(HELLO, feature=FEATURE_FIRST))
-        assert f"feature {FEATURE}" in await old.refusal()
+        assert f"level {FEATURE}" in await old.refusal()
 
     in_world(test)
 

@@ -218,9 +218,17 @@ def test_certificate_names_who_is_there_on_both_sides(
 @pytest.mark.parametrize(
     ("fault", "at_the_port", "at_the_dialler"),
     [
-        ("none", "it shows no certificate", "it wants a certificate, and was shown none"),
-        ("ended", "its certificate has ended", "it has ended"),
-        ("foreign", "an authority whose word does not count here", "does not count there"),
+        (
+            "none",
+            "peer presented no certificate",
+            "peer requires a certificate, but none was presented",
+        ),
+        ("ended", "peer certificate has expired", "it has expired"),
+        (
+            "foreign",
+            "peer certificate is signed by an untrusted CA",
+            "a CA that the peer does not trust",
+        ),
     ],
 )
 def test_dialler_without_a_sound_certificate_is_refused_and_both_sides_know_why(
@@ -259,8 +267,8 @@ def test_dialler_never_talks_to_a_port_that_shows_a_clients_certificate(
     async def test() -> None:
         async with sides(scheme, client) as (far, near):
             told = await refused(near, scheme, certificates.credentials(), far.url)
-            assert "its certificate was not made for this use" in told
-            assert await log.heard("not made for this use")
+            assert "peer certificate has a key usage that does not allow this purpose" in told
+            assert await log.heard("does not allow this purpose")
 
     in_trio(test)
 
@@ -277,13 +285,13 @@ def test_plain_dialler_at_an_encrypted_port_is_refused_and_both_sides_know_why(
             if scheme == "tls":
                 here = await near.dial(plain, None, url)
                 here.send_nowait([b"hello"])
-                with pytest.raises(HandshakeRefused, match="this port speaks TLS only"):
+                with pytest.raises(HandshakeRefused, match="this port requires TLS"):
                     decode_answer((await near.frames(here))[0])
                 here.close()
             else:
                 told = await refused(near, plain, None, url)
-                assert "it may speak TLS only: then its url is wss://" in told
-            assert await log.heard("it speaks no TLS")
+                assert "the server may require TLS; try wss://" in told
+            assert await log.heard("plaintext connection to a TLS-only port")
             await still_serves(far, near, scheme, sound)
 
     in_trio(test)
@@ -318,7 +326,7 @@ def test_encrypted_dialler_at_a_plain_port_is_refused_and_both_sides_know_why(
         async with sides(plain, None) as (far, near):
             url = far.url.replace(plain, scheme, 1)
             assert "TLS" in await refused(near, scheme, sound, url)
-            assert await log.heard("it speaks TLS, and this port speaks none")
+            assert await log.heard("TLS connection to a plaintext port")
 
     in_trio(test)
 
@@ -355,7 +363,7 @@ def test_more_handshakes_than_there_are_places_end_the_oldest(
             where = ("127.0.0.1", int(far.url.rpartition(":")[2]))
             silent = [socket.create_connection(where) for _ in range(3)]
             here = await near.dial("tls", sound, far.url)
-            assert await log.heard("others wait for its place")
+            assert await log.heard("too many pending handshakes")
             there = await far.next()
             assert isinstance(there, Proven)
             for each in (*silent, here, there):
@@ -374,7 +382,7 @@ def test_garbage_behind_the_handshake_ends_that_connection_only(certificates: Ce
             here.send_nowait([b"before"])
             here._sock.send(b"\x17\x03\x03\x00\x20" + bytes(32))
             assert await far.frames(there) == [b"before"]
-            assert "encryption failed" in str(await far.end(there))
+            assert "TLS error" in str(await far.end(there))
             here.close()
             await still_serves(far, near, "tls", sound)
 
@@ -408,7 +416,9 @@ def test_url_that_needs_certificates_without_any_says_where_they_are_named(schem
             async with transports.transport_for(url).listen(url, bell, lambda _: None):
                 pass
 
-    with pytest.raises(TransportError, match=r"use a cluster.toml whose \[tls\] names one"):
+    with pytest.raises(
+        TransportError, match=r"use a cluster.toml that sets a certificate in \[tls\]"
+    ):
         in_trio(listen)
 
 
@@ -444,7 +454,7 @@ def test_certificate_opens_only_what_it_speaks_for(
             there = await far.next()
             here.send_nowait([encode(said)])
             if refused:
-                why = f"the certificate of {role.value} {name} cannot speak for node 2"
+                why = f"the certificate of {role.value} {name} is not valid for node 2"
                 with pytest.raises(HandshakeRefused, match=why):
                     decode_answer((await near.frames(here))[0])
                 assert why in str(await far.end(there))
@@ -466,7 +476,7 @@ def test_node_that_answers_as_another_is_not_believed(
             there = await far.next()
             there.send_nowait([encode(NODE_1)])
             told = str(await near.end(here))
-            assert "the certificate of node 3 cannot speak for node 1" in told
+            assert "the certificate of node 3 is not valid for node 1" in told
             there.close()
 
     in_trio(test)
@@ -483,7 +493,9 @@ def test_proxy_may_answer_clients_for_a_node_and_nodes_never(
             there = await far.next()
             there.send_nowait([encode(NODE_1)])
             assert await near.frames(here) == [encode(NODE_1)]
-            with pytest.raises(TransportError, match="proxy outside listens there, and only a no"):
+            with pytest.raises(
+                TransportError, match="authenticated as proxy outside, not as a node"
+            ):
                 await near.dial(scheme, certificates.credentials(Role.NODE, "2"), far.url)
             here.close()
             there.close()
@@ -533,7 +545,7 @@ def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_f
                     while await stream.receive_some():
                         pass
             await refused(near, scheme, sound, far.url)
-            assert await log.heard("too many handshakes of its address failed")
+            assert await log.heard("too many failed handshakes from this address")
             if sys.platform == "linux":  # which has all of 127.*
                 other = socket.create_connection(where, source_address=("127.0.0.2", 0))
                 with other:
@@ -558,10 +570,10 @@ def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
             where = ("127.0.0.1", int(far.url.rpartition(":")[2]))
             with socket.create_connection(where) as failing:
                 failing.sendall(b"nonsense")  # it is there before the connection is taken
-                assert await log.heard("makes no sense")
+                assert await log.heard("unrecognized protocol")
             with socket.create_connection(where), socket.create_connection(where):
                 await refused(near, scheme, sound, far.url)
-                assert await log.heard("too many handshakes of its address failed")
+                assert await log.heard("too many failed handshakes from this address")
 
     in_trio(test)
 

@@ -72,7 +72,7 @@ def test_whoever_shows_a_token_is_its_name_until_it_is_revoked(
             assert there.who.proved_name == f"ci\t{hash_of(TOKEN)}"
             node.tokens = {}
             node.end_revoked()
-            assert "it was revoked, or never made" in str(await far.end(there))
+            assert "it was revoked or never issued" in str(await far.end(there))
             await near.end(here)
 
     in_trio(test)
@@ -89,9 +89,9 @@ def test_token_that_does_not_count_is_refused_and_others_get_through(
             await far.next()
             here.send_nowait([HELLO])
             (answer,) = await near.frames(here)
-            with pytest.raises(HandshakeRefused, match="its token does not count here"):
+            with pytest.raises(HandshakeRefused, match="invalid token"):
                 decode_answer(answer)
-            assert await log.heard("its token does not count here")
+            assert await log.heard("invalid token")
             await still_serves(far, near, scheme, certificates.credentials(Role.CLIENT, "a"))
 
     in_trio(test)
@@ -105,7 +105,7 @@ def test_token_speaks_for_no_node(scheme: str, certificates: Certificates, log: 
             here = await near.dial(scheme, bearer(certificates), far.url)
             here.send_nowait([encode(Hello(CLUSTER, Kind.REPLICA, 2, 5, 7, 1))])
             await near.end(here)
-            assert await log.heard("the certificate of client ci cannot speak for node 2")
+            assert await log.heard("the certificate of client ci is not valid for node 2")
 
     in_trio(test)
 
@@ -121,11 +121,11 @@ def test_who_shows_neither_certificate_nor_token_is_refused_either_way(
             here = await near.dial(scheme, nobody, far.url)
             here.send_nowait([HELLO])
             await near.end(here)
-            assert await log.heard("somebody: it shows no certificate")
+            assert await log.heard("unknown client: peer presented no certificate")
             node.tokens = {}
             # Without tokens nobody gets so far: the handshake itself wants a certificate.
             told = await refused(near, scheme, nobody, far.url)
-            assert "it wants a certificate, and was shown none" in told
+            assert "peer requires a certificate, but none was presented" in told
 
     in_trio(test)
 
@@ -137,7 +137,7 @@ def test_token_is_not_shown_to_somebody_who_is_no_node(
 
     async def test() -> None:
         async with sides(scheme, impostor) as (far, near):
-            with pytest.raises(TransportError, match="was not made for this use"):
+            with pytest.raises(TransportError, match="does not allow this purpose"):
                 await near.dial(scheme, bearer(certificates), far.url)
             assert not any(far._came.values())
 

@@ -78,9 +78,9 @@ async def test_this_machine_is_dialled_directly() -> None:
     [
         (b"HTTP/1.1 403 Not\x1b[31m there\r\nContent-Length: 0\r\n\r\n", "403 Not\\x1b[31m there"),
         (b"HTTP/1.1 403 Not there\r\nContent-Length: 0\r\n\r\n", "HTTP status 403 Not there"),
-        (b"SSH-2.0-OpenSSH\r\n\r\n", "its answer is no HTTP"),
-        (b"", "it closed the connection"),
-        (b"HTTP/1.1 200 OK\r\n\r\nmore", "more than an answer"),
+        (b"SSH-2.0-OpenSSH\r\n\r\n", "invalid HTTP response"),
+        (b"", "connection closed by the proxy"),
+        (b"HTTP/1.1 200 OK\r\n\r\nmore", "unexpected data after the CONNECT response"),
     ],
 )
 async def test_proxy_that_refuses_is_named_without_its_password(answer: bytes, told: str) -> None:
@@ -103,9 +103,9 @@ async def test_proxy_that_wants_a_password_says_so() -> None:
     async with connect_proxy({}) as proxy:
         with Poller() as bell:
             async with trio.open_nursery() as nursery:
-                for login, told in (("", "none is given"), ("edge-7:wrong@", "refused")):
+                for login, told in (("", "no credentials"), ("edge-7:wrong@", "rejected")):
                     named = f"http://{login}{proxy.url.partition('@')[2]}"
-                    with pytest.raises(TransportError, match=f"wants a user.*{told}") as caught:
+                    with pytest.raises(TransportError, match=f"authentication.*{told}") as caught:
                         await transports.transport_for(url, proxy=named).connect(url, bell, nursery)
                     assert "wrong" not in str(caught.value)
 
@@ -136,5 +136,5 @@ async def test_host_that_no_proxy_can_be_asked_for_is_refused(host: str) -> None
     url = f"tcp://{host}:7001"
     with Poller() as bell:
         async with connect_proxy({}) as proxy, trio.open_nursery() as nursery:
-            with pytest.raises(TransportError, match="no host is called so"):
+            with pytest.raises(TransportError, match="invalid host name"):
                 await transports.transport_for(url, proxy=proxy.url).connect(url, bell, nursery)

@@ -52,7 +52,7 @@ async def test_socket_of_a_killed_process_is_replaced_and_none_is_left(short_pat
 
 @pytest.mark.parametrize(
     ("name", "said"),
-    [("precious", "no socket"), ("absent/s", "no directory"), ("s" * 200, "too long")],
+    [("precious", "not a socket"), ("absent/s", "does not exist"), ("s" * 200, "too long")],
     ids=["file", "absent", "long"],
 )
 @trio_test

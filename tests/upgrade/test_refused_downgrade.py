@@ -30,7 +30,7 @@ START_WHAT_WROTE_IT = "start the version that wrote it"
 """The words of the release before."""
 
 
-KEPT_OUT = f"and the cluster has feature {FEATURE}: run the release there"
+KEPT_OUT = f"but the cluster requires level {FEATURE}: upgrade it"
 """What one of this release says to one before it."""
 
 

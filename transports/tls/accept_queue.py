@@ -106,10 +106,10 @@ class AcceptQueue:
         why = ""
         if self._failures.are_too_many(host, self._places.held_by(host)):
             self._is_crowded = True
-            why = "too many handshakes of its address failed"
+            why = "too many failed handshakes from this address"
         elif _speaks_nonsense(sock):
             self._failures.note(host)
-            why = "what it says makes no sense"
+            why = "unrecognized protocol"
         if why:
             note_refusal(remote, why)
             sock.close()
@@ -134,7 +134,7 @@ class AcceptQueue:
                 leave()
         if scope.cancelled_caught:
             self._failures.note(host_of(remote))
-            note_refusal(remote, "others wait for its place")
+            note_refusal(remote, "evicted: too many pending handshakes")
 
     async def _greet(self, stream: trio.SocketStream, remote: str) -> Session | None:
         """Run the TLS handshake with any identity. Return None for an allowed plaintext client.
@@ -146,7 +146,7 @@ class AcceptQueue:
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
                 first = await stream.socket.recv(1, socket.MSG_PEEK)
                 if not first:
-                    raise Unproven("it has left")
+                    raise Unproven("client disconnected")
                 speaks_tls = first == FIRST_BYTE
                 if self._credentials is None:
                     if speaks_tls:
@@ -172,7 +172,7 @@ class AcceptQueue:
         while not is_over:
             came = bytes(await stream.receive_some(READ_BYTES))
             if not came:
-                raise Unproven("it has left")
+                raise Unproven("client disconnected")
             try:
                 async with self._turns.turn(host_of(remote)):
                     is_over = await trio.to_thread.run_sync(session.shake_hands, came)

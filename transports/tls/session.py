@@ -26,34 +26,34 @@ HANDSHAKE_TIMEOUT_S = 3.0
 FIRST_BYTE = b"\x16"
 """The first byte of a TLS connection. No other supported protocol starts with it."""
 
-NOT_TLS = "it speaks no TLS, and this port speaks nothing else"
-WANTS_TLS = "this port speaks TLS only: dial it by tls:// or wss://, with a certificate"
+NOT_TLS = "plaintext connection to a TLS-only port"
+WANTS_TLS = "this port requires TLS: connect with tls:// or wss:// and a certificate"
 
-_NEWER = "runs no TLS 1.3"
+_NO_TLS_1_3 = "peer does not support TLS 1.3"
 _REASONS = {
     # Errors detected locally.
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it shows no certificate",
-    "WRONG_VERSION_NUMBER": "it speaks no TLS: is its url tcp:// or ws://?",
-    "HTTP_REQUEST": "it speaks no TLS: is its url ws://?",
-    "UNSUPPORTED_PROTOCOL": f"it {_NEWER}",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "peer presented no certificate",
+    "WRONG_VERSION_NUMBER": "peer does not use TLS; check if its URL should be tcp:// or ws://",
+    "HTTP_REQUEST": "peer does not use TLS: it sent plain HTTP, as ws:// does",
+    "UNSUPPORTED_PROTOCOL": _NO_TLS_1_3,
     # Alerts sent by the peer.
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it wants a certificate, and was shown none",
-    "TLSV1_ALERT_UNKNOWN_CA": "it refuses the certificate shown here: it is of an authority whose"
-    " word does not count there",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it refuses the certificate shown here: it has ended",
-    "SSLV3_ALERT_CERTIFICATE_REVOKED": "it refuses the certificate shown here: it was revoked",
-    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "it refuses the certificate shown here: it was not"
-    " made for this use",
-    "TLSV1_ALERT_PROTOCOL_VERSION": f"it {_NEWER}",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "peer requires a certificate, but none was presented",
+    "TLSV1_ALERT_UNKNOWN_CA": "peer rejected our certificate: it is signed by a CA that the peer"
+    " does not trust",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "peer rejected our certificate: it has expired",
+    "SSLV3_ALERT_CERTIFICATE_REVOKED": "peer rejected our certificate: it was revoked",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "peer rejected our certificate: its key usage"
+    " does not allow this purpose",
+    "TLSV1_ALERT_PROTOCOL_VERSION": _NO_TLS_1_3,
 }
 _VERIFY_CODES = {
-    9: "its certificate does not count yet: is a clock wrong?",
-    10: "its certificate has ended",
-    26: "its certificate was not made for this use",
-    62: "its certificate is for another host",
-    64: "its certificate is for another address",
+    9: "peer certificate is not valid yet; check the clocks of both machines",
+    10: "peer certificate has expired",
+    26: "peer certificate has a key usage that does not allow this purpose",
+    62: "peer certificate does not match the host name",
+    64: "peer certificate does not match the IP address",
 }
-_FOREIGN = "its certificate is of an authority whose word does not count here"
+_FOREIGN = "peer certificate is signed by an untrusted CA; check `authority` in [tls]"
 _FOREIGN_CODES = frozenset({2, 18, 19, 20, 21, 24})
 
 
@@ -145,10 +145,10 @@ class Session:
         """
         who = self.who
         if who.fault:
-            raise Unproven(f"{who} listens there: {who.fault}")
+            raise Unproven(f"rejected the server {who}: {who.fault}")
         is_proxy = who.role is Role.PROXY and self._credentials.takes_proxies
         if who.role is not Role.NODE and not is_proxy:
-            raise Unproven(f"{who} listens there, and only a node may")
+            raise Unproven(f"the server authenticated as {who}, not as a node")
 
     def seal(self, data: bytes | bytearray | memoryview) -> bytes:
         """Encrypt ``data``, and return it preceded by any pending output."""
@@ -174,6 +174,8 @@ def reason(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _FOREIGN_CODES:
             return _FOREIGN
-        return _VERIFY_CODES.get(error.verify_code, f"its certificate: {error.verify_message}")
+        return _VERIFY_CODES.get(
+            error.verify_code, f"invalid peer certificate: {error.verify_message}"
+        )
     known = error.reason or type(error).__name__
-    return _REASONS.get(known, f"encryption failed: {known.lower().replace('_', ' ')}")
+    return _REASONS.get(known, f"TLS error: {known.lower().replace('_', ' ')}")

@@ -30,7 +30,7 @@ TELL_INTERVAL_S = 86_400.0
 """Interval between warnings that the local certificate expires soon."""
 
 _LATE = f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s"
-_DOES_IT = "does it speak TLS?"
+_HINT = "check that the server uses TLS"
 
 
 async def introduce(url: str, stream: trio.SocketStream, session: Session) -> None:
@@ -46,14 +46,14 @@ async def introduce(url: str, stream: trio.SocketStream, session: Session) -> No
                 await stream.send_all(session.leaving.read())
                 came = bytes(await stream.receive_some(READ_BYTES))
                 if not came:
-                    raise Unproven(f"it closed the connection amid the TLS handshake: {_DOES_IT}")
+                    raise Unproven(f"connection closed during the TLS handshake: {_HINT}")
             await stream.send_all(session.leaving.read())
         session.refuse_stranger()
     except trio.TooSlowError:
-        raise TransportError(f"{url}: {_LATE}: {_DOES_IT}") from None
+        raise TransportError(f"{url}: {_LATE}: {_HINT}") from None
     except trio.BrokenResourceError:
-        why = "it broke the connection amid the TLS handshake"
-        raise TransportError(f"{url}: {why}: {_DOES_IT}") from None
+        why = "connection reset during the TLS handshake"
+        raise TransportError(f"{url}: {why}: {_HINT}") from None
     except Unproven as error:
         with contextlib.suppress(trio.BrokenResourceError), trio.move_on_after(1):
             await stream.send_all(session.leaving.read())  # the TLS alert
@@ -72,7 +72,7 @@ async def watch_certificates(credentials: Credentials, url: str) -> None:
         logger().warning(
             "NOT ONLY ENCRYPTED: this port lets in plain connections, too",
             url=url,
-            advice="once all nodes have certificates, take `plain = true` out of [tls]",
+            advice="once all nodes have certificates, remove `plain = true` from [tls]",
         )
     tell_at = 0.0
     try:

@@ -206,7 +206,7 @@ class _Incoming:
         if self.size != self.name.size:
             return f"it has {self.size} bytes, not {self.name.size}"
         if self.writer.digest != self.name.digest:
-            return "its digest is not the one it was offered by"
+            return "its digest does not match the advertised digest"
         first = bytes(self.first)
         try:
             head = snapshot_format.read(
@@ -215,7 +215,7 @@ class _Incoming:
         except snapshot_format.SnapshotInvalid as error:
             return str(error)
         if head.through != self.name.through:
-            return f"it reflects slot {head.through}, not {self.name.through}"
+            return f"it ends at slot {head.through}, not {self.name.through}"
         return ""
 
 
