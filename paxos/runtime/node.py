@@ -83,7 +83,7 @@ from paxos.net.peer_identity import node_name
 from paxos.net.poller import Poller
 from paxos.net.shared_settings import settings_text
 from paxos.net.status import NEWS, members_document, status_document
-from paxos.runtime import connections
+from paxos.runtime import admission
 from paxos.runtime.command_errors import CommandErrors, difference_fields, difference_text
 from paxos.runtime.connections import (
     ClientDown,
@@ -640,9 +640,9 @@ class Node(StepOrder):
                     self._peers.discard(peer.node)
                     self._snapshots.forget_peer(peer.node)
                     self._handle(PeerDisconnected(peer))
-                case connections.WentBack(peer, end):
+                case admission.WentBack(peer, end):
                     self._end_as_older_copy(peer, end)
-                case connections.PeerWentBack(peer):
+                case admission.PeerWentBack(peer):
                     self._handle(PeerWentBack(peer))
                 case ClientUp(client):
                     self._clients.add(client)

@@ -20,7 +20,7 @@ from paxos.core.ids import Voter
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Rejected, Welcome
 from paxos.net.poller import Poller
-from paxos.runtime import connections
+from paxos.runtime import admission, connections
 from paxos.runtime.connections import (
     ClientDown,
     ClientUp,
@@ -507,7 +507,7 @@ def test_connection_without_a_handshake_is_closed_in_time() -> None:
 
 
 def test_connections_without_a_handshake_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "GREETINGS_MAX", 3)
+    monkeypatch.setattr(admission, "GREETINGS_MAX", 3)
 
     async def test(world: World) -> None:
         await world.node(1)

@@ -9,7 +9,8 @@ import pytest
 from paxos.core.config import FEATURE_COPIES, FEATURE_MEMBERSHIP
 from paxos.core.messages import LogEnd
 from paxos.net.handshake import WENT_BACK
-from paxos.runtime.connections import PeerUp, PeerWentBack, WentBack
+from paxos.runtime.admission import PeerWentBack, WentBack
+from paxos.runtime.connections import PeerUp
 from tests.transports.test_links import HELLO, V1, V2, V3, Node, World, in_world
 
 END = LogEnd(7, b"place")
@@ -22,7 +23,7 @@ def lacks(end: LogEnd) -> bool:
 def test_older_copy_that_is_dialled_by_who_knows_refuses_and_says_why() -> None:
     async def test(world: World) -> None:
         copy, other = Node(world, 1), Node(world, 2)
-        copy.links._lacks, other.links._log_of = lacks, lambda _: END
+        copy.links._handshakes._lacks, other.links._handshakes._log_of = lacks, lambda _: END
         for node in (copy, other):
             await world._nursery.start(node.run)
         await copy.until_event(WentBack(V2, END))
@@ -36,7 +37,7 @@ def test_older_copy_that_is_dialled_by_who_knows_refuses_and_says_why() -> None:
 def test_older_copy_that_dials_who_knows_refuses_the_answer_and_says_why() -> None:
     async def test(world: World) -> None:
         other, copy = Node(world, 1), Node(world, 2)
-        copy.links._lacks, other.links._log_of = lacks, lambda _: END
+        copy.links._handshakes._lacks, other.links._handshakes._log_of = lacks, lambda _: END
         for node in (other, copy):
             await world._nursery.start(node.run)
         await copy.until_event(WentBack(V1, END))
@@ -67,7 +68,7 @@ def test_settings_that_differ_are_told_with_their_name_and_both_values(
 ) -> None:
     async def test(world: World) -> None:
         one = await world.node(1)
-        one.links._welcome = replace(one.links._welcome, settings=OURS)
+        one.links._handshakes._welcome = replace(one.links._handshakes._welcome, settings=OURS)
         one.links.follow(world.members, None, feature)
         stranger = await world.stranger()
         stranger.say(replace(HELLO, feature=FEATURE_COPIES, settings=theirs))

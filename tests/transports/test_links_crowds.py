@@ -11,7 +11,7 @@ import structlog
 
 from paxos.core.config import FEATURE_MEMBERSHIP
 from paxos.logging import rate_limit
-from paxos.runtime import connections
+from paxos.runtime import admission, connections
 from paxos.runtime.connections import ClientDown
 from paxos.runtime.options import NodeOptions
 from tests.transports.test_links import CLIENT, Node, Stranger, World, elapse, in_world
@@ -40,8 +40,8 @@ async def crowded(world: World, busy: bool = False) -> tuple[Node, list[Stranger
         await client.welcome()
         await elapse(0.01)
     if busy:
-        one.links._is_waiting = lambda _: True
-    await elapse(connections.IDLE_S)
+        one.links._limits._is_waiting = lambda _: True
+    await elapse(admission.IDLE_S)
     return one, clients
 
 
@@ -67,8 +67,8 @@ def test_client_that_waits_for_its_answer_is_not_idle_until_it_must_have_given_u
             client.say(b"a request")
         await one.until(lambda: len(one.frames) == FULL)
         for wait_s, is_let_in in (
-            (2 * connections.IDLE_S, False),
-            (connections.UNANSWERED_S, True),
+            (2 * admission.IDLE_S, False),
+            (admission.UNANSWERED_S, True),
         ):
             await elapse(wait_s)
             newcomer = await world.stranger()
@@ -96,8 +96,8 @@ def test_operator_gets_in_where_no_client_does() -> None:
 def test_places_for_operators_are_bounded_and_take_none_from_clients() -> None:
     async def test(world: World) -> None:
         one = await world.node(1, options=NodeOptions(clients_max=FULL))
-        one.links._is_waiting = lambda _: True
-        for hello, places in ((OPERATOR, connections.OPERATORS_MAX), (CLIENT, FULL)):
+        one.links._limits._is_waiting = lambda _: True
+        for hello, places in ((OPERATOR, admission.OPERATORS_MAX), (CLIENT, FULL)):
             for _ in range(places):
                 each = await world.stranger()
                 each.say(hello)
@@ -128,7 +128,7 @@ def test_refusals_by_the_thousand_are_two_lines_of_the_log(logged: list[Any]) ->
 def test_busy_client_of_whoever_has_most_places_makes_room_for_another_address() -> None:
     async def test(world: World) -> None:
         one = await world.node(1, options=NodeOptions(clients_max=FULL))
-        one.links._is_waiting = lambda _: True
+        one.links._limits._is_waiting = lambda _: True
         for number in range(FULL):
             greedy = await world.stranger(name=f"greedy:{number}")
             greedy.say(CLIENT)
@@ -149,7 +149,7 @@ def test_busy_client_of_whoever_has_most_places_makes_room_for_another_address()
 def test_silent_crowd_takes_no_place_from_whoever_says_who_it_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(connections, "GREETINGS_MAX", 3)
+    monkeypatch.setattr(admission, "GREETINGS_MAX", 3)
 
     async def test(world: World) -> None:
         await world.node(1)
@@ -174,10 +174,10 @@ def test_answers_that_one_address_leaves_unread_are_bounded_over_all_its_connect
         for client in range(1, len(names) + 1):
             assert one.links.reply(client, [bytes(100_000)] * 12)
         held = [one.links.client_unsent_bytes(client) for client in range(1, 7)]
-        assert connections.PARTY_OUTBOXES * most < sum(held)
+        assert admission.PARTY_OUTBOXES * most < sum(held)
         await elapse(10 * connections.CHECK_INTERVAL_S)
         held = [one.links.client_unsent_bytes(client) for client in range(1, 7)]
-        assert most < sum(held) <= connections.PARTY_OUTBOXES * most
+        assert most < sum(held) <= admission.PARTY_OUTBOXES * most
         assert one.links.client_unsent_bytes(7)
 
     in_world(test)

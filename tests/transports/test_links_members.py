@@ -7,7 +7,7 @@ from dataclasses import replace
 from paxos.core.config import FEATURE, FEATURE_FIRST
 from paxos.core.ids import Voter
 from paxos.net.handshake import Hello, Kind
-from paxos.runtime import connections
+from paxos.runtime import admission, connections
 from paxos.runtime.connections import Member, PeerDown, PeerUp
 from tests.transports.test_links import (
     CLUSTER,
@@ -84,7 +84,7 @@ def test_strangers_beyond_their_bound_are_refused_and_members_are_not() -> None:
     async def test(world: World) -> None:
         one = await world.node(1)
         one.links.follow(MEMBERS, 4)
-        for number in range(connections.STRANGERS_MAX):
+        for number in range(admission.STRANGERS_MAX):
             joiner = await world.stranger()
             joiner.say(replace(HELLO, node=10 + number, incarnation=5))
             await joiner.welcome()

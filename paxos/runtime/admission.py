@@ -1,0 +1,490 @@
+"""Admission control: the handshake of each new connection, and the connection limits.
+
+``Handshakes`` decides whether a connection becomes a peer or a client. ``ConnectionLimits`` decides
+which connection to evict when there are too many, or when they buffer too much. Limits are shared
+fairly between parties: a party is an authenticated name or, without one, an address.
+
+``Connections`` owns the connections. The classes here only read its tables, and admit or drop a
+connection through its callbacks.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+import trio
+
+from paxos.core.config import FEATURE_COPIES, FEATURE_FIRST, FEATURE_MEMBERSHIP
+from paxos.core.ids import ClientId, NodeId, Voter
+from paxos.core.messages import LogEnd
+from paxos.net import handshake
+from paxos.net.connection_quota import ConnectionQuota
+from paxos.net.handshake import Hello, Kind, Rejected, Welcome
+from paxos.net.shared_settings import Difference, differences, refused_differences
+from paxos.runtime.receive_budget import ReceiveBudget
+from paxos.transport import ChannelClosed, Gathering
+
+if TYPE_CHECKING:
+    from paxos.logging.rate_limit import LogRateLimiter
+    from paxos.logging.setup import NodeLog
+    from paxos.runtime.connections import Connection
+    from paxos.runtime.options import NodeOptions
+
+GREETINGS_MAX = 256
+"""Maximum number of inbound connections with a pending handshake.
+
+Each may buffer one frame. At the limit, a connection of the address or name that has the most is
+evicted.
+"""
+
+STRANGERS_MAX = 16
+"""Maximum number of connections from nodes that are in no known configuration.
+
+Such a node may be joining, or may be a member of a configuration that this node has not learned
+yet.
+"""
+
+OPERATORS_MAX = 16
+"""Operator connections allowed beyond ``clients_max``, so that a full node can be administered."""
+
+IDLE_S = 1.0
+"""At the connection limit, a client that has been idle for this long may be evicted.
+
+This applies only if it has its responses and waits for nothing. It reconnects when it needs to.
+"""
+
+UNANSWERED_S = 20.0
+"""Like ``IDLE_S``, for a client that has received no response.
+
+Clients fail over to another node sooner than this.
+"""
+
+PARTY_OUTBOXES = 4
+"""Limit on the unsent bytes of all connections from one address or authenticated name.
+
+The unit is ``client_unsent_bytes_max``.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class WentBack:
+    """Rollback detected: ``peer`` saw this log reach ``end``. The node must send nothing more."""
+
+    peer: Voter
+    end: LogEnd
+
+
+@dataclass(frozen=True, slots=True)
+class PeerWentBack:
+    """A peer reported that its own data directory was rolled back."""
+
+    peer: Voter
+
+
+class ConnectionLimits:
+    """Limits on pending handshakes, client connections and their buffers.
+
+    Args:
+        node: This node's ID, for messages.
+        options: The limits.
+        clients: The node's admitted clients, oldest first.
+        is_waiting: Returns whether a client has a request that may wait indefinitely.
+        drop: Closes a connection for a reason, and calls ``release``.
+        repeats: The rate-limited log.
+
+    Attributes:
+        frames_bad: The number of connections dropped because of a partial frame.
+    """
+
+    def __init__(
+        self,
+        node: NodeId,
+        options: NodeOptions,
+        *,
+        clients: Mapping[ClientId, Connection],
+        is_waiting: Callable[[ClientId], bool],
+        drop: Callable[[Connection, str], None],
+        repeats: LogRateLimiter,
+    ) -> None:
+        self._node = node
+        self._options = options
+        self._clients = clients
+        self._is_waiting = is_waiting
+        self._drop = drop
+        self._repeats = repeats
+        self._pending: ConnectionQuota[Connection] = ConnectionQuota(GREETINGS_MAX)
+        """Inbound connections whose handshake is pending."""
+        self._operators = 0
+        """How many of the clients are operators."""
+        self._receive_budget: ReceiveBudget[Connection] = ReceiveBudget(
+            options.unfinished_bytes_max,
+            options.frame_timeout_s,
+            lambda connection: connection.party,
+        )
+        self.frames_bad = 0
+
+    def add_pending(self, connection: Connection) -> None:
+        """Count a new inbound connection, and evict one if too many handshakes are pending."""
+        evicted = self._pending.take(connection, connection.party)
+        if evicted is not None:
+            why = f"evicted: more than {GREETINGS_MAX} pending handshakes"
+            now = trio.current_time()
+            self._repeats.warn("connection refused", why, now, remote=evicted.channel.remote)
+            self._drop(evicted, why)
+
+    def add_client(self, connection: Connection) -> None:
+        """Count a connection as a client, now that its handshake has completed."""
+        self._pending.leave(connection)
+        self._operators += connection.is_operator
+
+    def release(self, connection: Connection) -> None:
+        """Stop counting a connection that was closed or admitted as a peer."""
+        self._pending.leave(connection)
+        self._receive_budget.forget(connection)
+        self._operators -= connection.is_operator
+
+    def enforce(self, now: float) -> None:
+        """Evict clients whose frame has timed out or who do not read. Call this periodically."""
+        for connection in self._receive_budget.overdue(now):
+            self._reject_frame(
+                connection, f"no complete frame within {self._options.frame_timeout_s:g} s"
+            )
+        self._limit_send_buffers()
+
+    def make_space(self, for_operator: bool, party: str) -> str | None:
+        """Make space for one more client. Return the reason if that is impossible, else None.
+
+        At the limit, the client that has been idle longest is evicted. If none is idle, a client of
+        the largest address or name is evicted, provided that group has more connections than the
+        new client's group would have.
+        """
+        count = self._operators if for_operator else len(self._clients) - self._operators
+        if count < (OPERATORS_MAX if for_operator else self._options.clients_max):
+            return None
+        idle = self._longest_idle(for_operator)
+        if idle is not None:
+            self._drop(idle, "evicted at the connection limit: idle")
+            return None
+        evicted = self._oldest_of_largest_party(for_operator, party)
+        if evicted is not None:
+            why = "evicted at the connection limit: its address or name has the most connections"
+            remote = evicted.channel.remote
+            self._repeats.warn("client cut off", why, trio.current_time(), remote=remote)
+            self._drop(evicted, why)
+            return None
+        node = self._node
+        if for_operator:
+            return f"node {node} has {count} connections of operators, none idle: retry later"
+        return (
+            f"node {node} has {count} client connections, its limit, and none of them is idle:"
+            " try another node, or raise clients_max"
+        )
+
+    def _oldest_of_largest_party(self, is_operator: bool, party: str) -> Connection | None:
+        candidates = [each for each in self._clients.values() if each.is_operator is is_operator]
+        counts = Counter(connection.party for connection in candidates)
+        most, count = counts.most_common(1)[0]
+        if count <= counts[party] + 1:
+            return None
+        return next(
+            connection for connection in candidates if connection.party == most
+        )  # its oldest
+
+    def _longest_idle(self, is_operator: bool) -> Connection | None:
+        now = trio.current_time()
+        longest: Connection | None = None
+        for client, connection in self._clients.items():
+            quiet_since = max(connection.heard, connection.told)
+            idle_s = IDLE_S if connection.told >= connection.heard else UNANSWERED_S
+            if connection.is_operator is not is_operator or now - quiet_since < idle_s:
+                continue
+            if longest is not None and quiet_since >= max(longest.heard, longest.told):
+                continue
+            if not self._is_waiting(client):
+                longest = connection
+        return longest
+
+    def note_partial(
+        self, connection: Connection, channel: Gathering, anew: bool, now: float
+    ) -> None:
+        """Update the receive budget for partial frames, and evict clients if it is exceeded."""
+        size = channel.held_bytes
+        if not size and not self._receive_budget.holds(connection):
+            return  # the common case
+        if connection.origin is None and size > handshake.HANDSHAKE_BYTES_MAX:
+            self._reject_frame(connection, "too much data before the handshake")
+            return
+        is_amid_frame = channel.is_amid_frame
+        excess = self._receive_budget.note(
+            connection, size, now, is_amid_frame=is_amid_frame, anew=anew
+        )
+        while excess is not None:
+            most = self._options.unfinished_bytes_max
+            self._reject_frame(excess, f"partial frames exceed the limit of {most} bytes")
+            excess = self._receive_budget.excess()
+
+    def _reject_frame(self, connection: Connection, why: str) -> None:
+        self.frames_bad += 1
+        remote = connection.channel.remote
+        self._repeats.warn("client cut off", why, trio.current_time(), remote=remote)
+        self._drop(connection, why)
+
+    def _limit_send_buffers(self) -> None:
+        """Limit the total unsent bytes of each address or name, across its connections."""
+        unsent = Counter[str]()
+        for connection in self._clients.values():
+            unsent[connection.party] += connection.channel.unsent_bytes
+        for party, size in unsent.items():
+            if size > PARTY_OUTBOXES * self._options.client_unsent_bytes_max:
+                own = [
+                    connection for connection in self._clients.values() if connection.party == party
+                ]
+                fullest = max(own, key=lambda connection: connection.channel.unsent_bytes)
+                why, remote = (
+                    "clients of this address or name do not read their responses",
+                    fullest.channel.remote,
+                )
+                fields = {"remote": remote, "unsent_bytes": size}
+                self._repeats.warn("client cut off", why, trio.current_time(), **fields)
+                self._drop(fullest, why)
+
+
+class Handshakes:
+    """Runs the handshake on inbound and outbound connections, and admits or refuses them.
+
+    Args:
+        welcome: This node's identity, as it is sent in a ``Welcome``.
+        limits: Consulted before a client is admitted.
+        voters: The nodes that may connect, with their expected incarnations.
+        peers: The node's admitted peers.
+        rival_window_s: A second process that claims a node ID is refused if the first one sent a
+            frame within this time.
+        log_of: Returns the last known end of a peer's log.
+        lacks: Returns whether this node's log lacks a batch that a peer has seen in it.
+        admit_client: Registers a connection as a client.
+        admit_peer: Registers a connection as a peer, given its voter, boot ID and settings.
+        drop: Closes a connection for a reason.
+        fail: Like ``drop``, but also records the reason for the node's status.
+        emit: Queues a rollback event for the node.
+        log: The node's logger.
+        repeats: The rate-limited log.
+
+    Attributes:
+        notes: Problems of members that were reachable: differing settings, or a rollback.
+        frames_bad: The number of invalid ``Hello`` frames.
+    """
+
+    def __init__(
+        self,
+        welcome: Welcome,
+        limits: ConnectionLimits,
+        *,
+        voters: Mapping[NodeId, Voter],
+        peers: Mapping[NodeId, Connection],
+        rival_window_s: float,
+        log_of: Callable[[Voter], LogEnd],
+        lacks: Callable[[LogEnd], bool],
+        admit_client: Callable[[Connection], None],
+        admit_peer: Callable[[Connection, Voter, int, str], None],
+        drop: Callable[[Connection, str], None],
+        fail: Callable[[Connection, str], None],
+        emit: Callable[[WentBack | PeerWentBack], None],
+        log: NodeLog,
+        repeats: LogRateLimiter,
+    ) -> None:
+        self._welcome = welcome
+        self._limits = limits
+        self._voters = voters
+        self._peers = peers
+        self._rival_window_s = rival_window_s
+        self._log_of = log_of
+        self._lacks = lacks
+        self._admit_client = admit_client
+        self._admit_peer = admit_peer
+        self._drop = drop
+        self._fail = fail
+        self._emit = emit
+        self._log = log
+        self._repeats = repeats
+        self._next_node: NodeId | None = None
+        self._feature = FEATURE_FIRST
+        self.notes: dict[NodeId, str] = {}
+        self.frames_bad = 0
+
+    def follow(self, urls: Mapping[NodeId, str], next_node: NodeId | None, feature: int) -> None:
+        """Apply a membership change to later handshakes. See ``Connections.follow``."""
+        self._welcome = replace(self._welcome, members=urls)
+        self._next_node = next_node
+        self._feature = feature
+
+    def hello(self, expected: Voter) -> Hello:
+        """Return the first frame to send on a connection to ``expected``."""
+        me = self._welcome
+        return Hello(
+            me.cluster,
+            Kind.REPLICA,
+            me.node,
+            me.incarnation,
+            me.boot,
+            expected.node,
+            me.feature,
+            me.machines,
+            self._log_of(expected),
+            me.settings,
+        )
+
+    def greet(self, connection: Connection, frames: list[bytes]) -> list[bytes]:
+        """Handle the handshake frame. Return the frames after it, or none if it was refused."""
+        if connection.expected is None:
+            admitted = self._greet_inbound(connection, frames[0])
+        else:
+            admitted = self._greet_outbound(connection, connection.expected, frames[0])
+        return frames[1:] if admitted else []
+
+    def _greet_inbound(self, connection: Connection, frame: bytes) -> bool:
+        """Validate the ``Hello`` of an inbound connection and respond. Return True if admitted."""
+        try:
+            hello = handshake.decode_hello(frame)
+        except handshake.HandshakeInvalid as error:
+            self.frames_bad += 1
+            return self._refuse(connection, str(error))
+        voters = self._acceptable_voters(hello)
+        reason = handshake.refusal(hello, self._welcome, voters, self._feature)
+        if reason is None:
+            reason = self._capacity_refusal(connection, hello)
+        elif self._was_removed(hello):
+            reason = (
+                f"node {hello.node} was removed from cluster {hello.cluster}: stop it, and wipe its"
+                " data directory; its id is never used again"
+            )
+        if reason is not None:
+            return self._refuse(connection, reason)
+        peer, welcome = Voter(hello.node, hello.incarnation), self._welcome
+        if hello.kind is Kind.REPLICA:
+            if self._lacks(hello.your_log):
+                return self._report_rollback(connection, peer, hello.your_log)
+            welcome = replace(welcome, your_log=self._log_of(peer))
+        try:
+            connection.channel.send_nowait([handshake.encode(handshake.reply(hello, welcome))])
+        except ChannelClosed as error:
+            self._drop(connection, str(error))
+            return False
+        if hello.kind is Kind.CLIENT:
+            connection.is_operator = is_operator(hello)
+            self._admit_client(connection)
+        else:
+            connection.feature = hello.feature
+            self._admit_peer(connection, peer, hello.boot, hello.settings)
+        return True
+
+    def _was_removed(self, hello: Hello) -> bool:
+        mine = hello.kind is Kind.REPLICA and hello.cluster == self._welcome.cluster
+        if not mine or self._next_node is None or hello.expected != self._welcome.node:
+            return False
+        return 0 < hello.node < self._next_node and hello.node not in self._voters
+
+    def _acceptable_voters(self, hello: Hello) -> Mapping[NodeId, Voter]:
+        """Return the acceptable voters: the members, plus the sender if it may be a new member."""
+        node, next_node = hello.node, self._next_node
+        if hello.kind is Kind.CLIENT or next_node is None or node in self._voters:
+            return self._voters
+        strangers = sum(1 for each in self._peers if each not in self._voters)
+        if node < next_node or (strangers >= STRANGERS_MAX and node not in self._peers):
+            return self._voters
+        return {**self._voters, node: Voter(node, hello.incarnation)}
+
+    def _greet_outbound(self, connection: Connection, expected: Voter, frame: bytes) -> bool:
+        """Validate the response on an outbound connection. Return True if the peer is admitted."""
+        assert connection.said is not None
+        try:
+            welcome = handshake.decode_answer(frame)
+        except handshake.HandshakeRefused as error:
+            self.hear_refusal(expected, str(error))
+            self._fail(connection, str(error))
+            return False
+        except handshake.HandshakeInvalid as error:
+            self._fail(connection, str(error))
+            return False
+        reason = handshake.misdirection(welcome, connection.said, expected, self._feature)
+        if reason is not None:
+            self._fail(connection, reason)
+            return False
+        if self._lacks(welcome.your_log):
+            return self._report_rollback(connection, expected, welcome.your_log)
+        connection.feature = welcome.feature
+        self._admit_peer(connection, expected, welcome.boot, welcome.settings)
+        return True
+
+    def _report_rollback(self, connection: Connection, peer: Voter, end: LogEnd) -> bool:
+        """Report that this node's data directory was rolled back, and refuse the connection."""
+        self._emit(WentBack(peer, end))
+        return self._refuse(
+            connection,
+            f"{handshake.WENT_BACK}: node {self._welcome.node} once held batch {end.batch} of its"
+            " log, and lacks it now. It is an older copy, or its disk lost fsynced writes",
+        )
+
+    def hear_refusal(self, peer: Voter, reason: str) -> None:
+        """Handle a peer's refusal, which may report that the peer was rolled back."""
+        if reason.startswith(handshake.WENT_BACK):
+            self.notes[peer.node] = reason
+            self._emit(PeerWentBack(peer))
+            self._log.error("peer went back", peer=peer.node, why=reason)
+
+    def _refuse(self, connection: Connection, reason: str) -> bool:
+        now = trio.current_time()
+        self._repeats.warn("connection refused", reason, now, remote=connection.channel.remote)
+        try:
+            connection.channel.send_nowait([handshake.encode(Rejected(reason))])
+        except ChannelClosed:
+            # The remote end has already disconnected, so it does not need the reason.
+            self._log.debug("refused connection was gone", remote=connection.channel.remote)
+        self._drop(connection, reason)
+        return False
+
+    def _capacity_refusal(self, connection: Connection, hello: Hello) -> str | None:
+        """Return why a connection limit or a duplicate node ID excludes the sender, or None."""
+        if hello.kind is Kind.CLIENT:
+            return self._limits.make_space(is_operator(hello), connection.party)
+        present = self._peers.get(hello.node)
+        silent_s = trio.current_time() - present.heard if present else math.inf
+        if present is None or present.boot == hello.boot or silent_s > self._rival_window_s:
+            return None
+        return (
+            f"two processes claim node {hello.node}: one at {present.channel.remote}, connected to "
+            f"node {self._welcome.node} now, and one at {connection.channel.remote}:"
+            " stop one of them"
+        )
+
+    def compare_settings(
+        self, connection: Connection, peer: Voter, settings: str
+    ) -> list[Difference]:
+        """Log and return the settings that differ from a peer's.
+
+        If a setting that must match differs, the peer's feature level is capped below
+        ``FEATURE_COPIES``, the level from which such a peer is refused.
+        """
+        before = self.notes.pop(peer.node, "")
+        found = differences(settings, self._welcome.settings)
+        if not found:
+            return found
+        text = handshake.differing_settings(peer.node, self._welcome.node, found)
+        self.notes[peer.node] = text
+        if refused_differences(settings, self._welcome.settings):
+            connection.feature = min(connection.feature, FEATURE_COPIES - 1)
+        if text != before:
+            self._log.warning("settings differ", peer=peer.node, what=text)
+        return found
+
+
+def is_operator(hello: Hello) -> bool:
+    """Return whether a ``Hello`` comes from an administrative client.
+
+    Administrative requests were added in feature level 2, so their clients declare exactly that
+    level. Clients that carry data declare no level or a later one.
+    """
+    return hello.kind is Kind.CLIENT and hello.feature == FEATURE_MEMBERSHIP
