@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from paxos.runtime.connections import Connection
     from paxos.runtime.options import NodeOptions
 
-GREETINGS_MAX = 256
+PENDING_HANDSHAKES_MAX = 256
 """Maximum number of inbound connections with a pending handshake.
 
 Each may buffer one frame. At the limit, a connection of the address or name that has the most is
@@ -116,7 +116,7 @@ class ConnectionLimits:
         self._is_waiting = is_waiting
         self._drop = drop
         self._repeats = repeats
-        self._pending: ConnectionQuota[Connection] = ConnectionQuota(GREETINGS_MAX)
+        self._pending: ConnectionQuota[Connection] = ConnectionQuota(PENDING_HANDSHAKES_MAX)
         """Inbound connections whose handshake is pending."""
         self._operators = 0
         """How many of the clients are operators."""
@@ -131,7 +131,7 @@ class ConnectionLimits:
         """Count a new inbound connection, and evict one if too many handshakes are pending."""
         evicted = self._pending.take(connection, connection.party)
         if evicted is not None:
-            why = f"evicted: more than {GREETINGS_MAX} pending handshakes"
+            why = f"evicted: more than {PENDING_HANDSHAKES_MAX} pending handshakes"
             now = trio.current_time()
             self._repeats.warn("connection refused", why, now, remote=evicted.channel.remote)
             self._drop(evicted, why)

@@ -24,7 +24,7 @@ from paxos.runtime.options import NodeOptions
 from paxos.testing.processes import free_base_port
 from transports.framing import wrap
 
-PLACES = 4
+PENDING_MAX = 4
 
 
 @asynccontextmanager
@@ -55,14 +55,14 @@ def greeted(stack: ExitStack, url: str) -> socket.socket:
 async def test_operators_and_new_clients_get_in_where_idle_clients_hold_all_places(
     short_lived_path: Path,
 ) -> None:
-    serving = NodeOptions(clients_max=PLACES)
+    serving = NodeOptions(clients_max=PENDING_MAX)
     async with one_node(short_lived_path, serving) as (file, url):
         async with paxos.open_client(file) as client:
             await client.submit("ledger", b"x")
         with ExitStack() as stack:
-            for _ in range(PLACES):
+            for _ in range(PENDING_MAX):
                 await trio.to_thread.run_sync(greeted, stack, url)
-            assert (await service.node_status(url))["connections"] == PLACES + 1
+            assert (await service.node_status(url))["connections"] == PENDING_MAX + 1
             assert (await LiveCluster([url], "", 60).take_snapshot(url)).through > 0
             with pytest.raises(AdminRefused, match="nobody could lead"):
                 await LiveCluster([url], "", 60).transfer_leader()

@@ -507,7 +507,7 @@ def test_connection_without_a_handshake_is_closed_in_time() -> None:
 
 
 def test_connections_without_a_handshake_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "GREETINGS_MAX", 3)
+    monkeypatch.setattr(admission, "PENDING_HANDSHAKES_MAX", 3)
 
     async def test(world: World) -> None:
         await world.node(1)

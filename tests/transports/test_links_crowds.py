@@ -149,7 +149,7 @@ def test_busy_client_of_whoever_has_most_places_makes_room_for_another_address()
 def test_silent_crowd_takes_no_place_from_whoever_says_who_it_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(admission, "GREETINGS_MAX", 3)
+    monkeypatch.setattr(admission, "PENDING_HANDSHAKES_MAX", 3)
 
     async def test(world: World) -> None:
         await world.node(1)

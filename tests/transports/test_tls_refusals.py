@@ -355,7 +355,7 @@ def test_half_a_handshake_holds_a_place_for_seconds_only(
 def test_more_handshakes_than_there_are_places_end_the_oldest(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
 ) -> None:
-    monkeypatch.setattr(accept_queue, "PLACES", 3)
+    monkeypatch.setattr(accept_queue, "PENDING_MAX", 3)
     sound = certificates.credentials()
 
     async def test() -> None:

@@ -32,7 +32,7 @@ from transports.tls.session import FIRST_BYTE, HANDSHAKE_TIMEOUT_S, NOT_TLS, Ses
 if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
 
-PLACES = 256
+PENDING_MAX = 256
 """Maximum number of pending handshakes. Above it, the busiest address loses its oldest one."""
 
 FAILURES_MAX = 1_000
@@ -76,7 +76,7 @@ class AcceptQueue:
         self._credentials = credentials
         self._answer = answer
         self._welcome = welcome
-        self._places = ConnectionQuota[trio.CancelScope](PLACES)
+        self._places = ConnectionQuota[trio.CancelScope](PENDING_MAX)
         self._turns = _Turns()
         self._failures = _Failures()
         self._is_crowded = False
