@@ -152,7 +152,9 @@ class FrameCutter:
         # Other limits raise ValueError or a subclass; all other errors raise UnpackException.
         except (ValueError, msgpack.UnpackException) as error:
             self.fault = f"not a frame, or one over the limit: {error or type(error).__name__}"
-        return frames if set(map(type, frames)) <= _BYTES_ONLY else self._before_stranger(frames)
+        return (
+            frames if set(map(type, frames)) <= _BYTES_ONLY else self._frames_before_invalid(frames)
+        )
 
     def _cut_long(self, frames: list[Any], length: int) -> None:
         """Parse an enlarged buffer frame by frame, to see whether it ends on a frame boundary."""
@@ -187,7 +189,7 @@ class FrameCutter:
                 limit = self._frame_bytes_max
                 self.fault = f"a frame of {length} bytes, over the limit of {limit}"
 
-    def _before_stranger(self, objects: list[object]) -> list[bytes]:
+    def _frames_before_invalid(self, objects: list[object]) -> list[bytes]:
         """Return the frames before the first object that is not a frame, and set ``fault``."""
         frames: list[bytes] = []
         for each in objects:

@@ -41,7 +41,7 @@ Each may buffer one frame. At the limit, a connection of the address or name tha
 evicted.
 """
 
-STRANGERS_MAX = 16
+UNKNOWN_PEERS_MAX = 16
 """Maximum number of connections from nodes that are in no known configuration.
 
 Such a node may be joining, or may be a member of a configuration that this node has not learned
@@ -393,7 +393,7 @@ class Handshakes:
         if hello.kind is Kind.CLIENT or next_node is None or node in self._voters:
             return self._voters
         strangers = sum(1 for each in self._peers if each not in self._voters)
-        if node < next_node or (strangers >= STRANGERS_MAX and node not in self._peers):
+        if node < next_node or (strangers >= UNKNOWN_PEERS_MAX and node not in self._peers):
             return self._voters
         return {**self._voters, node: Voter(node, hello.incarnation)}
 

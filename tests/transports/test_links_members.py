@@ -84,7 +84,7 @@ def test_strangers_beyond_their_bound_are_refused_and_members_are_not() -> None:
     async def test(world: World) -> None:
         one = await world.node(1)
         one.links.follow(MEMBERS, 4)
-        for number in range(admission.STRANGERS_MAX):
+        for number in range(admission.UNKNOWN_PEERS_MAX):
             joiner = await world.stranger()
             joiner.say(replace(HELLO, node=10 + number, incarnation=5))
             await joiner.welcome()
