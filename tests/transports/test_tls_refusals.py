@@ -532,7 +532,7 @@ def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_f
     scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
 ) -> None:
     monkeypatch.setattr(accept_queue, "FAILURES_MAX", 3)
-    monkeypatch.setattr(accept_queue, "FORGIVEN_PER_S", 0.0)
+    monkeypatch.setattr(accept_queue, "FAILURE_DECAY_PER_S", 0.0)
     sound = certificates.credentials()
 
     async def test() -> None:
@@ -551,7 +551,7 @@ def test_address_whose_handshakes_failed_too_often_is_not_heard_until_some_are_f
                 with other:
                     other.sendall(b"GET / HTTP/1.1\r\n\r\n")  # is told that this is no TLS
                     assert await trio.to_thread.run_sync(other.recv, 100)
-            monkeypatch.setattr(accept_queue, "FORGIVEN_PER_S", 1e9)
+            monkeypatch.setattr(accept_queue, "FAILURE_DECAY_PER_S", 1e9)
             await still_serves(far, near, scheme, sound)
 
     in_trio(test)
@@ -561,7 +561,7 @@ def test_address_with_failed_handshakes_has_its_unfinished_ones_counted_too(
     scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: Log
 ) -> None:
     monkeypatch.setattr(accept_queue, "FAILURES_MAX", 3)
-    monkeypatch.setattr(accept_queue, "FORGIVEN_PER_S", 0.0)
+    monkeypatch.setattr(accept_queue, "FAILURE_DECAY_PER_S", 0.0)
     monkeypatch.setattr(accept_queue, "HANDSHAKE_TIMEOUT_S", 600.0)
     sound = certificates.credentials()
 

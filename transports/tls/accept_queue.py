@@ -42,8 +42,8 @@ At the limit, new connections from the address are closed immediately until the 
 high enough for all clients of one address to fail at once.
 """
 
-FORGIVEN_PER_S = 20.0
-GRUDGE = 10
+FAILURE_DECAY_PER_S = 20.0
+DECAY_SLOWDOWN = 10
 """The failure count decays this many times slower within 10% of the limit.
 
 An address that stays at the limit gets one handshake per decayed failure. At the full rate, those
@@ -228,9 +228,9 @@ class _Failures:
 
     def _count(self, host: str) -> float:
         count, since = self._noted.get(host, (0.0, 0.0))
-        pardons = FORGIVEN_PER_S * (trio.current_time() - since)
-        grudged = min(max(0.0, count - 0.9 * FAILURES_MAX), pardons / GRUDGE)
-        return max(0.0, count - grudged - (pardons - grudged * GRUDGE))
+        decay = FAILURE_DECAY_PER_S * (trio.current_time() - since)
+        slowed = min(max(0.0, count - 0.9 * FAILURES_MAX), decay / DECAY_SLOWDOWN)
+        return max(0.0, count - slowed - (decay - slowed * DECAY_SLOWDOWN))
 
 
 class _Turns:
