@@ -33,7 +33,7 @@ from transports.forwarded_for import Forwarders
 from transports.framing import HEADER_BYTES_MAX, FrameCutter, wrap
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import Session
-from transports.tls.stream import TlsStream, introduce, watch_certificates
+from transports.tls.stream import TlsStream, client_handshake, watch_certificates
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
@@ -270,7 +270,7 @@ class ProvenWebSocketChannel(WebSocketChannel):
 
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``."""
-        return self._session.believe(self, super().receive_nowait())
+        return self._session.authenticate(self, super().receive_nowait())
 
     def expel(self, why: str) -> None:
         """Close the channel because the peer's credentials were revoked, and wake the poller."""
@@ -326,7 +326,7 @@ class WebSocketTransport:
         if self._credentials is not None:
             session = Session(self._credentials, listening=False, host=where.host)
             try:
-                await introduce(url, plain, session)
+                await client_handshake(url, plain, session)
             except BaseException as error:
                 await trio.aclose_forcefully(plain)
                 if isinstance(self._credentials, AnonymousCredentials) and isinstance(

@@ -107,7 +107,7 @@ class AcceptQueue:
         if self._failures.are_too_many(host, self._places.held_by(host)):
             self._is_crowded = True
             why = "too many failed handshakes from this address"
-        elif _speaks_nonsense(sock):
+        elif _is_unknown_protocol(sock):
             self._failures.note(host)
             why = "unrecognized protocol"
         if why:
@@ -181,16 +181,16 @@ class AcceptQueue:
             await stream.send_all(session.leaving.read())
 
 
-def _speaks_nonsense(sock: socket.socket) -> bool:
+def _is_unknown_protocol(sock: socket.socket) -> bool:
     """Return whether the first received byte matches none of the supported protocols."""
     try:
         first = sock.recv(1, socket.MSG_PEEK)
     except OSError:
         return False  # no data yet, or disconnected; the handshake handles both
-    return first not in _SENSE
+    return first not in _FIRST_BYTES
 
 
-_SENSE = frozenset({b"", FIRST_BYTE, b"G", b"\xc4", b"\xc5", b"\xc6"})
+_FIRST_BYTES = frozenset({b"", FIRST_BYTE, b"G", b"\xc4", b"\xc5", b"\xc6"})
 """The possible first bytes of TLS, an HTTP GET request and a frame."""
 
 

@@ -78,7 +78,7 @@ class Session:
         """Received ciphertext that is not yet decrypted."""
         self.leaving = ssl.MemoryBIO()
         """Ciphertext to send."""
-        self._is_believed = False
+        self._is_checked = False
         self._certificate: Mapping[str, Any] = {}
         context = credentials.context(listening=listening)
         self.tls = context.wrap_bio(
@@ -106,7 +106,7 @@ class Session:
         """Arrange for ``channel`` to be closed if the peer's certificate is revoked."""
         self._credentials.watch(channel)
 
-    def believe(self, channel: Channel, frames: list[bytes]) -> list[bytes]:
+    def authenticate(self, channel: Channel, frames: list[bytes]) -> list[bytes]:
         """Check a connection's first frame against the peer's identity, and return the frames.
 
         A leading token frame authenticates the peer, and is not returned.
@@ -114,13 +114,13 @@ class Session:
         Raises:
             Unproven: The check failed. The peer was sent the reason, and the channel is closed.
         """
-        if self._is_believed or not frames:
+        if self._is_checked or not frames:
             return frames
         if not self._certificate:
             self._certificate = self._credentials.shown_token(frames[0])
             if self._certificate:
-                return self.believe(channel, frames[1:])
-        self._is_believed = True
+                return self.authenticate(channel, frames[1:])
+        self._is_checked = True
         why = self._credentials.impostor(frames[0], self.who)
         if not why:
             return frames
@@ -135,7 +135,7 @@ class Session:
         """The peer's identity, taking current revocations into account."""
         return self._credentials.identify(self._certificate)
 
-    def refuse_stranger(self) -> None:
+    def verify_server(self) -> None:
         """Verify, on the dialing side, that the server is a node.
 
         Clients also accept a proxy. Nodes do not, because a proxy could impersonate any node.
@@ -160,7 +160,7 @@ class Session:
             parts.append(self.leaving.read())
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    def farewell(self) -> bytes:
+    def close_notify(self) -> bytes:
         """Return the ``close_notify`` alert, which shows the peer that nothing was truncated."""
         try:
             self.tls.unwrap()

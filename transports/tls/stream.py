@@ -33,7 +33,7 @@ _LATE = f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s"
 _HINT = "check that the server uses TLS"
 
 
-async def introduce(url: str, stream: trio.SocketStream, session: Session) -> None:
+async def client_handshake(url: str, stream: trio.SocketStream, session: Session) -> None:
     """Run the client side of the TLS handshake, and verify that the server is a node.
 
     Raises:
@@ -48,7 +48,7 @@ async def introduce(url: str, stream: trio.SocketStream, session: Session) -> No
                 if not came:
                     raise Unproven(f"connection closed during the TLS handshake: {_HINT}")
             await stream.send_all(session.leaving.read())
-        session.refuse_stranger()
+        session.verify_server()
     except trio.TooSlowError:
         raise TransportError(f"{url}: {_LATE}: {_HINT}") from None
     except trio.BrokenResourceError:

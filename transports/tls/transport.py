@@ -25,7 +25,7 @@ from transports.tls.session import (
     Session,
     reason,
 )
-from transports.tls.stream import introduce, watch_certificates
+from transports.tls.stream import client_handshake, watch_certificates
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
@@ -85,7 +85,7 @@ class TlsChannel(TcpChannel):
             self._raise_fault()
         if self._cutter.fault or self._ended or length == len(self._buffer):
             self._poller.ring(self)  # continue in the next iteration
-        return self._session.believe(self, frames)
+        return self._session.authenticate(self, frames)
 
     def expel(self, why: str) -> None:
         """Close the channel because the peer's credentials were revoked, and wake the poller."""
@@ -126,7 +126,7 @@ class TlsChannel(TcpChannel):
         """See ``Channel.close``. Unsent data is lost."""
         if self._open and not self._unsent:
             with contextlib.suppress(OSError):
-                self._sock.send(self._session.farewell())
+                self._sock.send(self._session.close_notify())
         super().close()
 
     def _wrap_sealed(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
@@ -166,7 +166,7 @@ class TlsTransport:
         session = Session(self._credentials, listening=False)
         stream = await self._dial(url, where, CONNECT_TIMEOUT_S)
         try:
-            await introduce(url, stream, session)
+            await client_handshake(url, stream, session)
         except BaseException:
             stream.socket.close()
             raise
