@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from paxos.core.records import Recovered
 
 
-class Roll(NamedTuple):
+class PeerSet(NamedTuple):
     """The nodes to stay connected to.
 
     Attributes:
@@ -56,7 +56,7 @@ class Membership:
         self._seen: tuple[int, bool] | None = None  # the latest version, and whether it is active
         self._urls: list[str] = []
 
-    def changed(self, decided_through: Slot) -> Roll | None:
+    def changed(self, decided_through: Slot) -> PeerSet | None:
         """Return the peer set if it may have changed since the last call, else None. Cheap."""
         configurations = self._configurations
         latest = configurations.latest
@@ -72,7 +72,7 @@ class Membership:
                 url = member.url or self._entry_url(member.voter)
                 members[member.node] = Member(url, member.incarnation)
         self._urls = [each.url for node, each in sorted(members.items()) if node != self._me.node]
-        return Roll(
+        return PeerSet(
             latest.version,
             dict(sorted(members.items())),
             None if latest.feature < FEATURE_MEMBERSHIP else next_node,

@@ -775,12 +775,12 @@ class Node(StepOrder):
 
     def _follow_members(self) -> None:
         """Update the connections and notify clients if the membership has changed."""
-        roll = self._membership.changed(self._replica.learner.decided_through)
-        if roll is not None:
-            self._connections.follow(roll.members, roll.next_node, roll.feature)
-            self._log.info("members", version=roll.version, nodes=list(roll.members))
+        peer_set = self._membership.changed(self._replica.learner.decided_through)
+        if peer_set is not None:
+            self._connections.follow(peer_set.members, peer_set.next_node, peer_set.feature)
+            self._log.info("members", version=peer_set.version, nodes=list(peer_set.members))
             # Long-lived clients need the current members in order to fail over.
-            urls = {node: member.url for node, member in roll.members.items()}
+            urls = {node: member.url for node, member in peer_set.members.items()}
             for client in self._clients:
                 self._answer(client, StatusAnswer(NEWS, members_document(urls)))
             self._flush()
