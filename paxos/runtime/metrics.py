@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from paxos.core.replica import ReplicaStatus
-    from paxos.runtime.status import ShellStatus
+    from paxos.runtime.status import RuntimeStatus
 
 
 class NodeMetrics(NamedTuple):
@@ -18,4 +18,4 @@ class NodeMetrics(NamedTuple):
     """
 
     replica: ReplicaStatus
-    shell: ShellStatus
+    shell: RuntimeStatus

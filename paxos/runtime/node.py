@@ -106,7 +106,7 @@ from paxos.runtime.redaction import redacted_status
 from paxos.runtime.removal import Removal, RemovalWatcher
 from paxos.runtime.request_lookup import find_request
 from paxos.runtime.snapshots.tasks import SnapshotTasks
-from paxos.runtime.status import ShellStatus, status_fields
+from paxos.runtime.status import RuntimeStatus, status_fields
 from paxos.security.credentials import listening
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.rollback_detection import DetectsRollback
@@ -369,14 +369,14 @@ class Node(StepOrder):
             self._still = (replica.applied_through, since)
         is_quiet = self._now.monotonic >= since + DIGEST_QUIET_S
         bytes_max = DIGEST_BYTES_MAX_QUIET if is_quiet else DIGEST_BYTES_MAX
-        return status_fields(replica, self._replica.digest(bytes_max), self._shell_status())
+        return status_fields(replica, self._replica.digest(bytes_max), self._runtime_status())
 
     def figures(self) -> NodeMetrics:
         """Return the node's metrics.
 
         This is cheap, because it does not compute the state digest.
         """
-        return NodeMetrics(self._status(), self._shell_status())
+        return NodeMetrics(self._status(), self._runtime_status())
 
     def tell_ages(self, ages: Staleness) -> None:
         """Set the source of staleness for bounded-staleness reads, on a node that holds a copy."""
@@ -816,11 +816,11 @@ class Node(StepOrder):
     def _status(self) -> ReplicaStatus:
         return self._replica.status(self._now)
 
-    def _shell_status(self) -> ShellStatus:
+    def _runtime_status(self) -> RuntimeStatus:
         connections = self._connections.status()
         configurations = self._setup.configurations
         helper = self._replica.snapshots.fetcher.helper
-        return ShellStatus(
+        return RuntimeStatus(
             cluster=self._setup.identity.cluster,
             url=self.url,
             connections=connections.clients,

@@ -41,7 +41,7 @@ def version() -> str:
 
 
 @dataclass(slots=True)
-class ShellStatus:
+class RuntimeStatus:
     """The part of a node's status that comes from the runtime rather than the replica.
 
     Attributes:
@@ -95,7 +95,7 @@ class ShellStatus:
     is_edge: bool = False
 
 
-def status_fields(replica: ReplicaStatus, digest: bytes, shell: ShellStatus) -> dict[str, Any]:
+def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -> dict[str, Any]:
     """Return a node's status. An empty ``digest`` means that the state is too large to hash."""
     return {
         "cluster_id": shell.cluster,
@@ -144,7 +144,7 @@ def _certificate_fields(url: str) -> dict[str, Any] | None:
     return {"name": str(own), "ends": day(own.ends), "warning": warning(own, time.time())}
 
 
-def _membership_fields(replica: ReplicaStatus, shell: ShellStatus) -> dict[str, Any]:
+def _membership_fields(replica: ReplicaStatus, shell: RuntimeStatus) -> dict[str, Any]:
     governing, leads, removal = shell.governing, replica.role == "leader", shell.removal
     member = governing.configuration.member(replica.node)
     is_member = member is not None and member.incarnation == shell.incarnation
@@ -164,7 +164,7 @@ def _membership_fields(replica: ReplicaStatus, shell: ShellStatus) -> dict[str, 
     }
 
 
-def _snapshot_fields(replica: ReplicaStatus, shell: ShellStatus) -> dict[str, Any]:
+def _snapshot_fields(replica: ReplicaStatus, shell: RuntimeStatus) -> dict[str, Any]:
     name, fetching, saving = shell.snapshot, shell.fetching, shell.saving
     return {
         "snapshot": None
