@@ -198,7 +198,7 @@ class Writer:
         """
         released: list[Send] = []
         if self._syncing:
-            self._look_at_sync(released)
+            self._check_sync(released)
         if self._held_back and self._fits(1):
             self._sync(released)
         compacts = self._may_compact()
@@ -220,9 +220,9 @@ class Writer:
         self._syncing, self._held_back = True, False
         self._sync_began = time.perf_counter()
         self._disk.begin()
-        self._look_at_sync(released)
+        self._check_sync(released)
 
-    def _look_at_sync(self, released: list[Send]) -> None:
+    def _check_sync(self, released: list[Send]) -> None:
         try:
             if self._disk.finished():
                 self.sync_s += time.perf_counter() - self._sync_began

@@ -511,7 +511,7 @@ class Node(StepOrder):
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
                 self._iterate(await self._poller.wait(wake))
         except StatesDiffer as error:
-            self._look_for_troubles()
+            self._check_divergence()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
         finally:
             self._serves = False  # a failed iteration may have left a command half applied
@@ -526,7 +526,7 @@ class Node(StepOrder):
         self._run_iteration()
         self._room.look()
         if self._findings:
-            self._look_for_mending()
+            self._check_repaired()
         self._follow_members()
         if self._waiters:
             status = self._status()
@@ -574,9 +574,9 @@ class Node(StepOrder):
             shown = listening.get(self.url)
             if shown is not None:
                 shown.tokens = self._replica.executor.rights.tokens
-            self._look_for_troubles()
+            self._check_divergence()
 
-    def _look_for_troubles(self) -> None:
+    def _check_divergence(self) -> None:
         snapshots = self._replica.snapshots
         self._troubles.look(snapshots.differing, snapshots.differences)
 
@@ -765,7 +765,7 @@ class Node(StepOrder):
         for peer, chunk in self._snapshots.take_held_back():
             self._handle(Received(peer, chunk))
 
-    def _look_for_mending(self) -> None:
+    def _check_repaired(self) -> None:
         """Clear the corruption findings once no slot is unknown or missing."""
         replica = self._replica
         lost = replica.executor.applied_through < replica.acceptor.compacted_through

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from paxos.core.ids import NodeId
     from paxos.core.replica import ReplicaStatus
 
-LOOK_TIMEOUTS = 2
+CHECK_TIMEOUTS = 2
 """Interval between checks, in election timeouts."""
 
-LONELY_LOOKS = 5
+LEADERLESS_CHECKS = 5
 """After this many consecutive checks without a leader, the node starts polling members."""
 
 ASK_PAUSE_MAX_S = 30.0
@@ -78,12 +78,12 @@ class RemovalWatcher:
         ask: Ask,
     ) -> None:
         self._me = me
-        self._interval_s = LOOK_TIMEOUTS * election_timeout_s
+        self._interval_s = CHECK_TIMEOUTS * election_timeout_s
         self._status = status
         self._urls = urls
         self._ask = ask
         self._log = logger(node=me.node)
-        self._lonely = 0  # consecutive checks without a leader
+        self._leaderless = 0  # consecutive checks without a leader
         self._released = trio.Event()
         self.removal: Removal | None = None
         """The known removal, or None while this node considers itself a member."""
@@ -101,15 +101,17 @@ class RemovalWatcher:
             await trio.sleep(pause_s)
             pause_s = self._interval_s
             self.look()
-            if self.removal is not None or self._lonely > LONELY_LOOKS:
+            if self.removal is not None or self._leaderless > LEADERLESS_CHECKS:
                 await self._ask_around()
-            if self.removal is None and self._lonely > LONELY_LOOKS:
-                pause_s = min(self._interval_s * (self._lonely - LONELY_LOOKS), ASK_PAUSE_MAX_S)
+            if self.removal is None and self._leaderless > LEADERLESS_CHECKS:
+                pause_s = min(
+                    self._interval_s * (self._leaderless - LEADERLESS_CHECKS), ASK_PAUSE_MAX_S
+                )
 
     def look(self) -> None:
         """Check the local replica's status for a removal."""
         status = self._status()
-        self._lonely = 0 if status.leader else self._lonely + 1
+        self._leaderless = 0 if status.leader else self._leaderless + 1
         # A removed leader must first settle the change and transfer leadership.
         if status.removed and status.role != "leader" and status.governing:
             self._note(Removal(status.governing[0].configuration.version, False))

@@ -15,7 +15,7 @@ from paxos.core.limits import Timing
 from paxos.core.quorum import Quorums
 from paxos.runtime.connections import LEAVING_TIMEOUTS
 from paxos.runtime.node import Node
-from paxos.runtime.removal import LOOK_TIMEOUTS, Removal, RemovalWatcher, removal_in
+from paxos.runtime.removal import CHECK_TIMEOUTS, Removal, RemovalWatcher, removal_in
 from tests.runtime.test_members import Opened
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -204,6 +204,6 @@ async def test_leader_and_node_that_hears_one_ask_nobody() -> None:
 
     for standing in (Heard, Leading):
         departure = RemovalWatcher(ME, 0.5, standing, lambda: ["memory://m1"], ask)  # type: ignore[arg-type]
-        with trio.move_on_after(100 * LOOK_TIMEOUTS * 0.5):
+        with trio.move_on_after(100 * CHECK_TIMEOUTS * 0.5):
             await departure.run()
         assert departure.removal is None
