@@ -146,7 +146,7 @@ class FrameCutter:
                 self.held_bytes = self._fed - self._unpacker.tell()
                 self.is_amid_frame = self.held_bytes > 0
             if self.is_amid_frame:
-                self._judge_length(piece)
+                self._check_length(piece)
         except msgpack.BufferFull:
             self.fault = f"a frame over the limit of {self._frame_bytes_max} bytes"
         # Other limits raise ValueError or a subclass; all other errors raise UnpackException.
@@ -170,7 +170,7 @@ class FrameCutter:
             self.held_bytes = 0
             self._begin()
 
-    def _judge_length(self, piece: bytes | bytearray | memoryview) -> None:
+    def _check_length(self, piece: bytes | bytearray | memoryview) -> None:
         """Reject a frame early if its header declares a length over the limit.
 
         msgpack checks the length only after the whole frame has arrived. It has consumed the header

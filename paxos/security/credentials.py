@@ -94,7 +94,7 @@ class Credentials:
         self._tls = Reloading(paths, partial(_load, files))
         self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
         self._channels: WeakSet[Expelled] = WeakSet()
-        self._judged = self._revoked.value, self.tokens
+        self._checked = self._revoked.value, self.tokens
         """The revocation list and tokens against which all channels were last checked."""
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
@@ -149,9 +149,9 @@ class Credentials:
         """Close the channels whose peer's certificate or token has been revoked."""
         self._refresh()
         present = self._revoked.value, self.tokens
-        if present == self._judged:
+        if present == self._checked:
             return
-        self._judged = present
+        self._checked = present
         for channel in list(self._channels):
             fault = channel.who.fault
             if fault and not channel.closed:
