@@ -65,7 +65,7 @@ class TcpChannel:
         self._remainder: deque[memoryview] = deque()
         """The send buffer. Its total length is ``_unsent``."""
         self._unsent = 0
-        self._mute = ""
+        self._close_reason = ""
         """Why the channel is closed for sending. Received data can still be read."""
         self._open = True
         """Whether the socket is open and registered with the poller."""
@@ -84,7 +84,7 @@ class TcpChannel:
     @property
     def closed(self) -> bool:
         """Whether the channel is closed for sending."""
-        return bool(self._mute)
+        return bool(self._close_reason)
 
     @property
     def held_bytes(self) -> int:
@@ -98,8 +98,8 @@ class TcpChannel:
 
     def send_nowait(self, frames: Iterable[bytes]) -> None:
         """See ``Channel.send_nowait``."""
-        if self._mute:
-            raise ChannelClosed(f"{self._remote}: {self._mute}")
+        if self._close_reason:
+            raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         data = self._wrap(frames, self._frame_bytes_max)
         if self._unsent:
             self._remainder.append(memoryview(data))
@@ -110,8 +110,8 @@ class TcpChannel:
         except BlockingIOError:
             sent = 0
         except OSError as error:
-            self._fall_silent(error)
-            raise ChannelClosed(f"{self._remote}: {self._mute}") from error
+            self._stop_sending(error)
+            raise ChannelClosed(f"{self._remote}: {self._close_reason}") from error
         if sent < len(data):
             self._remainder.append(memoryview(data)[sent:])
             self._unsent = len(data) - sent
@@ -120,7 +120,7 @@ class TcpChannel:
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
         if not self._open:
-            raise ChannelClosed(f"{self._remote}: {self._mute}")
+            raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         self._raise_fault()
         try:
             length = self._sock.recv_into(self._buffer)
@@ -128,10 +128,10 @@ class TcpChannel:
             return []
         except OSError as error:
             self._end(_text(error))
-            raise ChannelClosed(f"{self._remote}: {self._mute}") from error
+            raise ChannelClosed(f"{self._remote}: {self._close_reason}") from error
         if not length:
             self._end("closed by the other side")
-            raise ChannelClosed(f"{self._remote}: {self._mute}")
+            raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         frames = self._cutter.cut(self._buffer[:length])
         if not frames:
             self._raise_fault()
@@ -159,7 +159,7 @@ class TcpChannel:
         except BlockingIOError:
             return
         except OSError as error:
-            self._fall_silent(error)
+            self._stop_sending(error)
             return
         self._unsent -= sent
         while self._remainder and sent >= len(self._remainder[0]):
@@ -169,9 +169,9 @@ class TcpChannel:
         if not self._unsent:
             self._poller.want_writable(self._sock, False)
 
-    def _fall_silent(self, error: OSError) -> None:
+    def _stop_sending(self, error: OSError) -> None:
         """Close the channel for sending after an error. Received data can still be read."""
-        self._mute = _text(error)
+        self._close_reason = _text(error)
         self._remainder.clear()
         self._unsent = 0
         self._poller.want_writable(self._sock, False)
@@ -181,7 +181,7 @@ class TcpChannel:
         if not self._open:
             return
         self._open = False
-        self._mute = why
+        self._close_reason = why
         self._remainder.clear()
         self._unsent = 0
         self._poller.forget(self._sock)

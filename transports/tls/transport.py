@@ -72,14 +72,14 @@ class TlsChannel(TcpChannel):
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
         if not self._open:
-            raise ChannelClosed(f"{self._remote}: {self._mute}")
+            raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         self._raise_fault()
         if not self._ended:
             self._read()
         length = self._decrypt()
         if self._ended and not length:
             self._end(self._ended)
-            raise ChannelClosed(f"{self._remote}: {self._mute}")
+            raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         frames = self._cutter.cut(self._buffer[:length]) if length else []
         if not frames:
             self._raise_fault()
@@ -134,7 +134,7 @@ class TlsChannel(TcpChannel):
         try:
             return self._session.seal(data) if data else data
         except ssl.SSLError as error:
-            self._fall_silent(error)
+            self._stop_sending(error)
             raise ChannelClosed(f"{self._remote}: {reason(error)}") from error
 
 
