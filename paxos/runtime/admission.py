@@ -209,7 +209,7 @@ class ConnectionLimits:
         return longest
 
     def note_partial(
-        self, connection: Connection, channel: Gathering, anew: bool, now: float
+        self, connection: Connection, channel: Gathering, is_new_frame: bool, now: float
     ) -> None:
         """Update the receive budget for partial frames, and evict clients if it is exceeded."""
         size = channel.held_bytes
@@ -220,7 +220,7 @@ class ConnectionLimits:
             return
         is_amid_frame = channel.is_amid_frame
         excess = self._receive_budget.note(
-            connection, size, now, is_amid_frame=is_amid_frame, anew=anew
+            connection, size, now, is_amid_frame=is_amid_frame, is_new_frame=is_new_frame
         )
         while excess is not None:
             most = self._options.unfinished_bytes_max

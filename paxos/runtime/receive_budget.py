@@ -45,7 +45,7 @@ class ReceiveBudget(Generic[Holder]):
         return holder in self._held
 
     def note(
-        self, holder: Holder, size: int, now: float, *, is_amid_frame: bool, anew: bool
+        self, holder: Holder, size: int, now: float, *, is_amid_frame: bool, is_new_frame: bool
     ) -> Holder | None:
         """Update a holder's buffered bytes after it has sent data.
 
@@ -55,7 +55,7 @@ class ReceiveBudget(Generic[Holder]):
             now: The current time.
             is_amid_frame: Whether a frame is partially received. If not, the buffer is left over
                 from a large frame, and the timeout does not apply.
-            anew: Whether a frame completed since the last update, which restarts the timeout.
+            is_new_frame: Whether a frame completed since the last update. Restarts the timeout.
 
         Returns:
             The holder to evict if the limit is exceeded, else None. Call ``excess`` for the next.
@@ -64,7 +64,7 @@ class ReceiveBudget(Generic[Holder]):
         if before is not None:
             self.total -= before.size
         if size:
-            began = now if before is None or anew else min(now, before.since)
+            began = now if before is None or is_new_frame else min(now, before.since)
             self._held[holder] = _Held(size, began if is_amid_frame else math.inf)
             self.total += size
         return self.excess()

@@ -31,5 +31,5 @@ def test_connections_of_one_machine_have_one_host() -> None:
 def test_party_that_holds_most_bytes_loses_its_most_silent_one() -> None:
     unfinished = ReceiveBudget[str](100, 30.0, lambda holder: holder[0])
     for holder, size in (("honest", 40), ("c1", 20), ("c2", 30)):
-        assert unfinished.note(holder, size, 0.0, is_amid_frame=True, anew=True) is None
-    assert unfinished.note("c3", 30, 0.0, is_amid_frame=True, anew=True) == "c1"
+        assert unfinished.note(holder, size, 0.0, is_amid_frame=True, is_new_frame=True) is None
+    assert unfinished.note("c3", 30, 0.0, is_amid_frame=True, is_new_frame=True) == "c1"
