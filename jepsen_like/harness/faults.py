@@ -181,7 +181,7 @@ class Faults:
     def _mend(self) -> str:
         cuts, self._cuts = self._cuts, []
         for chosen, cut in cuts:
-            self._cluster.network.mend(chosen, cut)
+            self._cluster.network.repair(chosen, cut)
             self.struck["partition"] += cut.episode.effects > 0
             start, stop = cut.episode.start_s, self._cluster.world.now
             target = " ".join(f"n{sender}->n{to}" for sender, to in chosen)

@@ -107,7 +107,7 @@ async def _cut(
     async def end() -> None:
         now = network.seen(links)
         spell.effects = int(now.withheld > before.withheld or now.broken > before.broken)
-        network.mend(links, how)
+        network.repair(links, how)
         await trio.lowlevel.checkpoint()
 
     spell.end = end

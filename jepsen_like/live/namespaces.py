@@ -140,7 +140,7 @@ class Namespaces:
             if self._cuts[link, how] == 1:
                 self._filter("-I", link, how)
 
-    def mend(self, links: Iterable[Link], how: Cut) -> None:
+    def repair(self, links: Iterable[Link], how: Cut) -> None:
         """See ``Network``."""
         for link in links:
             if self._cuts[link, how]:
@@ -166,7 +166,7 @@ class Namespaces:
     def heal(self) -> None:
         """See ``Network``."""
         for (link, how), count in list(self._cuts.items()):
-            self.mend([link] * count, how)
+            self.repair([link] * count, how)
         self.set_weather(list(self._weather), FAIR)
 
     def seen(self, links: Iterable[Link]) -> Seen:

@@ -93,7 +93,7 @@ class Network(Protocol):
             NotHere: This network does not support cuts.
         """
 
-    def mend(self, links: Iterable[Link], how: Cut) -> None:
+    def repair(self, links: Iterable[Link], how: Cut) -> None:
         """Undo one cut of this mode on each link."""
 
     def set_weather(self, links: Iterable[Link], weather: Weather) -> None:
@@ -133,7 +133,7 @@ class Direct:
         """See ``Network``."""
         raise NotHere("the direct network cannot cut links")
 
-    def mend(self, links: Iterable[Link], how: Cut) -> None:
+    def repair(self, links: Iterable[Link], how: Cut) -> None:
         """See ``Network``."""
 
     def set_weather(self, links: Iterable[Link], weather: Weather) -> None:

@@ -265,7 +265,7 @@ class FaultProxy:
             if how == "reset":
                 way.broken += self._listener_for(link).break_all()
 
-    def mend(self, links: Iterable[Link], how: Cut) -> None:
+    def repair(self, links: Iterable[Link], how: Cut) -> None:
         """See ``Network``."""
         for link in links:
             way = self._links[link]

@@ -46,7 +46,7 @@ class FaultBudget:
             return False
         if node.voter.node not in self._spent:
             return True
-        return node.life > self._spent[node.voter.node] and node.up and node.mended
+        return node.life > self._spent[node.voter.node] and node.up and node.repaired
 
     def holds(self, nodes: Collection[SimNode], more: Sequence[Configuration] = ()) -> bool:
         """Return whether ``nodes`` form quorums in the relevant configurations and ``more``."""

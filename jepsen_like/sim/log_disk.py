@@ -172,12 +172,12 @@ class LogDisk:
         it.
         """
         before, after = replay(self._durable).held, replay(kept).held
-        mended = replay(survived).held
+        repaired = replay(survived).held
         text = "n{} held {} in slot {}, has lost it to damage, and does not say so"
         for slot, held in before.items():
             if slot <= above or any(first <= slot <= last for first, last in unknown):
                 continue
-            if slot in mended:
+            if slot in repaired:
                 continue
             found = after.get(slot)
             same = found is not None and found.value == held.value

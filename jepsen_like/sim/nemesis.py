@@ -101,7 +101,7 @@ class Nemesis:
         self._active.clear()
         site.network.heal([node.voter.node for node in healed])
         for node in healed:
-            node.mend()
+            node.repair()
         for caller in site.callers:
             caller.unreachable.clear()
             caller.garbler = None

@@ -343,14 +343,14 @@ class Network:
     # --- faults ---
 
     def cut(self, links: Iterable[Link], cut: Cut) -> None:
-        """Block ``links`` until ``mend`` is called."""
+        """Block ``links`` until ``repair`` is called."""
         for link in links:
             self._links[link].cuts.append(cut)
             if cut.mode == "break" and self.break_pair(*link):
                 self._world.effects["disconnect"] += 1
                 cut.episode.effects += 1
 
-    def mend(self, links: Iterable[Link], cut: Cut) -> None:
+    def repair(self, links: Iterable[Link], cut: Cut) -> None:
         """Undo one ``cut``, and deliver the held frames if no other cut remains."""
         for link in links:
             way = self._links[link]
@@ -377,7 +377,7 @@ class Network:
         for link, way in self._links.items():
             if way.sender in nodes and way.to in nodes:
                 for cut in list(way.cuts):
-                    self.mend([link], cut)
+                    self.repair([link], cut)
                 way.bytes_per_s, way.flaky = 0.0, 0.0
                 way.faulty = False
                 self._let_go(way)

@@ -123,7 +123,7 @@ class SimNode(Machine):
         return self._replica
 
     @property
-    def mended(self) -> bool:
+    def repaired(self) -> bool:
         """Whether the node is running and has recovered all slots and state lost to corruption."""
         replica = self._replica
         if replica is None or self.facts.doubt:
@@ -295,7 +295,7 @@ class SimNode(Machine):
                 self._desk.paused = False
             self._pass()
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Clear the node's disk and process faults, and start it if it is down."""
         self.spare_sync()
         self.at_write = self.at_durable = None

@@ -115,9 +115,9 @@ def test_report_option_writes_a_page_and_the_scenario_which_replays(
 
     again = run_pytest(LOSSY + TEST, "--paxos-replay", str(saved))
     assert "Counter violates a property: a snapshot is the whole state" in again.stdout
-    mended = run_pytest(SOUND + TEST, "--paxos-replay", str(saved), "-rP")
-    assert mended.returncode == pytest.ExitCode.OK, mended.stdout + mended.stderr
-    assert "Counter satisfies all properties in this scenario" in mended.stdout
+    repaired = run_pytest(SOUND + TEST, "--paxos-replay", str(saved), "-rP")
+    assert repaired.returncode == pytest.ExitCode.OK, repaired.stdout + repaired.stderr
+    assert "Counter satisfies all properties in this scenario" in repaired.stdout
 
 
 @pytest.mark.slow

@@ -99,7 +99,7 @@ def test_faults_that_change_nothing_count_no_effect(
     async def act(cluster: LiveCluster) -> None:
         stage = Stage(cluster, random.Random(1), lambda: 1)
         monkeypatch.setattr(cluster.network, "cut", lambda *_: None)
-        monkeypatch.setattr(cluster.network, "mend", lambda *_: None)
+        monkeypatch.setattr(cluster.network, "repair", lambda *_: None)
         monkeypatch.setattr(cluster.network, "set_weather", lambda *_: None)
         idle: list[Fault] = [
             Partition("leader", "reset"),

@@ -113,7 +113,7 @@ def test_link_held_one_way_withholds_what_was_sent_until_it_is_mended(cut: Link)
         assert wire.proxy.seen([cut]) == (6, 0, 0)
         other = BACK if cut == THERE else THERE
         assert wire.proxy.seen([other]) == (0, 0, 0)
-        wire.proxy.mend([cut], "hold")
+        wire.proxy.repair([cut], "hold")
         await _receive(stream, b"during")
         await _echoed(stream, b"after")
 
@@ -127,7 +127,7 @@ def test_connection_made_while_its_link_is_held_gets_through_when_it_is_mended()
         await stream.send_all(b"hello")
         assert await _is_silent(stream)
         assert wire.proxy.seen([THERE]).withheld == 1
-        wire.proxy.mend([BACK], "hold")
+        wire.proxy.repair([BACK], "hold")
         await _receive(stream, b"hello")
 
     _run(act)
@@ -145,7 +145,7 @@ def test_link_that_is_reset_breaks_its_connections_and_refuses_new_ones() -> Non
         with pytest.raises(trio.BrokenResourceError):
             await refused.receive_some()
         assert wire.proxy.seen(BOTH).withheld == 1
-        wire.proxy.mend(BOTH, "reset")
+        wire.proxy.repair(BOTH, "reset")
         await _echoed(await wire.dial(), b"after")
 
     _run(act)
@@ -156,10 +156,10 @@ def test_link_under_two_cuts_works_when_both_are_mended() -> None:
         stream = await wire.dial()
         wire.proxy.cut(BOTH, "hold")
         wire.proxy.cut([THERE], "hold")
-        wire.proxy.mend(BOTH, "hold")
+        wire.proxy.repair(BOTH, "hold")
         await stream.send_all(b"x")
         assert await _is_silent(stream)
-        wire.proxy.mend([THERE], "hold")
+        wire.proxy.repair([THERE], "hold")
         await _receive(stream, b"x")
 
     _run(act)

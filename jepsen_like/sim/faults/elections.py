@@ -29,7 +29,7 @@ def sleeping_leader(strike: Strike) -> Undo | None:
     strike.aim(node)
     number, life = node.voter.node, node.life
     others = [other for other in site.ids if other != number]
-    mend = cut(strike, between([number], others), rng.choice(("drop", "hold")))
+    repair = cut(strike, between([number], others), rng.choice(("drop", "hold")))
     node.pause()
     strike.effect("pause")
 
@@ -40,7 +40,7 @@ def sleeping_leader(strike: Strike) -> Undo | None:
     timeout = site.plan.timing.election_timeout_s
     slept = timeout * rng.uniform(1.5, 5.0)
     site.world.after(slept, wake)
-    site.world.after(slept + 0.2 * timeout, mend)
+    site.world.after(slept + 0.2 * timeout, repair)
     return None
 
 

@@ -33,7 +33,7 @@ def cut(strike: Strike, links: list[Link], mode: str) -> Undo:
     """Cut links, and return a function that restores them."""
     network, made = strike.site.network, Cut(mode, strike.episode)
     network.cut(links, made)
-    return lambda: network.mend(links, made)
+    return lambda: network.repair(links, made)
 
 
 def _links_of(strike: Strike, shape: str) -> list[Link]:

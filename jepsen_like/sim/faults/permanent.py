@@ -26,7 +26,7 @@ def condemn(site: Site, rng: random.Random, node: SimNode, episode: Episode) -> 
     number = node.voter.node
     others = [other for other in site.ids if other != number]
     if not node.up and not node.lost and fate not in ("as it is", "down"):
-        node.mend()
+        node.repair()
     if site.world.tracing:
         site.world.say(f"nemesis: {node.voter} stays {fate} for ever")
     if fate == "down" and node.up:

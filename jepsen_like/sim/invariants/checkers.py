@@ -460,7 +460,7 @@ class Invariants:
         facts.held[slot] = (ballot, value)
         if slot not in facts.known:
             facts.open[slot] = None
-        facts.mends((slot,), "accepting anew", self.marks)
+        facts.repairs((slot,), "accepting anew", self.marks)
         facts.highest = max(facts.highest, slot)
         self.ledger.accepted(facts.voter, record)
 
@@ -476,7 +476,7 @@ class Invariants:
     def _decided_durable(self, facts: NodeFacts, record: DecidedRecord) -> None:
         facts.open.pop(record.slot, None)
         facts.known[record.slot] = record.value
-        facts.mends((record.slot,), "its decided value", self.marks)
+        facts.repairs((record.slot,), "its decided value", self.marks)
 
     def recoverable(self) -> None:
         """Check invariant 10: every phase 1 quorum of disks can recover every chosen value."""

@@ -112,7 +112,7 @@ class NodeFacts:
         _, held = self.held.get(slot, (BALLOT_ZERO, None))
         return held is value or held == value
 
-    def mends(self, slots: Iterable[Slot], how: str, marks: Marks) -> None:
+    def repairs(self, slots: Iterable[Slot], how: str, marks: Marks) -> None:
         """Mark corrupt slots as repaired."""
         if not self.doubt:
             return

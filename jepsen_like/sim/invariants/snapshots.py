@@ -186,4 +186,4 @@ class Snapshots:
             self._marks.hit("fetched snapshot came too late")
         else:
             self._marks.hit("caught up by a snapshot")
-        facts.mends(range(1, event.name.through + 1), "a snapshot", self._marks)
+        facts.repairs(range(1, event.name.through + 1), "a snapshot", self._marks)

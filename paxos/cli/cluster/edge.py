@@ -144,11 +144,11 @@ def edge(
         ),
     )
     log_setup.configure(log_format, log_level)
-    anew = (
+    remedy = (
         f"Move {data} aside and restart the edge to download a new copy. The new copy will "
         "not contain pending writes that were never uploaded."
     )
-    with exit_statuses(anew, anew):
+    with exit_statuses(remedy, remedy):
         if "://" in upstream:
             use_certificate_for(url.strip() for url in upstream.split(","))
         else:
