@@ -1,7 +1,7 @@
-# Everything one does here. `make help` explains; each goal sets up what it needs by itself.
+# Development tasks. `make help` lists them, and each target installs what it needs.
 #
-# A virtual environment is made in .venv and stamped, so the second time is quick. Nothing outside
-# the tree is touched. PYTHON may name an interpreter: make test PYTHON=/opt/python3.13/bin/python3
+# The virtual environment in .venv is created once and reused. Nothing outside the tree is
+# changed. PYTHON may name an interpreter: make test PYTHON=/opt/python3.13/bin/python3
 
 VENV := .venv
 PY := $(VENV)/bin/python
@@ -12,26 +12,26 @@ PYTHON ?= $(shell for each in $(CANDIDATES); do \
 	$$each -c '$(NEW_ENOUGH)' >/dev/null 2>&1 && { echo $$each; break; }; done)
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
 CODE := paxos transports statemachines jepsen_like tests hatch_build.py docs/conf.py $(wildcard benchmarks examples)
-# The type checker reads what is shipped; tests need no annotations.
+# Only the shipped packages are type-checked; tests need no annotations.
 TYPED := paxos transports statemachines jepsen_like
-# Tests start hundreds of processes: each loads in half the time what was compiled before.
+# Tests start hundreds of processes, which load much faster with cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 # Two workers per `make test`: measured best on 2 cores; `make test WORKERS=8` on a larger machine.
 WORKERS ?= 2
-# What needs no node that runs: the protocol, formats, state machines, storage and transports.
+# Tests that need no running node: the protocol, formats, state machines, storage and transports.
 QUICK := architecture codec core input paper security statemachines storage transports
 SEEDS ?= 0:300
 SECONDS ?= 60
-# A second environment, with the oldest releases that pyproject.toml allows, and what is run there:
-# what meets each of them, and as little else as can be.
+# A second environment, with the oldest releases that pyproject.toml allows, and the smallest set
+# of tests that exercises each dependency.
 OLDEST := $(VENV)/oldest
 OLDEST_TESTS := tests/cli/test_cli_help.py tests/cli/test_cli_import_formats.py \
 	$(wildcard tests/codec/test_codec_golden*.py) tests/codec/test_codec_nonsense.py \
 	tests/codec/test_codec_round_trip.py tests/transports/test_conformance.py \
 	tests/report/test_report_command.py tests/report/test_report_page.py \
 	tests/harness/test_harness_plugin.py
-# A third one for `make bench`, with the interpreter that the distribution brings, if it is new
-# enough: most users have that one, and one built by hand without optimisation is a fifth slower.
+# A third one for `make bench`, with the distribution's interpreter if it is new enough. Most users
+# have that one, and an interpreter built without optimization is slower.
 BENCHED := $(VENV)/bench
 BENCH_PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, venv; $(NEW_ENOUGH)' 2>/dev/null \
 	&& echo /usr/bin/python3 || echo $(PYTHON))
@@ -40,12 +40,12 @@ BENCH_PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, venv; $(NEW_ENOUG
 .DELETE_ON_ERROR:
 
 .PHONY: help
-help:  ## Show this.
-	@echo 'make <goal>; each goal installs what it needs into $(VENV) first.'
+help:  ## Show this list.
+	@echo 'make <target>; each target installs what it needs into $(VENV) first.'
 	@echo
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo
-	@echo 'A first visit:   make demo    three replicas, a killed leader, nothing lost (under a minute)'
+	@echo 'Try it out:      make demo    (under a minute)'
 	@echo 'Before a commit: make fix check test'
 	@echo 'One test:        $(VENV)/bin/python -m pytest tests/core -k promise'
 
@@ -59,7 +59,7 @@ quick: $(VENV)/.dev  ## Run the tests that need neither processes nor the simula
 		-m 'not costly and not processes and not slow and not nightly' $(addprefix tests/,$(QUICK))
 
 .PHONY: test
-test: $(VENV)/.dev  ## Run every test but the slow ones; they must reach all of paxos/core and the codec.
+test: $(VENV)/.dev  ## Run all but the slow tests, and require full coverage of paxos/core and the codec.
 	$(PY) -m pytest -n $(WORKERS) -m 'not slow and not nightly' --cov --cov-report=term
 
 .PHONY: slow
@@ -67,17 +67,17 @@ slow: $(VENV)/.dev  ## Run the slow tests: many simulated seeds, live runs, ever
 	$(PY) -m pytest -n $(WORKERS) -m 'slow and not nightly'
 
 .PHONY: nightly
-nightly: $(VENV)/.dev  ## Run every test, the search for known bugs too, with many more random examples.
+nightly: $(VENV)/.dev  ## Run every test, including the mutants, with many more random examples.
 	HYPOTHESIS_PROFILE=nightly $(PY) -m pytest -n $(WORKERS) -m 'nightly or not nightly'
 
 .PHONY: oldest
 oldest: $(VENV)/.oldest  ## Run a quick part of the tests with the oldest releases that pyproject.toml allows.
-	# That old releases warn of what is newer than they are is no fault of ours.
+	# Old dependencies emit deprecation warnings that are not caused by our code.
 	$(OLDEST)/bin/python -m pytest -q -W default $(OLDEST_TESTS)
 	$(OLDEST)/bin/paxos demo
 
 .PHONY: check
-check: $(VENV)/.dev  ## Format, lint, types, import contracts; changes no file.
+check: $(VENV)/.dev  ## Check formatting, lint, types and import layers, without changing files.
 	$(VENV)/bin/ruff format --check $(CODE)
 	$(VENV)/bin/ruff check $(CODE)
 	$(VENV)/bin/mypy --strict $(TYPED)
@@ -85,20 +85,20 @@ check: $(VENV)/.dev  ## Format, lint, types, import contracts; changes no file.
 	$(PY) -m pytest -q tests/architecture
 
 .PHONY: fix
-fix: $(VENV)/.dev  ## Format, and mend what lint can mend by itself.
+fix: $(VENV)/.dev  ## Format the code and apply the linter's fixes.
 	$(VENV)/bin/ruff format $(CODE)
 	$(VENV)/bin/ruff check --fix $(CODE)
 
 .PHONY: simulate
-simulate: $(VENV)/.runtime  ## Look for a broken invariant in simulated clusters: make simulate SEEDS=0:2000
+simulate: $(VENV)/.runtime  ## Check the invariants in simulated clusters: make simulate SEEDS=0:2000
 	$(PY) -m jepsen_like simulate --seeds $(SEEDS)
 
 .PHONY: fuzz
-fuzz: $(VENV)/.dev  ## Look for bytes that a parser cannot bear: make fuzz SECONDS=3600
+fuzz: $(VENV)/.dev  ## Fuzz the parsers: make fuzz SECONDS=3600
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
 
 .PHONY: bench
-bench: $(VENV)/.bench  ## Fill docs/performance.md: three servers each of ours, etcd, ZooKeeper and NATS; a quarter of an hour, on a quiet machine.
+bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper and NATS, and update docs/performance.md (15 minutes).
 	$(BENCHED)/bin/python -m benchmarks.peers --page
 
 .PHONY: docs
@@ -111,7 +111,7 @@ wheel: $(VENV)/.dev  ## Build the wheel into dist/.
 	$(PIP) wheel --no-deps --wheel-dir dist .
 
 .PHONY: clean
-clean:  ## Remove everything made here, the virtual environment too.
+clean:  ## Remove all build output and the virtual environment.
 	rm -rf $(VENV) dist build .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage .coverage.*
 	find $(CODE) -name __pycache__ -type d -prune -exec rm -rf {} +
 
