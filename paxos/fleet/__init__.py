@@ -1,1 +1,1 @@
-"""Configuration of many sites: what fits a key, what each site runs, and changes in stages."""
+"""Fleet management: schema validation, site status reports and staged rollouts."""

@@ -1,4 +1,4 @@
-"""What programs ask and say of a fleet: how its sites are, and how one is."""
+"""The fleet client, which reads the status of sites and publishes program health reports."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
 from statemachines.edge_config.keys import key_fault
 
 PAUSE_S: Final = 60.0
-"""Between two reports of one program, unless it fell ill."""
+"""Minimum interval between two reports of a program, unless it has just become unhealthy."""
 
 REPORT_BYTES_MAX: Final = 16 * 1024
-"""A report: whoever looks at a fleet reads those of all its sites."""
+"""Maximum size of a report. It is small because reading the fleet status fetches all reports."""
 
 DELETES: Final = 100
-"""Keys that are deleted together."""
+"""Maximum number of keys deleted in one transaction."""
 
 
 class Fleet:
-    """The sites of a cluster.
+    """A client for the status of a cluster's sites.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
+        client: The cluster client.
+        machine: The name of the configuration store's state machine.
     """
 
     def __init__(self, client: FleetClient, machine: str = "config") -> None:
@@ -37,10 +37,10 @@ class Fleet:
         self._sites = Sites(client, machine)
 
     async def sites(self, below: str = "") -> tuple[Site, ...]:
-        """Return the sites that have reported: those with trouble first, then by name.
+        """Return the sites that have reported, sorted by severity and then by name.
 
         Args:
-            below: Only those whose path begins so.
+            below: Include only sites whose path starts with this prefix.
         """
         return await self._sites.read(below)
 
@@ -53,24 +53,25 @@ class Fleet:
         runs: Mapping[str, Any] = MappingProxyType({}),
         program: str = "main",
     ) -> bool:
-        """Say how a program on a site is, and what it runs. Call it as often as you like.
+        """Report a program's health and the settings it is running with.
 
-        It writes only what has changed, and once a minute at most, except that a program has fallen
-        ill: that is written at once.
+        This method is safe to call often. It writes only if the report has changed, and is rate
+        limited to one write a minute. A change to bad health is written immediately.
 
         Args:
-            site: Its path, like ``site-7``.
+            site: The site's path, such as ``site-7``.
             health: "ok" or "bad".
-            detail: More about that, for people.
-            runs: By setting what the program runs, such as ``{"cam-3/fps": 25}``: it is shown
-                beside what the site's configuration says. Names begin below the site.
-            program: Which of the site's programs this is.
+            detail: A human-readable description of the program's health.
+            runs: The values in use, by setting name, such as ``{"cam-3/fps": 25}``. They are
+                displayed next to the configured values. Names are relative to the site.
+            program: The name of the reporting program within the site.
 
         Returns:
-            Whether the cluster has it, or at an edge will. If not, a call in a minute tells it.
+            True if the cluster has the report, or an edge has accepted it for upload. False if the
+                report was rate limited; call again in a minute.
 
         Raises:
-            RequestInvalid: It cannot be written.
+            RequestInvalid: An argument is invalid, or the report is too large.
         """
         if health not in get_args(Health):
             raise RequestInvalid(f"health is 'ok' or 'bad', not {health!r}")
@@ -92,16 +93,16 @@ class Fleet:
                 return True
             before = ProgramReport.unpacked(there.value)
             fell_ill = health == "bad" and (before is None or before.health != "bad")
-            # Clocks may differ by more than that: then it is written.
+            # A negative age means clock skew. In that case the report is written.
             if not fell_ill and 0 <= time.time() - there.time / 1e6 < PAUSE_S:
                 return False
         await self._store.put(key, value, JSON)
         return True
 
     async def forget(self, site: str) -> int:
-        """Delete what a site has reported, because it is gone; return how many reports that were.
+        """Delete the reports of a decommissioned site, and return how many were deleted.
 
-        An edge or program that is still there reports again when something changes.
+        An edge or program that is still running will report again when something changes.
         """
         items = self._store.items(reports_prefix(site.removesuffix("/")))
         keys = [item.key async for item in items]

@@ -1,7 +1,7 @@
-"""Whether a value fits a JSON Schema, and what is wrong with it if not.
+"""Validation of values against a JSON Schema.
 
-The one place that knows the library which judges. Its verdict is a client's alone: it is asked
-before a change is proposed, and no replica ever runs it.
+This is the only module that uses the ``jsonschema`` library. Validation runs in the client, before
+a write is proposed. Replicas never run it.
 """
 
 from __future__ import annotations
@@ -15,26 +15,26 @@ from statemachines.common.requests import RequestInvalid
 from statemachines.edge_config.format import JSON, TEXT
 
 FAULTS_MAX: Final = 5
-"""Faults told of one value."""
+"""Maximum number of validation errors reported for one value."""
 
 _SHOWN_MAX: Final = 200
-"""Characters of a fault: the library repeats the value in it, however long that is."""
+"""Maximum length of an error text. The library quotes the whole value, however long it is."""
 
 
 class SchemasUnavailable(ConfigurationInvalid):
-    """The library that checks values is not installed; the text says how to install it."""
+    """The validation library is not installed. The message explains how to install it."""
 
 
 class SchemaInvalid(RequestInvalid):
-    """What was given is no JSON Schema, or one that cannot be used; the text says why."""
+    """The document is not a valid or usable JSON Schema. The message gives the reason."""
 
 
 class Fault(NamedTuple):
-    """What is wrong with a value.
+    """One validation error in a value.
 
     Attributes:
-        place: Where in the value, like ``area/2``; empty for the whole.
-        text: What is there, and what was asked.
+        place: The path within the value, such as ``area/2``. Empty for the whole value.
+        text: A description of the actual value and the violated constraint.
     """
 
     place: str
@@ -45,14 +45,14 @@ class Fault(NamedTuple):
 
 
 class Validator:
-    """A JSON Schema that values are held against.
+    """A validator for one JSON Schema.
 
     Args:
-        schema: The schema, as a document.
+        schema: The parsed schema document.
 
     Raises:
-        SchemaInvalid: It is none.
-        SchemasUnavailable: The library is not installed.
+        SchemaInvalid: The document is not a valid JSON Schema.
+        SchemasUnavailable: The validation library is not installed.
     """
 
     def __init__(self, schema: object) -> None:
@@ -76,17 +76,17 @@ class Validator:
             kind.check_schema(schema)
         except SchemaError as error:
             raise SchemaInvalid(f"this is no JSON Schema: {_fault(error)}") from None
-        # The registry holds the standard's own schemas, and fetches nothing from anywhere.
+        # This registry contains only the standard meta-schemas and never fetches remote references.
         self._validator = kind(schema, registry=REGISTRY)
 
     def faults(self, value: bytes, content_type: str) -> list[Fault]:
-        """Return what is wrong with a stored value; nothing if it fits.
+        """Return the validation errors of a stored value, or an empty list if it is valid.
 
-        JSON is held against the schema as what it says. A text fits as a text, or as the number
-        or other document that it spells: the command line writes 25 as a text.
+        A JSON value is parsed and then validated. A text value is valid if it passes either as a
+        string or when parsed as JSON, because the command line stores 25 as text.
 
         Raises:
-            SchemaInvalid: The schema turns out to be unusable.
+            SchemaInvalid: The schema contains a reference that cannot be resolved.
         """
         if content_type not in (JSON, TEXT):
             return [Fault("", f"it is {content_type}: only text and JSON can fit a schema")]
@@ -118,7 +118,7 @@ class Validator:
 
 
 def _fault(error: Any) -> Fault:
-    """Return an error of the library: its own words, unless they repeat a long value."""
+    """Convert a library error to a ``Fault``, shortening the message if it is too long."""
     text = str(error.message)
     if len(text) > _SHOWN_MAX:
         asked = json.dumps(error.validator_value, ensure_ascii=False, default=str)

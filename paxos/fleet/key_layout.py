@@ -1,6 +1,6 @@
-"""Where the fleet keeps its own keys in the configuration, and which keys of others count.
+"""The layout of the keys that fleet management reserves in the configuration store.
 
-Everything here is an ordinary key that can be read and watched. Pure.
+Reserved keys are ordinary keys that can be read and watched. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -10,29 +10,32 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 SCHEMAS: Final = ".schemas"
-"""Holds the prefixes that have a schema, and changes with each; the schemas lie below it."""
+"""The key that lists the prefixes with a schema.
+
+It is rewritten on every schema change. The schemas themselves are stored under it.
+"""
 
 ROLLOUTS: Final = ".rollouts"
-"""Below it lies one segment for each rollout."""
+"""The parent of all rollout keys, with one child segment per rollout."""
 
 EDGE: Final = ".edge"
-"""A segment below which a site keeps what is its own: see ``paxos.edge.uploader``."""
+"""The segment under which a site stores its internal keys. See ``paxos.edge.uploader``."""
 
 _OWN: Final = frozenset({SCHEMAS, ROLLOUTS, EDGE})
 
 
 def is_setting(key: str) -> bool:
-    """Whether a key is a user's, and not one that the fleet keeps for itself."""
+    """Return True if the key is a user setting rather than a reserved key."""
     return "." not in key or _OWN.isdisjoint(key.split("/"))
 
 
-# --- what a site says of itself: SITE/.edge/reports/edges/NAME, or programs/NAME ----------------
+# --- report keys: SITE/.edge/reports/edges/NAME and SITE/.edge/reports/programs/NAME -------------
 
 _REPORT = re.compile(rf"(?:(.+)/)?{re.escape(EDGE)}/reports/(edges|programs)/([^/]+)").fullmatch
 
 
 class ReportKey(NamedTuple):
-    """What the key of a report says: whose it is."""
+    """A parsed report key, which identifies the reporting edge or program."""
 
     site: str
     is_edge: bool
@@ -40,26 +43,26 @@ class ReportKey(NamedTuple):
 
 
 def site_of(scope: Sequence[str]) -> str:
-    """Return the site that an edge with this scope belongs to: the path of its first prefix."""
+    """Return the site of an edge with this scope, which is the path of the first prefix."""
     return scope[0].removesuffix("/")
 
 
 def own_prefix(site: str) -> str:
-    """Return what the keys begin with that a site keeps for itself."""
+    """Return the prefix of a site's internal keys."""
     return f"{site}/{EDGE}/" if site else f"{EDGE}/"
 
 
 def reports_prefix(site: str) -> str:
-    """Return what the keys of all reports of a site begin with."""
+    """Return the prefix of a site's report keys."""
     return f"{own_prefix(site)}reports/"
 
 
 def report_key(site: str, name: str, *, is_edge: bool) -> str:
-    """Return the key of a report: of an edge, or of a program."""
+    """Return the key of an edge's or a program's report."""
     return f"{reports_prefix(site)}{'edges' if is_edge else 'programs'}/{name}"
 
 
 def parse_report_key(key: str) -> ReportKey | None:
-    """Return whose report a key is; None if it is none."""
+    """Parse a report key. Return None if the key is not a report key."""
     found = _REPORT(key)
     return found and ReportKey(found[1] or "", found[2] == "edges", found[3])

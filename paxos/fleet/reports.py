@@ -1,7 +1,7 @@
-"""What sites report: an edge what it holds, programs how they are and what they run.
+"""The formats of edge sync reports and program health reports.
 
-Owns these documents, which are ordinary values in the configuration. Others can write there too, so
-whatever is no report is read as none. Pure.
+Reports are ordinary values in the configuration store. Other clients can write to the same keys, so
+a malformed report is treated as absent. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from statemachines.edge_config.client import json_value
 Health = Literal["ok", "bad"]
 
 OLD_S: Final = 10 * 365 * 86_400
-"""An age above this says that nobody knows it."""
+"""The age in seconds above which staleness is reported as unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class EdgeReport:
-    """What an edge holds.
+    """An edge's report on its local copy.
 
     Attributes:
-        holding: The settings in its scope.
-        through: Its copy has everything up to this revision of the cluster.
-        scope: Prefixes of the keys that it follows.
-        held: For how many seconds it had them when it reported.
-        age: How old its copy was then, at most and in seconds; None if that was not known.
+        holding: The sync status of the settings in the edge's scope.
+        through: The cluster revision up to which the copy is complete.
+        scope: The key prefixes that the edge replicates.
+        held: How long the edge had had these settings when it reported, in seconds.
+        age: An upper bound on the copy's staleness at that time, in seconds, or None if unknown.
     """
 
     holding: SyncStatus
@@ -39,7 +39,7 @@ class EdgeReport:
     age: float | None
 
     def packed(self) -> bytes:
-        """Return it as a value."""
+        """Encode the report as a JSON value."""
         age = None if self.age is None or self.age > OLD_S else round(self.age, 1)
         return json_value(
             {
@@ -54,7 +54,7 @@ class EdgeReport:
 
     @classmethod
     def unpacked(cls, value: bytes) -> Self | None:
-        """Return what a value says; None if it is no such report."""
+        """Decode a report. Return None if the value is not a valid edge report."""
         fields = _fields(value)
         try:
             holding = SyncStatus(int(fields["revision"]), int(fields["keys"]))
@@ -75,12 +75,13 @@ class EdgeReport:
 
 @dataclass(frozen=True, slots=True)
 class ProgramReport:
-    """How a program on a site is.
+    """A program's report on its health and the settings it is running with.
 
     Attributes:
         health: "ok" or "bad".
-        detail: More about that, for people.
-        runs: By setting what it runs, such as ``{"cam-3/fps": 25}``; names begin below the site.
+        detail: A human-readable description of the program's health.
+        runs: The values in use, by setting name, such as ``{"cam-3/fps": 25}``. Names are relative
+            to the site.
     """
 
     health: Health = "ok"
@@ -88,16 +89,16 @@ class ProgramReport:
     runs: Mapping[str, Any] = field(default_factory=dict)
 
     def packed(self) -> bytes:
-        """Return it as a value.
+        """Encode the report as a JSON value.
 
         Raises:
-            RequestInvalid: Something that it runs is not JSON.
+            RequestInvalid: A value in ``runs`` is not JSON serializable.
         """
         return json_value({"health": self.health, "detail": self.detail, "runs": dict(self.runs)})
 
     @classmethod
     def unpacked(cls, value: bytes) -> Self | None:
-        """Return what a value says; None if it is no such report."""
+        """Decode a report. Return None if the value is not a valid program report."""
         fields = _fields(value)
         health, detail, runs = (fields.get(name) for name in ("health", "detail", "runs"))
         if health not in ("ok", "bad") or not isinstance(detail, str) or not isinstance(runs, dict):
@@ -114,12 +115,12 @@ def _fields(value: bytes) -> dict[str, Any]:
 
 
 def is_same(wanted: object, runs: object) -> bool:
-    """Whether a program runs what is wanted: 25 and the text "25" are the same here."""
+    """Return True if the running value equals the desired one. The string "25" equals 25 here."""
     return _meant(wanted) == _meant(runs)
 
 
 def _meant(value: object) -> object:
-    """Return a value as JSON has it; a text as the number or other document that it spells."""
+    """Parse a string as JSON if possible. Return any other value unchanged."""
     if isinstance(value, str):
         try:
             return json.loads(value)

@@ -1,7 +1,7 @@
-"""How the sites are that a rollout has reached: which fell ill since, and which lack the change.
+"""Health checks for the sites that a rollout has reached.
 
-Both are told by what sites report. A site without an edge reads the configuration from the cluster,
-and lacks nothing.
+Site reports show which sites became unhealthy after the change and which have not received it yet.
+A site without an edge reads directly from the cluster, so it never lags.
 """
 
 from __future__ import annotations
@@ -20,40 +20,40 @@ from paxos.fleet.sites import GETS, FleetClient
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, decode_page, range_query
 
 NAMED_MAX: Final = 3
-"""Sites named in a sentence."""
+"""Maximum number of sites named in a summary."""
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """How the sites of a rollout are.
+    """The health of a rollout's sites.
 
     Attributes:
-        ill: Sites that report bad health, and did not before they had the change; with what they
-            say about it.
-        lacking: Sites whose edge does not have the change yet.
+        ill: The sites that reported bad health after the change was written, each mapped to the
+            reported detail.
+        lacking: The sites whose edge has not received the change yet.
     """
 
     ill: dict[str, str]
     lacking: tuple[str, ...]
 
     def told(self) -> str:
-        """Return which are ill, in a sentence."""
+        """Return a one-line summary of the unhealthy sites."""
         named = [f"{site} ({why})" if why else site for site, why in self.ill.items()]
         more = len(named) - NAMED_MAX
         rest = f" and {more} more" if more > 0 else ""
         return f"bad health at {', '.join(named[:NAMED_MAX])}{rest}"
 
     def __bool__(self) -> bool:
-        """Return whether no site reports bad health."""
+        """Return True if no site reports bad health."""
         return not self.ill
 
 
 class Watch:
-    """Looks at the sites of one rollout, again and again.
+    """A monitor that polls the health of one rollout's sites.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
+        client: The cluster client.
+        machine: The name of the configuration store's state machine.
     """
 
     def __init__(self, client: FleetClient, machine: str) -> None:
@@ -61,11 +61,11 @@ class Watch:
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
         self._reached = 0
-        self._written: dict[str, int] = {}  # by site, at which revision it got the change
+        self._written: dict[str, int] = {}  # site -> revision at which the change was written
         self._well_since: float | None = None
 
     def well_since(self, now: float, *, is_well: bool) -> float | None:
-        """Note how a stage is now; return since when it has been well, or None if it is not."""
+        """Record the stage's health. Return the time it became healthy, or None if unhealthy."""
         if not is_well:
             self._well_since = None
         elif self._well_since is None:
@@ -73,7 +73,7 @@ class Watch:
         return self._well_since
 
     async def look(self, seen: Seen) -> Health:
-        """Return how the sites are that have the change."""
+        """Return the health of the sites to which the change has been written."""
         if self._reached != seen.state.reached:
             self._written = await self._revisions(seen)
             self._reached, self._well_since = seen.state.reached, None
@@ -91,7 +91,7 @@ class Watch:
         return Health(ill, tuple(lacking))
 
     async def _revisions(self, seen: Seen) -> dict[str, int]:
-        """Return when each site got the change; those that had it before are left out."""
+        """Return the revision of each site's change, omitting sites that needed no change."""
         prefix = was_prefix(seen.name)
         written: dict[str, int] = {}
         start: str | None = ""
@@ -118,7 +118,7 @@ class Watch:
 
 
 def _illness(items: Sequence[KeyValue], after: int) -> str | None:
-    """Return what programs say that fell ill after a revision; None if none did."""
+    """Return the detail of a bad health report newer than revision ``after``, or None."""
     told = None
     for item in items:
         by = parse_report_key(item.key)
@@ -130,7 +130,7 @@ def _illness(items: Sequence[KeyValue], after: int) -> str | None:
 
 
 def _is_behind(items: Sequence[KeyValue], revision: int) -> bool:
-    """Whether an edge of a site does not have a revision yet."""
+    """Return True if any edge of the site has not reached ``revision`` yet."""
     for item in items:
         by = parse_report_key(item.key)
         if by is not None and by.is_edge:

@@ -1,8 +1,13 @@
-"""A rollout as it is kept: what is to change, where, in which stages, and how far that has come.
+"""The stored form of a rollout: its plan, stages and progress.
 
-Below ``.rollouts/NAME`` lie the plan itself, which never changes, ``state``, ``put/SETTING`` with
-the new values, and ``was/KEY`` with what each key was before. All are ordinary keys. Pure: who
-moves a rollout on is ``paxos.fleet.rollouts``.
+A rollout is stored in ordinary keys:
+
+- ``.rollouts/NAME`` holds the immutable plan.
+- ``.rollouts/NAME/state`` holds the progress.
+- ``.rollouts/NAME/put/SETTING`` holds each new value.
+- ``.rollouts/NAME/was/KEY`` holds each previous value, for rollback.
+
+This module does no I/O. ``paxos.fleet.rollouts`` executes rollouts.
 """
 
 from __future__ import annotations
@@ -21,13 +26,13 @@ from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
 from statemachines.edge_config.keys import key_fault
 
 Phase = Literal["running", "paused", "stopped", "done", "rolling back", "rolled back", "forgotten"]
-"""A person has paused it; bad health has stopped it; the others say it."""
+"""The phase of a rollout. An operator causes "paused"; bad health causes "stopped"."""
 
 MOVING: Final = ("running", "rolling back")
-"""Phases in which something is to be done."""
+"""The phases in which a driver has work to do."""
 
 CANARY: Final = "canary"
-"""The name of the stage that a person has chosen the sites of."""
+"""The name of the first stage, if the operator has chosen canary sites."""
 
 SITES_MAX: Final = 20_000
 SETTINGS_MAX: Final = 50
@@ -35,12 +40,12 @@ VALUES_BYTES_MAX: Final = 512 * 1024
 NAME_MAX: Final = 64
 
 ABSENT: Final = "application/vnd.multipaxos.absent"
-"""The content type of a ``was`` whose key was not there."""
+"""The content type of a ``was`` entry for a key that did not exist before the rollout."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """How many sites have the change once a stage is written, with those of stages before."""
+    """A rollout stage. ``sites`` is cumulative: it includes the sites of earlier stages."""
 
     name: str
     sites: int
@@ -48,16 +53,16 @@ class Stage:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a rollout is to do.
+    """The immutable plan of a rollout.
 
     Attributes:
-        put: Settings that get a value; names begin below a site.
-        delete: Settings that are deleted.
-        sites: Where, in the order in which it comes there.
-        stages: In order, each with more sites than the one before.
-        by_hand: Whether a person begins each stage.
-        soak: Otherwise, how many seconds a stage must have gone well.
-        tolerate: Which share of the sites may be ill, or lack the change, from 0 to 1.
+        put: The settings to write. Names are relative to a site.
+        delete: The settings to delete.
+        sites: The target sites, in rollout order.
+        stages: The stages in order. Each covers more sites than the previous one.
+        by_hand: Whether an operator starts each stage manually.
+        soak: How many seconds a stage must stay healthy before the next starts automatically.
+        tolerate: The fraction of sites, from 0 to 1, that may be unhealthy or lagging.
     """
 
     put: tuple[str, ...]
@@ -69,12 +74,12 @@ class Plan:
     tolerate: float
 
     def packed(self) -> bytes:
-        """Return it as a value."""
+        """Encode the plan as a JSON value."""
         return json_value(asdict(self))
 
     @classmethod
     def unpacked(cls, name: str, item: KeyValue) -> Self:
-        """Return what a value says; raises CommandFailed if somebody else wrote it."""
+        """Decode a stored plan. Raise ``CommandFailed`` if it is malformed."""
         try:
             fields: dict[str, Any] = json.loads(item.value)
             fields["stages"] = [Stage(**each) for each in fields["stages"]]
@@ -85,22 +90,22 @@ class Plan:
             raise damaged(name) from None
 
     def deletes(self, key: str) -> bool:
-        """Whether a key is one that it deletes. No two of its sites and settings make the same."""
+        """Return True if the plan deletes ``key``. Each site and setting pair has a unique key."""
         ends = (setting for setting in self.delete if key.endswith(f"/{setting}"))
         return any(key[: -len(setting) - 1] in self.sites for setting in ends)
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """How far a rollout has come.
+    """The progress of a rollout.
 
     Attributes:
-        phase: What is to be done with it.
-        stage: The number of the present stage, from 0.
-        reached: How many sites have been written, in the order of the plan.
-        why: Why it is paused or stopped, and what a rollback left; for people.
-        known: Bad health that was reported up to this revision does not count: somebody has seen it
-            and has let the rollout go on.
+        phase: The current phase.
+        stage: The index of the current stage, from 0.
+        reached: The number of sites written so far, in plan order.
+        why: A human-readable reason why the rollout is paused or stopped.
+        known: Bad health reported up to this revision is ignored, because an operator acknowledged
+            it by resuming the rollout.
     """
 
     phase: Phase = "running"
@@ -110,12 +115,12 @@ class State:
     known: int = 0
 
     def put(self, name: str) -> Put:
-        """Return what makes it the state of a rollout."""
+        """Return the operation that stores this state for the rollout ``name``."""
         return Put(state_key(name), json_value(asdict(self)), JSON)
 
     @classmethod
     def unpacked(cls, name: str, item: KeyValue) -> Self:
-        """Return what a value says; raises CommandFailed if somebody else wrote it."""
+        """Decode a stored state. Raise ``CommandFailed`` if it is malformed."""
         try:
             state = cls(**json.loads(item.value))
         except (ValueError, TypeError):
@@ -126,7 +131,7 @@ class State:
 
 
 def damaged(name: str) -> CommandFailed:
-    """Return the error for a rollout that cannot be read."""
+    """Return the error for a rollout whose stored keys are corrupt."""
     return CommandFailed(
         f"the rollout {name} was changed by hand and cannot be read: see what is below"
         f" {plan_key(name)}/was/, then delete {plan_key(name)} and all below it"
@@ -139,25 +144,25 @@ def plan_key(name: str) -> str:
 
 
 def state_key(name: str) -> str:
-    """Return the key of its state."""
+    """Return the key of a rollout's state."""
     return f"{ROLLOUTS}/{name}/state"
 
 
 def value_key(name: str, setting: str) -> str:
-    """Return the key of a new value."""
+    """Return the key that holds the new value of a setting."""
     return f"{ROLLOUTS}/{name}/put/{setting}"
 
 
 def was_prefix(name: str) -> str:
-    """Return what the keys of all values from before begin with; the key itself follows."""
+    """Return the prefix of the saved previous values. The original key follows the prefix."""
     return f"{ROLLOUTS}/{name}/was/"
 
 
 def check_name(name: str) -> None:
-    """Refuse what cannot name a rollout.
+    """Validate a rollout name.
 
     Raises:
-        RequestInvalid: The text says what to write.
+        RequestInvalid: The name is not a valid key, contains a slash or is too long.
     """
     fault = key_fault(name, DEFAULT_LIMITS)
     if fault or "/" in name or len(name) > NAME_MAX:
@@ -168,10 +173,10 @@ def check_name(name: str) -> None:
 
 
 def ordered(name: str, sites: Sequence[str], canary: Sequence[str]) -> tuple[str, ...]:
-    """Return sites in the order in which a rollout comes to them: always the same one.
+    """Return the sites in rollout order, which is deterministic.
 
-    The canary sites come first. The others follow by a hash of the rollout's name and theirs, so
-    that it is not the same sites that are first each time.
+    Canary sites come first. The rest are sorted by a hash of the rollout name and the site name, so
+    that different rollouts start with different sites.
     """
 
     def place(site: str) -> bytes:
@@ -182,22 +187,23 @@ def ordered(name: str, sites: Sequence[str], canary: Sequence[str]) -> tuple[str
 
 
 def staged(shares: Sequence[float], canaries: int, sites: int) -> tuple[Stage, ...]:
-    """Return the stages; those that would add no site are left out.
+    """Build the stages of a rollout, omitting any stage that would add no site.
 
     Args:
-        shares: Of all sites, in percent, rising.
-        canaries: How many sites a person has chosen to be first.
-        sites: How many there are.
+        shares: Increasing percentages of all sites.
+        canaries: The number of canary sites.
+        sites: The total number of sites.
 
     Raises:
-        RequestInvalid: The shares are none, or do not rise.
+        RequestInvalid: A percentage is out of range, the percentages do not increase, or there
+            would be no stage.
     """
     if not all(0 < share <= 100 for share in shares) or list(shares) != sorted({*shares}):
         told = ", ".join(f"{share:g}%" for share in shares)
         raise RequestInvalid(f"stages rise up to 100%, such as 1%, 10%, 100%; these are {told}")
     found = [Stage(CANARY, canaries)] if canaries else []
     for share in shares:
-        count = ceil(round(sites * share / 100, 6))  # 7.000000000000001 sites are 7
+        count = ceil(round(sites * share / 100, 6))  # so that 7.000000000000001 gives 7, not 8
         if count > (found[-1].sites if found else 0):
             found.append(Stage(f"{share:g}%", count))
     if not found:
@@ -206,14 +212,14 @@ def staged(shares: Sequence[float], canaries: int, sites: int) -> tuple[Stage, .
 
 
 def check_settings(settings: Sequence[str], size: int) -> None:
-    """Refuse what is too much for a rollout, or nothing.
+    """Validate the number and total size of a rollout's settings.
 
     Args:
-        settings: All that it changes.
-        size: Bytes of their new values.
+        settings: All settings that the rollout writes or deletes.
+        size: The total size of the new values, in bytes.
 
     Raises:
-        RequestInvalid: The text says what to do instead.
+        RequestInvalid: There are no settings, or a limit is exceeded.
     """
     if not settings:
         raise RequestInvalid("a rollout changes something: name a setting")
@@ -230,10 +236,11 @@ def check_settings(settings: Sequence[str], size: int) -> None:
 
 
 def check_sites(name: str, sites: Sequence[str], settings: Sequence[str]) -> None:
-    """Refuse sites that a rollout cannot go to.
+    """Validate the target sites of a rollout.
 
     Raises:
-        RequestInvalid: There are none or too many, or their settings cannot be keys, each its own.
+        RequestInvalid: There are no sites or too many, or a site and setting form an invalid or
+            duplicate key.
     """
     if not sites:
         raise RequestInvalid(

@@ -1,11 +1,12 @@
-"""The steps of a rollout: each is one transaction, and can be tried again by anybody.
+"""Rollout and rollback steps, each a single transaction that any driver can retry.
 
-A step holds only if the state of the rollout is still the one that its driver saw, and each key is
-as it was read. So of two drivers one is refused, and what a dead one left is where the next begins.
+A driver is a client that executes a rollout. A step commits only if the rollout state and the
+affected keys are unchanged since the driver read them. If two drivers race, one transaction fails.
+If a driver crashes, the next one continues from the stored state.
 
-What a key was before is written in the same transaction as its new value. The two then have the
-same revision, for as long as nobody else changes the key: that is how a rollback knows what is its
-own to undo.
+A key's previous value is saved in the same transaction that writes its new value. Both have the
+same revision until another client modifies the key. A rollback compares the two revisions to decide
+whether it may restore the key.
 """
 
 from __future__ import annotations
@@ -31,15 +32,15 @@ from statemachines.edge_config.client import (
 )
 
 KEYS_MAX: Final = 60
-"""Keys in one step: each takes two operations of a transaction, which has 128."""
+"""Maximum number of keys per step. Each key uses two of a transaction's 128 operations."""
 
 BYTES_MAX: Final = 512 * 1024
-"""Values in one step, unless those of a single key are longer."""
+"""Maximum total size of the values in a step. A single larger key gets a step to itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """A rollout as its driver saw it; ``revision`` is that of its state."""
+    """A rollout as last read by its driver. ``revision`` is the revision of its state key."""
 
     name: str
     plan: Plan
@@ -48,30 +49,30 @@ class Seen:
 
     @property
     def same(self) -> Condition:
-        """Holds as long as nobody has moved it on."""
+        """The transaction condition that the rollout state has not changed since it was read."""
         return Condition(state_key(self.name), "revision", "==", self.revision)
 
 
 class Steps:
-    """Carries out the steps of rollouts.
+    """An executor of rollout and rollback steps.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
+        client: The cluster client.
+        machine: The name of the configuration store's state machine.
     """
 
     def __init__(self, client: FleetClient, machine: str) -> None:
         self._client = client
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        # What is new must fit its schema; what was there before is given back as it was.
+        # New values are validated against their schemas. Restored values are not.
         self._checked = ValidatingStore(client, machine)
 
     async def go_on(self, seen: Seen) -> None:
-        """Write the change to the next sites of the present stage, as many as one step may have.
+        """Write the change to the next sites of the current stage, up to the limits of one step.
 
         Raises:
-            ValueRefused: A schema has changed, and a value does not fit it any more.
+            ValueRefused: A schema has changed, and a new value is no longer valid.
         """
         plan, state = seen.plan, seen.state
         values = await self._values(seen)
@@ -90,7 +91,7 @@ class Steps:
                     continue
                 room -= _size(now) + _size(value)
                 if room < 0 and operations:
-                    break  # the rest of this site comes with the next step
+                    break  # the next step writes this site's remaining settings
                 conditions.append(Condition(key, "revision", "==", _revision(now)))
                 was = Put(f"{was_prefix(seen.name)}{key}", b"", ABSENT)
                 if now is not None:
@@ -104,10 +105,10 @@ class Steps:
         await self._checked.transaction(conditions, operations)
 
     async def go_back(self, seen: Seen) -> bool:
-        """Give keys back what they were, until one pass finds nothing more to do.
+        """Scan the saved previous values once, and restore every key that can be restored.
 
         Returns:
-            Whether nothing was left to do. If not, look at the rollout again, and call again.
+            True if nothing was left to restore. Otherwise, reread the rollout and call again.
         """
         prefix = was_prefix(seen.name)
         start: str | None = ""
@@ -136,14 +137,14 @@ class Steps:
     async def untouched(
         self, seen: Seen, kept: Sequence[KeyValue]
     ) -> list[tuple[KeyValue, KeyValue | None]]:
-        """Return which keys nobody else has changed since a rollout did.
+        """Return the keys that no other client has modified since the rollout changed them.
 
         Args:
             seen: The rollout.
-            kept: What keys were before, as it keeps that.
+            kept: The rollout's saved previous values.
 
         Returns:
-            Of each such key what it was and what it is.
+            A pair for each such key: the saved value, and the current value or None if deleted.
         """
         keys = [was.key.removeprefix(was_prefix(seen.name)) for was in kept]
         there = await self.read(keys)
@@ -158,12 +159,12 @@ class Steps:
         return found
 
     async def _was_there_since(self, was: KeyValue, key: str) -> bool:
-        """Whether a key was written again after a rollout had deleted it, as far as is known."""
+        """Return True if the retained history shows a write after the rollout deleted the key."""
         page = await self._store.history(key, was.mod_revision, limit=1)
         return bool(page.events)
 
     async def read(self, keys: Sequence[str]) -> dict[str, KeyValue]:
-        """Return those of some keys that are there."""
+        """Read several keys, and return the items that exist."""
         found: dict[str, KeyValue] = {}
         for outcome in await self._client.read_many(
             self._machine, [get_query(key) for key in keys]
@@ -176,7 +177,7 @@ class Steps:
         return found
 
     async def _values(self, seen: Seen) -> dict[str, KeyValue | None]:
-        """Return what each setting is to be; None: deleted."""
+        """Return the new value of each setting, or None for a setting to delete."""
         keys = {setting: value_key(seen.name, setting) for setting in seen.plan.put}
         there = await self.read(list(keys.values()))
         return {setting: there[key] for setting, key in keys.items()} | dict.fromkeys(

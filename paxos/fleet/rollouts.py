@@ -1,8 +1,8 @@
-"""Changes that reach a few sites first, and the others once those are well.
+"""Staged (canary) rollouts, which apply a change to more sites while earlier ones stay healthy.
 
-The state of a rollout is in the cluster. Whoever calls ``drive`` moves it on; if he dies, anybody
-can call it again, and two at once do no harm. It owns when a stage is over. The single steps are
-those of ``rollout_steps``.
+The rollout state is stored in the cluster, and any client can advance it by calling ``drive``. If
+that client crashes, another can take over. Concurrent drivers are safe. This module decides when a
+stage is complete; ``rollout_steps`` performs the writes.
 """
 
 from __future__ import annotations
@@ -50,21 +50,21 @@ from statemachines.edge_config.format import JSON
 from statemachines.edge_config.json_client import plain, stored
 
 SHARES: Final = (1.0, 10.0, 100.0)
-"""Stages after the canary sites, in percent of all sites."""
+"""The default stages after the canary stage, as percentages of all sites."""
 
 SOAK_S: Final = 600.0
-"""How long a stage must have gone well: an edge reports once a minute."""
+"""The default time that a stage must stay healthy. An edge reports only once a minute."""
 
 LOOK_S: Final = 5.0
-"""Between two looks at the health of a stage; more where there are thousands of sites."""
+"""The interval between health checks of a stage. It is longer with thousands of sites."""
 
 DELETES: Final = 100
-"""Keys that are deleted together."""
+"""Maximum number of keys deleted in one transaction."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """A key that a rollback left as it is, because somebody else has changed it since."""
+    """A key that a rollback skips because another client modified it after the rollout."""
 
     key: str
     was: Any
@@ -73,18 +73,19 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """A rollout, and how far it has come.
+    """A rollout and its progress.
 
     Attributes:
-        name: Its name.
-        phase: "running", "paused" (by a person), "stopped" (by bad health), "done", "rolling back",
-            "rolled back", or "forgotten" (if that was cut short: forget it again).
-        why: Why it is paused or stopped.
-        stage: The present stage.
-        stages: All of them.
-        reached: How many sites have the change in their configuration.
-        sites: Where it goes, in order.
-        since: When its state changed last, in seconds since 1970.
+        name: The rollout's name.
+        phase: "running", "paused" (by an operator), "stopped" (by bad health), "done", "rolling
+            back", "rolled back" or "forgotten". The last means that ``forget`` was interrupted and
+            should be called again.
+        why: The reason why the rollout is paused or stopped.
+        stage: The current stage.
+        stages: All stages, in order.
+        reached: The number of sites whose configuration contains the change.
+        sites: The target sites, in rollout order.
+        since: The time of the last state change, in seconds since the Unix epoch.
     """
 
     name: str
@@ -98,11 +99,11 @@ class Rollout:
 
 
 class Rollouts:
-    """The rollouts of a cluster.
+    """A client for a cluster's rollouts.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
+        client: The cluster client.
+        machine: The name of the configuration store's state machine.
     """
 
     def __init__(self, client: FleetClient, machine: str = "config") -> None:
@@ -110,7 +111,7 @@ class Rollouts:
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
         self._steps = Steps(client, machine)
-        # By name, with the revision that made each: a plan may be long, and never changes.
+        # Plans can be large and are immutable, so cache them: name -> (create revision, plan).
         self._plans: dict[str, tuple[int, Plan]] = {}
 
     async def start(
@@ -126,23 +127,25 @@ class Rollouts:
         soak: float = SOAK_S,
         tolerate: float = 0.0,
     ) -> Rollout:
-        """Begin a rollout; ``drive`` then moves it on.
+        """Create a rollout. Call ``drive`` to execute it.
 
         Args:
-            name: What it is called from now on.
-            put: New values by setting, such as ``{"cam-3/fps": 30}``; names begin below a site.
-            delete: Settings to delete.
-            sites: Paths of the sites it goes to; all that have reported if None.
-            canary: Sites that have it first.
-            stages: Then to which shares of all sites, in percent.
-            by_hand: Let a person begin each stage, with ``resume``.
-            soak: Otherwise a stage begins when the one before has gone well for so many seconds.
-            tolerate: Which share of the sites may be ill, or lack the change, from 0 to 1.
+            name: A unique name for the rollout.
+            put: The new values by setting name, such as ``{"cam-3/fps": 30}``. Names are relative
+                to a site.
+            delete: The settings to delete.
+            sites: The paths of the target sites. None selects all sites that have reported.
+            canary: The sites that receive the change first.
+            stages: The stages after the canary stage, as cumulative percentages of all sites.
+            by_hand: If true, an operator starts each stage by calling ``resume``.
+            soak: How many seconds a stage must stay healthy before the next starts automatically.
+                Ignored if ``by_hand`` is true.
+            tolerate: The fraction of sites, from 0 to 1, that may be unhealthy or lagging.
 
         Raises:
-            RequestInvalid: Something in it cannot be; the text says what.
-            ValueRefused: A value does not fit its schema.
-            CommandFailed: There is a rollout of this name.
+            RequestInvalid: An argument is invalid.
+            ValueRefused: A value violates its schema.
+            CommandFailed: A rollout with this name already exists.
         """
         check_name(name)
         delete, canary = names(delete), names(canary)
@@ -182,16 +185,16 @@ class Rollouts:
         return await self.get(name)
 
     async def get(self, name: str) -> Rollout:
-        """Return a rollout; raises CommandFailed if there is none of this name."""
+        """Return the named rollout. Raise ``CommandFailed`` if it does not exist."""
         return _rollout(*await self._see(name))
 
     async def health(self, name: str) -> Health:
-        """Return which of the sites that have the change are ill since, and which still lack it."""
+        """Return the sites that became unhealthy after the change or have not received it yet."""
         seen, _ = await self._see(name)
         return await Watch(self._client, self._machine).look(seen)
 
     async def kept(self, name: str) -> tuple[Kept, ...]:
-        """Return the keys that a rollback leaves alone: somebody else has changed them since."""
+        """Return the keys that a rollback skips because another client has modified them."""
         seen, _ = await self._see(name)
         prefix = was_prefix(name)
         found = []
@@ -205,10 +208,10 @@ class Rollouts:
             found += [Kept(key, _plain(was), _plain(there.get(key))) for key, was in others.items()]
         return tuple(found)
 
-    # --- what a person decides --------------------------------------------------------------------
+    # --- operator actions -------------------------------------------------------------------------
 
     async def pause(self, name: str) -> Rollout:
-        """Let nothing more happen, until ``resume``."""
+        """Pause a running rollout until ``resume`` is called."""
 
         def paused(seen: Seen) -> State:
             if seen.state.phase != "running":
@@ -220,11 +223,11 @@ class Rollouts:
         return await self._change(name, paused)
 
     async def resume(self, name: str, *, skip: bool = False) -> Rollout:
-        """Let a rollout go on, whatever bad health was reported so far; ``drive`` then moves it on.
+        """Resume a rollout, ignoring bad health reported so far. Call ``drive`` to execute it.
 
         Args:
-            name: Its name.
-            skip: Begin the next stage now, without waiting for reports from this one.
+            name: The rollout's name.
+            skip: Start the next stage now, without waiting for reports from the current one.
         """
         known = (await self._store.get(state_key(name))).revision
 
@@ -241,9 +244,9 @@ class Rollouts:
         return await self._change(name, resumed)
 
     async def rollback(self, name: str) -> Rollout:
-        """Let each key have again what it was before; ``drive`` then does that.
+        """Start a rollback. Call ``drive`` to restore the previous values.
 
-        Keys that somebody else has changed since stay as they are, and ``kept`` tells them.
+        Keys that another client has modified since the rollout are skipped. ``kept`` lists them.
         """
 
         def back(seen: Seen) -> State:
@@ -254,10 +257,10 @@ class Rollouts:
         return await self._change(name, back)
 
     async def forget(self, name: str) -> None:
-        """Delete all that is kept of a rollout: it cannot be rolled back after that.
+        """Delete all records of a rollout. It can no longer be rolled back afterward.
 
         Raises:
-            CommandFailed: It is under way.
+            CommandFailed: The rollout is running or rolling back.
         """
 
         def forgotten(seen: Seen) -> State:
@@ -265,7 +268,7 @@ class Rollouts:
                 raise CommandFailed(f"{name} is {seen.state.phase}: pause it or roll it back first")
             return replace(seen.state, phase="forgotten")
 
-        # First of all, so that nobody rolls back by half of what was kept.
+        # Set the phase first, so that no rollback can start from partly deleted records.
         await self._change(name, forgotten)
         seen, _ = await self._see(name)
         items = self._store.items(f"{plan_key(name)}/")
@@ -278,7 +281,7 @@ class Rollouts:
         )
 
     async def _change(self, name: str, decide: Callable[[Seen], State]) -> Rollout:
-        """Change the state of a rollout to what ``decide`` makes of it."""
+        """Replace the rollout's state with the result of ``decide``, retrying on conflict."""
         while True:
             seen, _ = await self._see(name)
             state = decide(seen)
@@ -288,16 +291,17 @@ class Rollouts:
     async def _set(self, seen: Seen, state: State) -> bool:
         return (await self._store.transaction([seen.same], [state.put(seen.name)])).succeeded
 
-    # --- what moves it on -------------------------------------------------------------------------
+    # --- execution --------------------------------------------------------------------------------
 
     async def drive(self, name: str, tell: Callable[[Rollout], object] = lambda _: None) -> Rollout:
-        """Move a rollout on until it is done, rolled back, paused or stopped.
+        """Execute a rollout until it is done, rolled back, paused or stopped.
 
-        Any number may do so at once, and whoever is interrupted leaves it to the next.
+        Any number of clients may call this concurrently. If one is interrupted, another can
+        continue.
 
         Args:
-            name: Its name.
-            tell: Called with the rollout whenever it has moved.
+            name: The rollout's name.
+            tell: A callback that receives the rollout at the start and after each change.
         """
         watch = Watch(self._client, self._machine)
         told: Rollout | None = None
@@ -312,7 +316,7 @@ class Rollouts:
             try:
                 await self._move(seen, watch)
             except OutcomeUnknown:
-                continue  # the state tells what became of it
+                continue  # rereading the state shows whether the step committed
 
     async def _move(self, seen: Seen, watch: Watch) -> None:
         plan, state = seen.plan, seen.state
@@ -330,7 +334,7 @@ class Rollouts:
             await self._judge(seen, watch)
 
     async def _judge(self, seen: Seen, watch: Watch) -> None:
-        """Begin the next stage if this one has gone well for long enough, or stop, or wait."""
+        """Check the stage's health, then stop the rollout, start the next stage or wait."""
         plan, state = seen.plan, seen.state
         health = await watch.look(seen)
         allowed = int(plan.tolerate * state.reached)
@@ -349,7 +353,7 @@ class Rollouts:
         await self._wait(seen, pause)
 
     async def _wait(self, seen: Seen, seconds: float) -> None:
-        """Wait for so long, or until somebody changes the state."""
+        """Wait for ``seconds``, or until the rollout state changes."""
         until = self._client.leases.now() + seconds
         query = watch_query(state_key(seen.name), seen.revision, exact=True)
         try:
@@ -358,10 +362,10 @@ class Rollouts:
             if self._client.leases.now() < until:
                 raise
 
-    # --- what is kept -----------------------------------------------------------------------------
+    # --- stored state -----------------------------------------------------------------------------
 
     async def _see(self, name: str) -> tuple[Seen, KeyValue]:
-        """Return a rollout as it is, and the item that is its state."""
+        """Read a rollout, and return it together with the item that holds its state."""
         check_name(name)
         item = (await self._store.get(state_key(name))).item
         if item is None:
@@ -369,7 +373,7 @@ class Rollouts:
         made, plan = self._plans.get(name) or (0, None)
         if plan is None or made != item.create_revision:
             there = (await self._store.get(plan_key(name))).item
-            # Both were written together: if not, this is the plan of another rollout.
+            # Plan and state are created together. If the revisions differ, the plan was replaced.
             if there is None or there.mod_revision != item.create_revision:
                 raise damaged(name)
             plan = Plan.unpacked(name, there)
@@ -388,7 +392,7 @@ class Rollouts:
         return [site for site in found if site]
 
     async def list(self) -> tuple[Rollout, ...]:
-        """Return all rollouts there are, by name."""
+        """Return all rollouts, sorted by name."""
         names: dict[str, None] = {}
         start: str | None = f"{ROLLOUTS}/"
         while start is not None:
@@ -398,19 +402,19 @@ class Rollouts:
                 name = item.key.split("/")[1]
                 names[name] = None
                 if item.key != plan_key(name):
-                    start = f"{plan_key(name)}0"  # the first that is not below it
+                    start = f"{plan_key(name)}0"  # skip this rollout's keys: "0" sorts after "/"
         return tuple([await self.get(name) for name in sorted(names)])
 
 
 def _next(plan: Plan, state: State) -> State:
-    """Return the state after a stage that is over."""
+    """Return the state that follows a completed stage."""
     if state.stage + 1 == len(plan.stages):
         return replace(state, phase="done", why="")
     return replace(state, stage=state.stage + 1)
 
 
 def _handed_over(plan: Plan, state: State) -> State:
-    """Return the state after a stage is written, where a person begins the next."""
+    """Return the state of a manual rollout after a stage is written: paused, or done."""
     after = _next(plan, state)
     if after.phase == "done":
         return after

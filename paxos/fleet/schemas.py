@@ -1,7 +1,8 @@
-"""The schemas of a cluster: which prefix has which, and how they are changed.
+"""Management of the JSON Schemas that apply to key prefixes.
 
-Each is an ordinary key, ``.schemas/PREFIX``. The key ``.schemas`` lists the prefixes, and is
-written with every change: changes of values stand on it (see ``checked_store``).
+Each schema is stored in an ordinary key, ``.schemas/PREFIX``. The key ``.schemas`` lists the
+prefixes and is rewritten on every schema change. Validated writes are conditional on its revision
+(see ``paxos.fleet.validating_store``).
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
 from statemachines.edge_config.keys import key_fault
 
 SCHEMAS_MAX: Final = 1000
-"""Prefixes with a schema: each change looks at all of them."""
+"""Maximum number of prefixes with a schema. Every write is matched against all of them."""
 
 
 @dataclass(frozen=True, slots=True)
 class SchemaSet:
-    """A schema that counts from now on.
+    """The result of setting a schema.
 
     Attributes:
-        revision: The store's revision that it made.
-        misfits: Values that are there and do not fit. They stay as they are.
+        revision: The store revision at which the schema was set.
+        misfits: Existing values that violate the schema. They are left unchanged.
     """
 
     revision: int
@@ -49,25 +50,25 @@ class SchemaSet:
 
 
 class Schemas:
-    """The schemas of a cluster, by prefix.
+    """A client for a cluster's schemas, indexed by prefix.
 
-    A prefix is whole segments of keys, and ``*`` stands for any one: ``*/cam-3/fps``.
+    A prefix consists of whole key segments. ``*`` matches any one segment, as in ``*/cam-3/fps``.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
+        client: The cluster client.
+        machine: The name of the configuration store's state machine.
     """
 
     def __init__(self, client: MachineClient, machine: str = "config") -> None:
         self._store = EdgeConfigClient(client, machine)
 
     async def set(self, prefix: str, schema: object) -> SchemaSet:
-        """Let a JSON Schema count for the values at and below a prefix, in place of its last one.
+        """Set or replace the JSON Schema for the values at and under a prefix.
 
         Raises:
-            SchemaInvalid: It is none.
-            SchemasUnavailable: The library that checks values is not installed.
-            RequestInvalid: No key begins so, or there are too many schemas.
+            SchemaInvalid: The document is not a valid JSON Schema.
+            SchemasUnavailable: The validation library is not installed.
+            RequestInvalid: The prefix is invalid, or there are too many schemas.
         """
         prefix = _checked(prefix)
         judge = Validator(schema)
@@ -87,33 +88,33 @@ class Schemas:
                 return SchemaSet(done.revision, await self._misfits(prefix, judge))
 
     async def try_out(self, prefix: str, schema: object) -> tuple[SchemaViolation, ...]:
-        """Return which values would not fit, and change nothing. Raises as ``set``."""
+        """Return the values that would violate a schema, as a dry run. Raises like ``set``."""
         return await self._misfits(_checked(prefix), Validator(schema))
 
     async def misfits(self, prefix: str) -> tuple[SchemaViolation, ...]:
-        """Return which values do not fit the schema that a prefix has; none if it has none."""
+        """Return the values that violate the prefix's schema. Empty if it has no schema."""
         prefix = _checked(prefix)
         there = await self._get(prefix)
         return () if there is None else await self._misfits(prefix, judge_of(prefix, there))
 
     async def get(self, prefix: str) -> Any:
-        """Return the schema of exactly this prefix, as a document; None if it has none."""
+        """Return the parsed schema set for exactly this prefix, or None if there is none."""
         there = await self._get(_checked(prefix))
         return None if there is None else there.json()
 
     async def list(self) -> tuple[str, ...]:
-        """Return the prefixes that have a schema, in order."""
+        """Return the prefixes that have a schema, sorted."""
         return (await self._listed())[1]
 
     async def remove(self, prefix: str) -> bool:
-        """Let the schema of a prefix count no more; return whether it had one."""
+        """Remove the schema of a prefix. Return True if there was one."""
         prefix = _checked(prefix)
         while True:
             there, known = await self._listed()
             if prefix not in known:
                 return False
             left = [each for each in known if each != prefix]
-            # The list stays when it is empty: what was checked before stands on its revision.
+            # Keep the list even if it is empty: validated writes are conditional on its revision.
             listed = Put(SCHEMAS, json_value(left), JSON)
             done = await self._store.transaction([there], [listed, Delete(f"{SCHEMAS}/{prefix}")])
             if done.succeeded:
@@ -123,13 +124,13 @@ class Schemas:
         return (await self._store.get(f"{SCHEMAS}/{prefix}")).item
 
     async def _listed(self) -> tuple[Condition, tuple[str, ...]]:
-        """Return the prefixes that have a schema, and the condition that they are still those."""
+        """Return a condition that the prefix list is unchanged, and the listed prefixes."""
         there = (await self._store.get(SCHEMAS)).item
         revision, known = (0, ()) if there is None else (there.mod_revision, prefixes_in(there))
         return Condition(SCHEMAS, "revision", "==", revision), known
 
     async def _misfits(self, prefix: str, judge: Validator) -> tuple[SchemaViolation, ...]:
-        same = prefix.partition(ANY)[0]  # what all keys that it counts for begin with
+        same = prefix.partition(ANY)[0]  # the literal prefix shared by all matching keys
         found: list[SchemaViolation] = []
         async for item in self._store.items(same):
             found += misfits_in([item], prefix, judge)
@@ -137,7 +138,7 @@ class Schemas:
 
 
 def _checked(prefix: str) -> str:
-    """Return a prefix as it is stored: without the slash that it may end with."""
+    """Validate a prefix, and return it in stored form, without a trailing slash."""
     prefix = prefix.removesuffix("/")
     fault = key_fault(prefix, DEFAULT_LIMITS) or key_fault(f"{SCHEMAS}/{prefix}", DEFAULT_LIMITS)
     if fault is not None:

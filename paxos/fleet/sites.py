@@ -1,7 +1,8 @@
-"""The sites of a fleet: what each should run, beside what it says that it runs.
+"""Site status, computed by comparing each site's reports with its desired configuration.
 
-Read from the replicated state alone. It owns what counts as trouble. It guards that reading again
-costs little: a value that has not changed is not asked for twice.
+The status uses only replicated state; sites are never contacted. This module defines when a site is
+unhealthy, lagging or drifting. Values are cached by revision, so repeated reads fetch only the
+values that changed.
 """
 
 from __future__ import annotations
@@ -32,30 +33,36 @@ from statemachines.recipes.protocols import RecipeClient
 T = TypeVar("T")
 
 State = Literal["bad", "lags", "drifts", "changing", "fine"]
-"""A program is ill; it lacks a change for long; a program runs something else; it lacks a change
-that is new; none of these. The worst counts."""
+"""The status of a site. If several apply, the first in this list is used.
+
+- "bad": a program reports bad health.
+- "lags": the site is out of sync, and not merely because of a recent change.
+- "drifts": a program is running with a value other than the configured one.
+- "changing": the site has not received a recent change yet.
+- "fine": none of the above.
+"""
 
 STATES: Final[tuple[State, ...]] = ("bad", "lags", "drifts", "changing", "fine")
 
 GRACE_S: Final = 150.0
-"""How old a change may be before a site that lacks it lags: each reports once a minute."""
+"""How long a site may miss a change before it is lagging. Sites report only once a minute."""
 
 GETS: Final = 500
-"""Values that are asked for together."""
+"""Maximum number of queries in one batch."""
 
 
 class FleetClient(RecipeClient, Protocol):
-    """A connection that can ask many things at once, as those of this library can."""
+    """A client that supports batched reads, as this library's clients do."""
 
     async def read_many(
         self, machine: str, queries: Sequence[bytes], *, level: Level = "linearizable"
     ) -> Sequence[Outcome]:
-        """Ask a state machine several things; return how each ended."""
+        """Send several queries to a state machine, and return the outcome of each."""
 
 
 @dataclass(frozen=True, slots=True)
 class Drift:
-    """A setting that a program runs otherwise than it should."""
+    """A setting whose running value differs from its configured value."""
 
     name: str
     wanted: Any
@@ -64,21 +71,24 @@ class Drift:
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """A site, as its cluster knows it.
+    """The status of a site, as recorded in the cluster.
 
     Attributes:
-        name: Its path, like ``site-7``.
-        state: Whether there is trouble, and which.
-        revision: Of the last change that it has, as its edge says; of several edges, the one that
-            is furthest behind. None if it has none.
-        wanted: Of the last change that it should have.
-        since: Since when it has had that, in seconds since 1970 by the cluster's clock.
-        age: How old its copy was when it reported, at most and in seconds; None if unknown.
-        health: "bad" if a program says so, "ok" if one says that, and else None.
-        detail: What programs say about it.
-        drifts: What they run otherwise.
-        runs: All that they say they run, by setting.
-        told: When it reported last, in seconds since 1970.
+        name: The site's path, such as ``site-7``.
+        state: The overall status.
+        revision: The revision of the latest change that the site's edge has. With several edges,
+            the one furthest behind is used. None if the site has no edge.
+        wanted: The revision of the latest change that the site should have.
+        since: When the site reached ``revision``, in seconds since the Unix epoch on the cluster's
+            clock.
+        age: An upper bound on the staleness of the edge's copy when it reported, in seconds, or
+            None if unknown.
+        health: "bad" if any program reports bad health, otherwise "ok". None if no program has
+            reported.
+        detail: The health details that programs reported.
+        drifts: The settings whose running value differs from the configured value.
+        runs: All running values that programs reported, by setting name.
+        told: The time of the latest report, in seconds since the Unix epoch.
     """
 
     name: str
@@ -96,7 +106,7 @@ class Site:
 
 @dataclass(frozen=True, slots=True)
 class _Told:
-    """A report, and when it came."""
+    """A report with its author and the time it was written."""
 
     by: ReportKey
     report: EdgeReport | ProgramReport
@@ -108,13 +118,14 @@ async def _here(function: Callable[..., T], *arguments: Any) -> T:
 
 
 class Sites:
-    """Reads the sites of a fleet, as often as it is asked.
+    """A reader of site status that caches values between calls.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
-        level: How fresh the answers must be.
-        run: Calls what may take a while, where there are a hundred thousand keys.
+        client: The cluster client.
+        machine: The name of the configuration store's state machine.
+        level: The consistency level of the reads.
+        run: An async function that runs CPU-heavy steps, which can be slow with 100,000 keys. By
+            default they run inline.
     """
 
     def __init__(
@@ -129,10 +140,10 @@ class Sites:
         self._level: Level = level
         self._store = EdgeConfigClient(client, machine)
         self._run = run
-        self._values: dict[str, KeyValue] = {}  # as they were when they were needed last
+        self._values: dict[str, KeyValue] = {}  # cache of the values used by the last read
 
     async def read(self, below: str = "") -> tuple[Site, ...]:
-        """Return all sites whose path begins with ``below``: trouble first, then by name."""
+        """Return the sites whose path starts with ``below``, sorted by severity, then name."""
         revision, keys = await self._keys()
         reports = await self._run(_reports_in, keys, below)
         values = await self._read(revision, reports)
@@ -147,7 +158,7 @@ class Sites:
         return await self._run(_judged, keys, told, desired) if told else ()
 
     async def _keys(self) -> tuple[int, dict[str, KeySummary]]:
-        """Return the present revision, and all keys there are then, in order."""
+        """Return the current revision and all keys at that revision, sorted."""
         found: dict[str, KeySummary] = {}
         start: str | None = ""
         revision: int | None = None
@@ -157,11 +168,11 @@ class Sites:
             found |= {item.key: item for item in page.items}
             start, revision = page.next_key, page.revision
             level = "local" if level == "local" else "session"
-        assert revision is not None  # there is a page
+        assert revision is not None  # the loop reads at least one page
         return revision, found
 
     async def _read(self, revision: int, wanted: Iterable[KeySummary]) -> dict[str, KeyValue]:
-        """Return values as of a revision, asking for those that were not read before."""
+        """Return values at a revision, fetching only those that are not cached."""
         found: dict[str, KeyValue] = {}
         lacking: list[str] = []
         for each in wanted:
@@ -177,26 +188,26 @@ class Sites:
                 if not isinstance(outcome, Done):
                     raise RequestRefused(outcome.reason)
                 item = decode_get(outcome.data).item
-                assert item is not None  # it was there at that revision
+                assert item is not None  # the key was listed at this revision
                 found[item.key] = item
         return found
 
 
 def _told(item: KeyValue) -> _Told | None:
     by = parse_report_key(item.key)
-    assert by is not None  # only such keys are read
+    assert by is not None  # only report keys are passed in
     kind = EdgeReport if by.is_edge else ProgramReport
     report = kind.unpacked(item.value)
     return None if report is None else _Told(by, report, item.time / 1e6)
 
 
 def _reports_in(keys: Mapping[str, KeySummary], below: str) -> list[KeySummary]:
-    """Return those keys that are reports of sites whose path begins with ``below``."""
+    """Return the report keys of the sites whose path starts with ``below``."""
     return [item for key, item in keys.items() if key.startswith(below) and parse_report_key(key)]
 
 
 def _settings_of(told: Iterable[_Told], keys: Mapping[str, object]) -> dict[str, str]:
-    """Return the settings that programs say they run, each with the key that it comes from."""
+    """Map each setting that programs report to the key that supplies its configured value."""
     found: dict[str, str] = {}
     for each in told:
         if isinstance(each.report, ProgramReport):
@@ -214,7 +225,7 @@ def _joined(site: str, name: str) -> str:
 def _judged(
     keys: Mapping[str, KeySummary], told: Iterable[_Told], desired: Mapping[str, Any]
 ) -> tuple[Site, ...]:
-    """Return all sites that have told something, those with trouble first."""
+    """Return the status of every site that has reported, sorted by severity, then name."""
     by_site: dict[str, list[_Told]] = defaultdict(list)
     for each in told:
         by_site[each.by.site].append(each)
@@ -224,7 +235,7 @@ def _judged(
 
 
 def _inherited(name: str, keys: Mapping[str, object]) -> str | None:
-    """Return the key that a setting of a device has its value from; see ``config_levels``."""
+    """Return the key that supplies a device's setting: its own, or the nearest default."""
     device, _, setting = name.rpartition("/")
     levels = device.split("/") if device else []
     above = (
@@ -234,12 +245,12 @@ def _inherited(name: str, keys: Mapping[str, object]) -> str | None:
 
 
 class _Look:
-    """Judges sites by one state of the configuration.
+    """An evaluator of site status against one snapshot of the configuration.
 
     Args:
-        keys: All keys there are.
-        desired: By setting of a device, the value that it should run.
-        now: Seconds since 1970.
+        keys: All keys in the store.
+        desired: The configured value of each device setting.
+        now: The current time, in seconds since the Unix epoch.
     """
 
     def __init__(
@@ -251,7 +262,7 @@ class _Look:
         self._now = now
 
     def site(self, name: str, told: Sequence[_Told]) -> Site:
-        """Return what there is to say of one."""
+        """Compute the status of one site from its reports."""
         edges = [(each.report, each.at) for each in told if isinstance(each.report, EdgeReport)]
         programs = [each.report for each in told if isinstance(each.report, ProgramReport)]
         runs = {name: value for each in programs for name, value in each.runs.items()}
@@ -260,7 +271,7 @@ class _Look:
         lag: State = "fine"
         revision = wanted = since = age = None
         if edges:
-            # Of several edges the one that is furthest behind speaks for the site.
+            # With several edges, the one furthest behind determines the site's status.
             report, at = min(edges, key=lambda edge: (edge[0].through, edge[1]))
             holding = self._holdings.of(report.scope)
             lag = self._lag(report.holding, holding)
@@ -296,7 +307,7 @@ class _Look:
 
 
 def site_fields(site: Site) -> dict[str, Any]:
-    """Return a site with the fields that scripts and the cluster's page rely on."""
+    """Return a site as a JSON object. Scripts and the dashboard depend on the field names."""
     return {
         "site": site.name,
         "state": site.state,

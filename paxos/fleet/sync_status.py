@@ -1,8 +1,8 @@
-"""Whether a site has what the cluster has, told in two numbers.
+"""A two-number summary that shows whether a site is in sync with the cluster.
 
-They are the revision of the last change among the settings in its scope, and how many settings
-there are. Two states of one history that agree in both are the same: whatever was written since has
-a later revision, and whatever was only deleted is one less. Pure.
+The summary is the highest modification revision among the settings in a scope, and the number of
+those settings. Two states from the same history are identical if both numbers match: a write raises
+the revision, and deletions alone lower the count. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -15,43 +15,43 @@ from paxos.fleet.key_layout import is_setting
 
 
 class SyncStatus(NamedTuple):
-    """The settings of a scope, in short.
+    """A summary of the settings in a scope.
 
     Attributes:
-        revision: Of the last change among those that are there; 0 if there are none.
-        keys: How many there are.
+        revision: The highest modification revision of an existing setting, or 0 if there is none.
+        keys: The number of settings.
     """
 
     revision: int = 0
     keys: int = 0
 
     def __add__(self, other: object) -> SyncStatus:
-        """Return that of two parts."""
+        """Return the combined status of two disjoint sets of keys."""
         assert isinstance(other, SyncStatus)
         return SyncStatus(max(self.revision, other.revision), self.keys + other.keys)
 
 
 def sync_status_of(names: Iterable[tuple[str, int]]) -> SyncStatus:
-    """Return that of some keys, each with its revision; what is no setting does not count."""
+    """Return the sync status of (key, revision) pairs, ignoring reserved keys."""
     revisions = [revision for key, revision in names if is_setting(key)]
     return SyncStatus(max(revisions, default=0), len(revisions))
 
 
 class SyncStatuses:
-    """Those of any scope, by what the cluster has.
+    """An index of the cluster's keys that computes the sync status of any scope.
 
     Args:
-        names: All keys in order, each with its revision.
+        names: All (key, revision) pairs, sorted by key.
     """
 
     def __init__(self, names: Iterable[tuple[str, int]]) -> None:
         found = [(key, revision) for key, revision in names if is_setting(key)]
         self._keys = [key for key, _ in found]
         self._revisions = [revision for _, revision in found]
-        self._known: dict[str, SyncStatus] = {}  # many sites share a prefix
+        self._known: dict[str, SyncStatus] = {}  # cached because many sites share a prefix
 
     def of(self, scope: Sequence[str]) -> SyncStatus:
-        """Return that of a scope."""
+        """Return the sync status of a scope."""
         total = SyncStatus()
         for prefix in scope:
             if prefix not in self._known:

@@ -1,4 +1,4 @@
-"""The configuration store of a Python program, with its schemas."""
+"""The high-level configuration store client with schema validation."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from statemachines.edge_config.json_client import ConfigStore
 
 
 class ValidatingConfig(ConfigStore):
-    """As ``ConfigStore``. What does not fit its schema is refused before it is sent.
+    """A ``ConfigStore`` that validates values against their schemas before sending them.
 
-    Keep it: it remembers the schemas, and learns by itself when one has changed. Each method that
-    writes also raises ``paxos.fleet.validating_store.ValueRefused``.
+    Reuse the instance: it caches schemas and detects schema changes automatically. Every method
+    that writes can also raise ``paxos.fleet.validating_store.ValueRefused``.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the store.
+        client: The cluster client.
+        machine: The name of the configuration store's state machine.
     """
 
     def __init__(self, client: MachineClient, machine: str = "config") -> None:

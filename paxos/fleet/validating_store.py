@@ -1,9 +1,10 @@
-"""The configuration with its schemas: a value is checked before its change is proposed.
+"""A configuration store client that validates values against schemas before proposing a write.
 
-It owns which schemas count for a key, and that a change stands on them: that no schema was changed
-since is a condition of its transaction. If one was, the change is checked again. Only the client
-judges; replicas store what they are sent. So a schema counts for those who use this client and may
-read it.
+A validated write is sent as a transaction with the condition that no schema has changed since
+validation. If the condition fails, the client reloads the schemas and validates again.
+
+Validation is client-side only; replicas store whatever they receive. A schema is therefore enforced
+only for callers that use this client and have permission to read the schema.
 """
 
 from __future__ import annotations
@@ -38,20 +39,20 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, EdgeConfigLimits
 
 ANY: Final = "*"
-"""Stands for one segment in the prefix of a schema."""
+"""The wildcard that matches one segment in a schema prefix."""
 
 MISFITS_MAX: Final = 100
-"""Values named in one refusal: an import may hold any number."""
+"""Maximum number of violations listed in one error. An import can contain any number."""
 
 
 @dataclass(frozen=True, slots=True)
 class SchemaViolation:
-    """A value that does not fit a schema.
+    """A value that violates a schema.
 
     Attributes:
-        key: Its key.
-        prefix: That of the schema.
-        faults: What is wrong with it.
+        key: The value's key.
+        prefix: The schema's prefix.
+        faults: The validation errors.
     """
 
     key: str
@@ -64,10 +65,10 @@ class SchemaViolation:
 
 
 class ValueRefused(RequestInvalid):
-    """Values do not fit their schemas. Nothing was sent.
+    """One or more values failed schema validation. The write was not sent.
 
     Attributes:
-        misfits: Which, and why; the first hundred.
+        misfits: The first 100 violations.
     """
 
     def __init__(self, misfits: Sequence[SchemaViolation]) -> None:
@@ -78,7 +79,7 @@ class ValueRefused(RequestInvalid):
 
 
 def covers(prefix: str, key: str) -> bool:
-    """Whether the schema of ``prefix`` counts for ``key``: one at it or below it."""
+    """Return True if the schema of ``prefix`` applies to ``key``, a setting at or under it."""
     if not is_setting(key):
         return False
     wanted, found = prefix.split("/"), key.split("/")
@@ -88,12 +89,12 @@ def covers(prefix: str, key: str) -> bool:
 
 
 class _Known:
-    """The schemas as they were at one change of ``SCHEMAS``.
+    """The cached schemas at one revision of the ``SCHEMAS`` key.
 
     Args:
-        prefixes: Those that have one.
-        same: What must hold of a change that was checked against them.
-        revision: Of ``SCHEMAS``.
+        prefixes: The prefixes that have a schema.
+        same: The conditions to add to a write that was validated against these schemas.
+        revision: The modification revision of ``SCHEMAS``.
     """
 
     def __init__(self, prefixes: Sequence[str], same: Sequence[Condition], revision: int) -> None:
@@ -103,7 +104,7 @@ class _Known:
         self.judges: dict[str, Validator] = {}
 
     def of(self, puts: Iterable[Put]) -> list[str]:
-        """Return the prefixes whose schemas count for any of these."""
+        """Return the prefixes whose schemas apply to any of these writes."""
         if not self.prefixes:
             return []
         keys = [put.key for put in puts]
@@ -111,15 +112,15 @@ class _Known:
 
 
 class ValidatingStore(EdgeConfigClient):
-    """The client of the configuration, whose changes are checked. Keep it: it knows the schemas.
+    """A configuration store client that validates writes. Reuse it, because it caches schemas.
 
-    Every method that writes raises ``ValueRefused`` before anything is sent, and
-    ``SchemasUnavailable`` if there is a schema to check by and no library that does.
+    Every method that writes raises ``ValueRefused`` before sending an invalid value. It raises
+    ``SchemasUnavailable`` if a schema applies but the validation library is not installed.
 
     Args:
-        client: The connection.
-        machine: The name under which the cluster hosts the configuration.
-        limits: Bounds, as the cluster has them.
+        client: The cluster client.
+        machine: The name of the configuration store's state machine.
+        limits: The store's limits, as configured in the cluster.
     """
 
     def __init__(
@@ -130,14 +131,14 @@ class ValidatingStore(EdgeConfigClient):
     ) -> None:
         super().__init__(client, machine, limits)
         self._known: _Known | None = None
-        # Asked first, for it never waits: a schema that changed is found out by the condition.
+        # Start with local reads, which never block. The write's condition detects a stale schema.
         self._level: Level = "local"
 
     async def put(
         self, key: str, value: bytes, content_type: str = BYTES, lease: int = 0
     ) -> PutResult:
         """Write a value; see ``EdgeConfigClient.put``."""
-        put_command(key, value, content_type, self._limits)  # before anybody is asked
+        put_command(key, value, content_type, self._limits)  # validate before any network request
         put = Put(key, value, content_type, lease)
         known = await self._check([put])
         if not known.same:
@@ -170,8 +171,9 @@ class ValidatingStore(EdgeConfigClient):
         """Run one of two branches; see ``EdgeConfigClient.transaction``.
 
         Raises:
-            RequestInvalid: ``otherwise`` writes, and there is a schema for a key of either branch.
-                That branch would also run where a schema has changed.
+            RequestInvalid: ``otherwise`` contains a write, and a schema applies to a key written by
+                either branch. This is rejected because a schema change would also trigger the
+                ``otherwise`` branch.
         """
         transaction_command(conditions, then, otherwise, self._limits)
         puts = [each for each in (*then, *otherwise) if isinstance(each, Put)]
@@ -195,12 +197,12 @@ class ValidatingStore(EdgeConfigClient):
             *results, now = done.results
             if _revision(now) == known.revision:
                 return TransactionResult(False, done.revision, tuple(results), done.slot)
-            self._known, self._level = None, "linearizable"  # a schema was changed: check again
+            self._known, self._level = None, "linearizable"  # a schema changed: validate again
 
     async def import_entries(
         self, entries: Iterable[Put], progress: Callable[[int], object] = lambda _written: None
     ) -> ImportResult:
-        """Write many entries; see ``EdgeConfigClient.import_entries``. All are checked first."""
+        """Validate all entries, then write them; see ``EdgeConfigClient.import_entries``."""
         parts = list(import_parts(entries, self._limits))
         if not parts:
             raise RequestInvalid("there is nothing to import")
@@ -218,17 +220,17 @@ class ValidatingStore(EdgeConfigClient):
         return ImportResult(written, len(parts), done.revision, done.slot)
 
     async def check(self, puts: Iterable[Put]) -> None:
-        """Check values as a change would be, and send nothing.
+        """Validate values against their schemas without writing them.
 
         Raises:
-            ValueRefused: Some do not fit.
+            ValueRefused: At least one value is invalid.
         """
         await self._check(list(puts))
 
-    # --- what counts ------------------------------------------------------------------------------
+    # --- schema loading and validation ------------------------------------------------------------
 
     async def _check(self, puts: Sequence[Put]) -> _Known:
-        """Check values by the schemas that are known; return those."""
+        """Validate values against the cached schemas, loaded if necessary, and return the cache."""
         if self._known is None:
             try:
                 self._known = await self._read()
@@ -237,7 +239,7 @@ class ValidatingStore(EdgeConfigClient):
             except RequestRefused:
                 if self._level == "linearizable":
                     raise
-                # A node that was removed tells nobody its state, but where the leader is.
+                # A removed node rejects local reads, but redirects other reads to the leader.
                 self._level = "linearizable"
                 self._known = await self._read()
         known = self._known
@@ -255,10 +257,10 @@ class ValidatingStore(EdgeConfigClient):
         try:
             there = (await self.get(SCHEMAS, level=self._level)).item
         except CommandFailed:
-            # At an edge they are out of scope, or the cluster's rights hide them.
+            # The schemas are outside this edge's scope, or the ACL denies reading them.
             return _Known((), (), 0)
         if there is None:
-            # A condition would keep an edge from settling conflicts by its rules.
+            # At an edge, a condition would prevent its conflict resolution rules from applying.
             same = () if await self._is_edge() else (Condition(SCHEMAS, "revision", "==", 0),)
             return _Known((), same, 0)
         same = (Condition(SCHEMAS, "revision", "==", there.mod_revision),)
@@ -268,21 +270,22 @@ class ValidatingStore(EdgeConfigClient):
         try:
             await self._calls.query(about_query(), self._level)
         except CommandFailed:
-            return False  # only an edge knows the question
+            return False  # only an edge supports this query
         return True
 
     async def _judge(self, prefix: str) -> Validator:
-        # At least as new as the list of prefixes: an older schema might have been replaced since.
+        # A session read is at least as recent as the prefix list, so it cannot return a schema that
+        # had already been replaced.
         there = (await self.get(f"{SCHEMAS}/{prefix}", level="session")).item
         if there is None:
-            return Validator(True)  # removed since: the condition finds out
+            return Validator(True)  # just removed; the write's condition will detect it
         return judge_of(prefix, there)
 
 
 def misfits_in(
     puts: Iterable[Put | KeyValue], prefix: str, judge: Validator
 ) -> list[SchemaViolation]:
-    """Return which of these values a schema counts for and does not fit."""
+    """Return a violation for each value that the schema applies to and rejects."""
     found = []
     for put in puts:
         if covers(prefix, put.key):
@@ -293,10 +296,10 @@ def misfits_in(
 
 
 def judge_of(prefix: str, item: KeyValue) -> Validator:
-    """Return what judges by a stored schema.
+    """Return a validator for a stored schema.
 
     Raises:
-        SchemaInvalid: Somebody stored what is none.
+        SchemaInvalid: The stored value is not a valid JSON Schema.
     """
     try:
         return Validator(item.json())
@@ -307,10 +310,10 @@ def judge_of(prefix: str, item: KeyValue) -> Validator:
 
 
 def prefixes_in(item: KeyValue) -> tuple[str, ...]:
-    """Return the prefixes that ``SCHEMAS`` lists.
+    """Return the prefixes listed in the ``SCHEMAS`` key.
 
     Raises:
-        SchemaInvalid: Somebody else wrote it.
+        SchemaInvalid: The value is not a JSON list of strings.
     """
     try:
         listed: Mapping[str, Any] | Any = item.json()

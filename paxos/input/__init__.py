@@ -1,5 +1,6 @@
-"""What people type or hand over, read in one way by everything that takes it.
+"""Shared parsers for user input, so that every command accepts the same syntax.
 
-``text`` makes characters of files, ``json_document`` documents of characters, and ``quantities``
-integers of durations, sizes and times. None of them knows what the input is for.
+``text`` decodes files, ``json_document`` and ``toml_document`` parse documents, and ``quantities``
+converts durations, sizes and times to integers. The parsers are independent of how the input is
+used.
 """

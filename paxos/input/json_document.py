@@ -1,8 +1,8 @@
-"""JSON as people write it: read strictly, with its digits as they were typed, and written back.
+"""A strict JSON parser and serializer that preserves the exact digits of numbers.
 
-Owns what is refused in a document (a member that stands twice, NaN, nesting without end) and how a
-mistake is told: with its line, its column, the member it belongs to and what to write instead. It
-guards that nothing of a document is dropped in silence. It knows no document's meaning.
+The parser rejects duplicate member names, NaN, infinity and excessive nesting, so no part of a
+document is silently lost. A syntax error gives the line, the column, the enclosing member and a
+suggested fix.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Any, Final, NoReturn
 from paxos.input.text import InputInvalid, decode_text
 
 DEPTH_MAX: Final = 500
-"""Levels of nesting: the same on every release of Python, each of which has a limit of its own."""
+"""Maximum nesting depth. It is fixed here because Python's own limit varies between versions."""
 
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]]|(?P<comma>,)|[^\s"{}\[\]:,]+')
 _WORD = re.compile(r"[^\s,:\[\]{}\"']{1,40}")
 _BLANK = re.compile(r"[ \t\r\n\ufeff]*")
 _COLON = re.compile(r"\s*:")
 _OPENING: Final[dict[str, str | int]] = {"{": "", "[": 0}
-"""By bracket: the first step of a path below it."""
+"""The initial path element inside each kind of opening bracket."""
 _CLOSING = ("}", "]")
 _CONSTANTS = ("NaN", "Infinity", "-Infinity")
 _ADVICE_BY_MESSAGE = {
@@ -41,29 +41,29 @@ _ADVICE_BY_TEXT = (
 
 
 class WrittenNumber(float):
-    """A number whose digits a float would not give back, and these digits."""
+    """A float that keeps its source text, for numbers that would not round-trip through a float."""
 
     __slots__ = ("text",)
     text: str
 
     def __new__(cls, text: str) -> WrittenNumber:
-        """Keep the text beside the nearest float."""
+        """Create the nearest float, and store the source text with it."""
         made = super().__new__(cls, text)
         made.text = text
         return made
 
 
 def written_number(text: str) -> float:
-    """Return a number with a point or an exponent, as JSON writes it, with its digits."""
+    """Parse a JSON number with a fraction or an exponent, preserving its exact digits."""
     value = float(text)
     return value if repr(value) == text else WrittenNumber(text)
 
 
 def parse_json(text: str | bytes) -> Any:
-    """Return the document that ``text`` holds; numbers keep their digits for ``json_text``.
+    """Parse one JSON document. Numbers keep their exact digits for ``json_text``.
 
     Raises:
-        InputInvalid: It is no JSON document, or one that could be read in two ways.
+        InputInvalid: The text is not valid JSON, or is ambiguous (it has duplicate member names).
     """
     text = decode_text(text) if isinstance(text, bytes) else text
     document, end = _read(text, _blank_end(text, 0))
@@ -74,19 +74,19 @@ def parse_json(text: str | bytes) -> Any:
 
 
 def parse_json_lines(text: str | bytes) -> Iterator[tuple[int, Any]]:
-    """Yield the documents of a text that holds several, each with the line where it begins.
+    """Parse a sequence of JSON documents, and yield (starting line number, document) pairs.
 
-    One document on each line, or documents that go over several lines and follow one another.
+    The input can be JSON Lines, or consecutive documents that each span several lines.
 
     Raises:
-        InputInvalid: As ``parse_json``.
+        InputInvalid: See ``parse_json``.
     """
     text = decode_text(text) if isinstance(text, bytes) else text
     lines = text.split("\n")
     if not all(line.lstrip("\ufeff \t")[:1] in ("{", "") for line in lines):
         yield from _documents(text)
         return
-    # A mistake in a line is told of that line, and not of the next, where JSON would see it.
+    # Parse each line separately. Otherwise the parser could report an error on the following line.
     for number, line in enumerate(lines, 1):
         try:
             for _, document in _documents(line):
@@ -96,7 +96,7 @@ def parse_json_lines(text: str | bytes) -> Iterator[tuple[int, Any]]:
 
 
 def _documents(text: str) -> Iterator[tuple[int, Any]]:
-    """Yield the documents that follow one another, each with the line where it begins."""
+    """Yield (starting line number, document) for each of the consecutive documents."""
     number, counted, start = 1, 0, _blank_end(text, 0)
     while start < len(text):
         number, counted = number + text.count("\n", counted, start), start
@@ -106,28 +106,29 @@ def _documents(text: str) -> Iterator[tuple[int, Any]]:
 
 
 def json_text(document: object) -> str:
-    """Return a document as JSON: compact, members in order of their names, digits as typed.
+    """Serialize a document as compact JSON with sorted keys, preserving the digits of numbers.
 
     Raises:
-        TypeError, ValueError, RecursionError: It is not JSON (RFC 8259 has no NaN and no infinity).
+        TypeError, ValueError, RecursionError: The document is not JSON serializable. RFC 8259 does
+            not allow NaN or infinity.
     """
     if isinstance(document, WrittenNumber):
         return document.text
     if isinstance(document, dict | list):
-        json.dumps(document)  # refuses a document that holds itself: the levels below would not end
+        json.dumps(document)  # rejects circular references, on which _levels would never end
         if any(isinstance(each, WrittenNumber) for level in _levels(document) for each in level):
             return _text_with_digits(document)
     return _plain_text(document)
 
 
-# Made once: ``json.dumps`` would make one for each value.
+# Reuse one encoder. ``json.dumps`` would create a new one for each value.
 _plain_text = json.JSONEncoder(
     allow_nan=False, ensure_ascii=False, separators=(",", ":"), sort_keys=True
 ).encode
 
 
 class _Piece(str):
-    """A part of the text that is finished."""
+    """A fragment of output that is already serialized."""
 
     __slots__ = ()
 
@@ -155,11 +156,11 @@ def _text_with_digits(document: object) -> str:
     return "".join(pieces)
 
 
-# --- reading --------------------------------------------------------------------------------------
+# --- parsing --------------------------------------------------------------------------------------
 
 
 class _Refused(Exception):
-    """The parser met what it would take, and we do not; it does not tell where."""
+    """Raised by parser hooks to reject input that ``json`` would accept. It has no position."""
 
 
 def _constant(name: str) -> NoReturn:
@@ -184,7 +185,7 @@ def _blank_end(text: str, start: int) -> int:
 
 
 def _read(text: str, start: int) -> tuple[Any, int]:
-    """Return the document that begins at ``start``, and where it ends."""
+    """Parse the document at ``start``, and return it with its end offset."""
     try:
         document, end = _DECODER.raw_decode(text, start)
     except json.JSONDecodeError as error:
@@ -194,7 +195,7 @@ def _read(text: str, start: int) -> tuple[Any, int]:
     except RecursionError:
         raise _too_deep() from None
     except ValueError:
-        # The interpreter's bound on whole numbers, whose digits take quadratic time.
+        # Python limits the number of digits in an integer, because conversion takes quadratic time.
         raise InputInvalid("a whole number has thousands of digits; write it as text") from None
     for depth, _ in enumerate(_levels(document)):
         if depth > DEPTH_MAX:
@@ -203,7 +204,7 @@ def _read(text: str, start: int) -> tuple[Any, int]:
 
 
 def _levels(document: object) -> Iterator[list[Any]]:
-    """Yield all values, level by level, down to the deepest."""
+    """Yield the values at each nesting level, breadth first."""
     level = [document]
     while level:
         yield level
@@ -215,15 +216,15 @@ def _levels(document: object) -> Iterator[list[Any]]:
         ]
 
 
-# --- what is wrong, and where ---------------------------------------------------------------------
+# --- error messages and positions -----------------------------------------------------------------
 
 
 def line_of(text: str, path: Sequence[str | int]) -> int:
-    """Return the line on which a value begins.
+    """Return the line on which a value starts.
 
     Args:
-        text: That ``parse_json`` took.
-        path: The names of members and places in lists, from 0, that lead to the value.
+        text: A document that ``parse_json`` accepted.
+        path: The member names and zero-based list indexes that lead to the value.
     """
     here: list[str | int] = []
     for found in _TOKEN.finditer(text):
@@ -251,7 +252,7 @@ def _at(text: str, position: int, reason: str) -> InputInvalid:
 
 
 def _refused(text: str, start: int) -> InputInvalid:
-    """Find what the parser met: the first member that stands twice, or a constant."""
+    """Locate the cause of ``_Refused``: the first duplicate member name, NaN or infinity."""
     names: list[set[str]] = []
     for found in _TOKEN.finditer(text, start):
         token = found[0]
@@ -272,15 +273,15 @@ def _refused(text: str, start: int) -> InputInvalid:
 
 
 def _mistake(text: str, position: int, message: str) -> InputInvalid:
-    """Say what is wrong at ``position`` and what to write; ``message`` is that of the parser."""
-    if message.startswith("Illegal trailing comma"):  # only some releases of Python say so
+    """Build an error with a suggested fix from the parser's ``message`` and ``position``."""
+    if message.startswith("Illegal trailing comma"):  # only in some Python versions
         position = _blank_end(text, position + 1)
     advice = _advice(text, position, message)
     return _at(text, position, f"not JSON{_where(text, position)}: {advice}")
 
 
 def _where(text: str, position: int) -> str:
-    """Name the innermost member whose value holds ``position``."""
+    """Return a suffix that names the innermost member containing ``position``, if any."""
     names: list[str] = []
     for found in _TOKEN.finditer(text, 0, position):
         token = found[0]

@@ -1,8 +1,8 @@
-"""Quantities as people write them, to the integers that are replicated, and back.
+"""Parsing and formatting of durations, times, amounts and sizes.
 
-Owns the spelling of durations (90, 90s, 1h30m), moments (+5m, 2026-11-21T18:00:00Z), amounts (0.25)
-and sizes (64KiB). It guards exactness: what is typed becomes the very integer it stands for, by way
-of Decimal and never of a float, or it is refused. It knows no task and no option.
+Examples are durations (90, 90s, 1h30m), times (+5m, 2026-11-21T18:00:00Z), amounts (0.25) and sizes
+(64KiB). The resulting integers are replicated, so conversion uses ``Decimal`` instead of ``float``.
+Input that cannot be represented exactly is rejected.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ MICRO: Final = 1_000_000
 """Micro-units in one unit, and microseconds in one second."""
 
 QUANTITY_MAX: Final = 2**63 - 1
-"""The largest integer that a replicated field holds."""
+"""The largest integer that a replicated field can hold."""
 
 DURATIONS: Final = {
     "us": 1,
@@ -27,7 +27,7 @@ DURATIONS: Final = {
     "h": 3_600 * MICRO,
     "d": 86_400 * MICRO,
 }
-"""Microseconds by the unit of a duration, as it is told."""
+"""Microseconds per duration unit, by the unit's canonical spelling."""
 
 _UNITS_TYPED: Final = {
     "us": ("µs", "μs", "microsecond", "microseconds"),
@@ -37,7 +37,7 @@ _UNITS_TYPED: Final = {
     "h": ("hr", "hrs", "hour", "hours"),
     "d": ("day", "days"),
 }
-"""How people write these units beside it."""
+"""Alternative spellings accepted for each unit."""
 
 SIZES: Final = {
     "": 1,
@@ -51,7 +51,7 @@ SIZES: Final = {
     "GiB": 1024**3,
     "TiB": 1024**4,
 }
-"""Bytes by the unit of a size."""
+"""Bytes per size unit."""
 
 _NUMBER = r"[0-9]+(?:\.[0-9]+)?"
 _AMOUNT = re.compile(_NUMBER, re.ASCII)
@@ -67,18 +67,19 @@ _DIGITS_MAX = 40
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 MOMENT_TOLD_MAX: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(microseconds=1)
-"""The last moment that a calendar knows, which is sooner than QUANTITY_MAX."""
+"""The latest time that ``datetime`` can represent. It is less than ``QUANTITY_MAX``."""
 
 
 class QuantityInvalid(ValueError):
-    """What was written is no quantity of its kind; the text says how to write one."""
+    """The text is not a valid quantity of the expected kind. The message explains why."""
 
 
 def parse_amount(text: str) -> int:
-    """Return an amount in micro-units: "0.25" is 250,000.
+    """Parse an amount into micro-units. For example, "0.25" is 250,000.
 
     Raises:
-        QuantityInvalid: Not a decimal number from 0, finer than a millionth, or too large.
+        QuantityInvalid: The text is not a non-negative decimal number, is more precise than a
+            millionth, or is too large.
     """
     how = f"{text!r} is not an amount; write a decimal number like 2 or 0.25"
     if len(text) > _DIGITS_MAX or _AMOUNT.fullmatch(text) is None:
@@ -87,10 +88,10 @@ def parse_amount(text: str) -> int:
 
 
 def parse_count(value: object) -> int:
-    """Return a whole number of a document: 5, 5.0 (as spreadsheets write it) or "5".
+    """Convert a document value to an integer. Accepts 5, 5.0 (from spreadsheets) and "5".
 
     Raises:
-        QuantityInvalid: It is none, or not exactly.
+        QuantityInvalid: The value does not represent an integer exactly.
     """
     if isinstance(value, int) and not isinstance(value, bool):
         return value
@@ -102,11 +103,11 @@ def parse_count(value: object) -> int:
 
 
 def parse_duration(text: str) -> int:
-    """Return a duration in microseconds: "90", "90s", "90 seconds" and "1m30s" are 90,000,000.
+    """Parse a duration into microseconds. "90", "90s", "90 seconds" and "1m30s" are 90,000,000.
 
     Raises:
-        QuantityInvalid: No number of seconds and no numbers with units, finer than a microsecond,
-            or too long.
+        QuantityInvalid: The text is neither a number of seconds nor a sequence of numbers with
+            units, is more precise than a microsecond, or is too large.
     """
     too_fine = f"{text!r} is finer than a microsecond"
     if len(text) <= _DIGITS_MAX:
@@ -123,35 +124,36 @@ def parse_duration(text: str) -> int:
 
 
 def parse_seconds(text: str) -> float:
-    """Return a duration in seconds, written as for ``parse_duration``; "inf" is without end.
+    """Parse a duration into seconds. Accepts the syntax of ``parse_duration``, and "inf".
 
-    For what is waited for here: nobody else must come to the very same number.
+    Use this for local timeouts, which are not replicated and need not be exact.
 
     Raises:
-        QuantityInvalid: As ``parse_duration``.
+        QuantityInvalid: See ``parse_duration``.
     """
     try:
         seconds = float(text)
     except ValueError:
         return parse_duration(text.strip()) / MICRO
-    # Not a number is neither too short nor too long, and would wait for ever or not at all.
+    # Reject NaN through parse_duration. It would pass range checks, then wait forever or not at
+    # all.
     return parse_duration(text) / MICRO if math.isnan(seconds) else seconds
 
 
 def parse_moment(text: str) -> int:
-    """Return a moment in microseconds since the Unix epoch, or a duration as a negative number.
+    """Parse a time into microseconds since the Unix epoch, or a delay into a negative number.
 
-    A duration is not added to this machine's time of day: whose clock it is measured by, and from
-    when on, is for whoever is told it.
+    A delay is not added to the local clock. The recipient of the value chooses the clock and the
+    starting point.
 
     Args:
-        text: A time of RFC 3339 ("2026-11-21T18:00:00Z"), or a duration from now ("+5m").
+        text: An RFC 3339 time ("2026-11-21T18:00:00Z"), or a delay from now ("+5m").
 
     Raises:
-        QuantityInvalid: Neither of the two, or a time without an offset or before 1970.
+        QuantityInvalid: The text has neither form, or the time has no UTC offset or is before 1970.
     """
     if text.startswith("+"):
-        return -max(1, parse_duration(text[1:]))  # 0 is no time at all
+        return -max(1, parse_duration(text[1:]))  # 0 would mean that no time is set
     how = f"{text!r} is not a time; write it like +5m (from now) or 2026-11-21T18:00:00Z"
     try:
         moment = datetime.fromisoformat(text)
@@ -161,15 +163,16 @@ def parse_moment(text: str) -> int:
         raise QuantityInvalid(f"{text!r} says no time zone; end it with Z or an offset like +01:00")
     if moment < _EPOCH:
         raise QuantityInvalid(f"{text!r} is before 1970")
-    # By whole numbers: timestamp() would round.
+    # Use integer arithmetic, because timestamp() would round.
     return (moment - _EPOCH) // timedelta(microseconds=1)
 
 
 def parse_size(text: str) -> int:
-    """Return a number of bytes: "64KiB" is 65,536, "1.5MB" is 1,500,000.
+    """Parse a size into bytes. For example, "64KiB" is 65,536 and "1.5MB" is 1,500,000.
 
     Raises:
-        QuantityInvalid: Not a number with a unit, a part of a byte, or too large.
+        QuantityInvalid: The text is not a number with an optional unit, is not a whole number of
+            bytes, or is too large.
     """
     found = _SIZE.fullmatch(text) if len(text) <= _DIGITS_MAX else None
     if found is None or found[2] not in SIZES:
@@ -181,14 +184,14 @@ def parse_size(text: str) -> int:
 
 
 def amount_text(micro: int) -> str:
-    """Return an amount as ``parse_amount`` reads it, in the shortest form."""
+    """Format an amount in the shortest form that ``parse_amount`` accepts."""
     whole, rest = divmod(abs(micro), MICRO)
     sign = "-" if micro < 0 else ""
     return f"{sign}{whole}" + (f".{rest:06d}".rstrip("0") if rest else "")
 
 
 def duration_text(micros: int) -> str:
-    """Return a duration for a person, rounded down: 1h5m, 42s, 1.5s, 250ms or 7us."""
+    """Format a duration for display, rounded down: 1h5m, 42s, 1.5s, 250ms or 7us."""
     if micros < 0:
         return f"-{duration_text(-micros)}"
     if micros < DURATIONS["ms"]:
@@ -207,7 +210,7 @@ def duration_text(micros: int) -> str:
 
 
 def moment_text(micros: int) -> str:
-    """Return a moment as ``parse_moment`` reads it, in UTC, to the microsecond if there are any."""
+    """Format a time in UTC as ``parse_moment`` accepts it, with microseconds if nonzero."""
     if micros > MOMENT_TOLD_MAX:
         return "after the year 9999"
     moment = _EPOCH + timedelta(microseconds=micros)

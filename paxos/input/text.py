@@ -1,8 +1,8 @@
-"""Text as people hand it over: from a file's bytes to the characters that were meant.
+"""Decoding of text files supplied by users.
 
-Owns byte order marks, UTF-16 and UTF-32, line ends, gzip and the limits on size, for every file
-that is taken as text. It guards that no character is guessed: bytes that could be read in several
-ways are refused, with the line and the way out.
+This module handles byte order marks (BOM), UTF-16, UTF-32, line endings, gzip and size limits for
+all text input. It never guesses a code page: ambiguous bytes are rejected with the line number and
+a suggested fix.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from typing import Any, BinaryIO, Final
 MEBIBYTE: Final = 1024 * 1024
 
 TEXT_BYTES_MAX: Final = 256 * MEBIBYTE
-"""A file that is read whole: two million keys with their values, and more than a batch of tasks."""
+"""Maximum size of a file read into memory: enough for two million keys or a batch of tasks."""
 
 LINE_BYTES_MAX: Final = 16 * MEBIBYTE
-"""One line of a file that is read line by line."""
+"""Maximum size of one line in a file that is read line by line."""
 
-# UTF-32 first: its little-endian mark begins with that of UTF-16.
+# Check UTF-32 first, because its little-endian BOM starts with the UTF-16 BOM.
 _MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -45,12 +45,12 @@ _ARCHIVES = {
 
 
 class InputInvalid(ValueError):
-    """What was handed over cannot be read; the text names the place and the way out.
+    """The input cannot be parsed. The message gives the position and a suggested fix.
 
     Attributes:
-        reason: What is wrong, without the place.
-        line: Where it is, from 1, or None if it is wrong as a whole.
-        column: Where in the line, from 1, or None.
+        reason: The error description, without the position.
+        line: The line number, from 1, or None if the error concerns the whole input.
+        column: The column number, from 1, or None.
     """
 
     def __init__(self, reason: str, line: int | None = None, column: int | None = None) -> None:
@@ -63,28 +63,28 @@ class InputInvalid(ValueError):
 
 
 def read_text(source: Path | BinaryIO, bytes_max: int = TEXT_BYTES_MAX) -> str:
-    """Return the text of a whole file, or of standard input (``sys.stdin.buffer``).
+    """Read and decode a whole file or binary stream, such as ``sys.stdin.buffer``.
 
     Args:
-        source: Where it is. A file that was compressed with gzip is unpacked.
-        bytes_max: The largest that is read, unpacked.
+        source: The path or stream. Gzip input is decompressed automatically.
+        bytes_max: The maximum size after decompression.
 
     Raises:
-        InputInvalid: It is too large or not text.
-        OSError: It cannot be read.
+        InputInvalid: The input is too large or is not text.
+        OSError: The input cannot be read.
     """
     with _opened(source) as file:
         return decode_text(_read_bounded(file, bytes_max))
 
 
 def decode_text(data: bytes | bytearray) -> str:
-    r"""Return bytes as text, with ``\n`` at the end of its lines.
+    r"""Decode bytes to text, and normalize line endings to ``\n``.
 
-    UTF-8, or what a byte order mark says. Without a mark UTF-16 and UTF-32 are known by the zeros
-    in their first character, which no other text holds.
+    A byte order mark selects the encoding. Without one, UTF-16 and UTF-32 are detected by the zero
+    bytes in the first character, which other text never contains. The default is UTF-8.
 
     Raises:
-        InputInvalid: The bytes are not text, or in a code page that they do not name.
+        InputInvalid: The data is binary or uses another encoding, such as a Windows code page.
     """
     return _decoded(data, _encoding(data))
 
@@ -92,16 +92,19 @@ def decode_text(data: bytes | bytearray) -> str:
 def read_lines(
     source: Path | BinaryIO, line_bytes_max: int = LINE_BYTES_MAX
 ) -> Iterator[tuple[int, str]]:
-    """Yield each line with its number, from 1, and without its end; the file may have any length.
+    """Yield (line number, line) pairs, numbered from 1 and without line endings.
+
+    UTF-8 input is streamed, so it can be of any length.
 
     Raises:
-        InputInvalid: A line is too long or not text.
+        InputInvalid: A line is too long or is not text.
         OSError: The file cannot be read.
     """
     with _opened(source) as file:
         encoding = _encoding(file.peek(4)[:4])
         if encoding != "utf-8":
-            # Its line ends are no single bytes. Such files are small: a person saved them.
+            # Line endings span several bytes here, so read the whole file. Such files are usually
+            # saved from an editor and are small.
             text = _decoded(_read_bounded(file, TEXT_BYTES_MAX), encoding)
             yield from enumerate(text.removesuffix("\n").split("\n"), 1)
             return
@@ -114,7 +117,7 @@ def read_lines(
                 text = _decoded(line, encoding)
             except InputInvalid as error:
                 raise InputInvalid(error.reason, number + 1) from None
-            # More than one where a carriage return alone ends a line.
+            # The chunk holds several lines if they end with a bare carriage return.
             for each in text.removesuffix("\n").split("\n"):
                 number += 1
                 yield number, each
@@ -125,7 +128,7 @@ def read_lines(
 
 @contextmanager
 def _opened(source: Path | BinaryIO) -> Iterator[io.BufferedReader[Any]]:
-    """Open a file, or go on with an open one; what was compressed with gzip is unpacked."""
+    """Open a path or wrap an open stream, decompressing gzip input."""
     with ExitStack() as stack:
         file = stack.enter_context(source.open("rb")) if isinstance(source, Path) else source
         buffered: io.BufferedReader[Any] = io.BufferedReader(_Borrowed(file))
@@ -139,7 +142,7 @@ def _opened(source: Path | BinaryIO) -> Iterator[io.BufferedReader[Any]]:
 
 
 class _Borrowed(io.RawIOBase):
-    """A file that stays open for its owner when the buffer above it is gone."""
+    """A wrapper that keeps the caller's file open when the buffered reader is closed."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -164,7 +167,7 @@ def _read_bounded(file: BinaryIO, bytes_max: int) -> bytearray:
 
 
 def _encoding(data: bytes | bytearray) -> str:
-    """Return the encoding that the first bytes show."""
+    """Detect the encoding from the first bytes."""
     for mark, encoding in _MARKS:
         if data.startswith(mark):
             return encoding
@@ -200,7 +203,7 @@ def _undecodable(data: bytes, encoding: str, error: UnicodeDecodeError) -> Input
     line = data.count(b"\n", 0, error.start) + 1
     if b"\0" in data:
         return InputInvalid("it is not text: a picture, a program or an archive?", line)
-    # The whole word, so that a person can tell whether it reads right.
+    # Quote the whole word, so that the user can check whether the suggested encoding is right.
     word = _WORD_END.search(data[max(0, error.start - 20) : error.start])
     after = _WORD_START.match(data, error.start)
     guess = ((word[0] if word else b"") + (after[0] if after else b"")).decode("cp1252", "replace")

@@ -1,4 +1,4 @@
-"""TOML as people write it: a mistake is told with its line, and the text that stands there."""
+"""A TOML parser whose error messages give the line number and quote the line."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _CLEARER = {
 
 
 def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str, Any]:
-    """Return the document that ``text`` holds; TOML itself refuses a key that stands twice.
+    """Parse a TOML document. Duplicate keys are rejected, as TOML requires.
 
     Args:
-        text: Of the whole file.
-        parse_float: Makes a value of a number with a point or an exponent.
+        text: The contents of the file.
+        parse_float: The function that converts a number with a fraction or an exponent.
 
     Raises:
-        InputInvalid: It is no TOML; the text names the place.
+        InputInvalid: The text is not valid TOML. The message gives the position.
     """
     try:
         return tomllib.loads(text, parse_float=parse_float)
