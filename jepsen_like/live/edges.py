@@ -1,7 +1,7 @@
 """The edge sites of a live run: one ``paxos edge`` process per site.
 
 An edge discovers the nodes' addresses from the cluster, which would let it bypass a cut link. It
-therefore connects through a proxy that routes every address over its site's links.
+therefore connects through a proxy that applies the site's network faults to every address.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from transports import address
 
 POLL_S = 0.1
 FRESH_S = 10.0
-"""Staleness that a connected edge never exceeds."""
+"""The maximum staleness that the workload allows for a connected edge."""
 
 
 class LiveEdges:

@@ -28,14 +28,14 @@ from paxos.storage.disk import RealDisk
 from paxos.storage.segments import open_segments
 
 SEGMENT_BYTES = 256 * 1024
-"""Small, so that a full disk takes effect quickly: a preallocated segment is still writable."""
+"""A node notices a full disk only when it needs a new segment, so segments are small here."""
 
 READ_BYTES = 4096
 
 
 @click.command()
 @click.option("--config", "config_file", type=click.Path(path_type=Path), required=True)
-@click.option("--node", type=int, required=True, metavar="N", help="Which node of the file.")
+@click.option("--node", type=int, required=True, metavar="N", help="The node ID.")
 @click.option("--segment-bytes", type=int, default=SEGMENT_BYTES, show_default=True)
 def main(config_file: Path, node: int, segment_bytes: int) -> None:
     """Run one node with fault injection until standard input closes."""

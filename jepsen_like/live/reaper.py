@@ -35,7 +35,7 @@ class Reaper:
         return self._process.pid
 
     def guard(self, pid: int) -> None:
-        """Register a process to kill if this one dies. It is ignored if it has already exited."""
+        """Register a child process that the reaper kills if the harness dies."""
         self._say({"guard": pid})
 
     def at_end(self, commands: Iterable[Sequence[str]]) -> None:

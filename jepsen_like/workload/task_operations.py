@@ -1,6 +1,7 @@
 """Request encoding and response decoding for the ``tasks`` workload.
 
-The operations are described in ``jepsen_like.checkers.task_records``, and generated in ``tasks``.
+The operations are described in ``jepsen_like.checkers.task_records``, and generated in
+``jepsen_like.workload.tasks``.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
 """Disaster recovery: rebuilding the state of a cluster that has permanently lost its quorum.
 
-This module determines the state that the surviving data directories hold together, which slots are
+This module determines the combined state of the surviving data directories, which slots are
 missing, whether acknowledged writes may be lost, and whether a quorum survives after all. The
 directories are never modified. The recovered state ends before the first missing slot, so it is a
 state that the cluster could have reached.
 
 For a slot that is not known to be decided, the value with the highest ballot among the survivors is
-used. If a value was chosen and a survivor accepted it, this is that value, because every later
-proposal carries it (Paxos Made Simple, section 2.2).
+used. This rule recovers any chosen value that a survivor accepted, because all later proposals
+repeat the chosen value (Paxos Made Simple, section 2.2).
 """
 
 from __future__ import annotations
@@ -214,7 +214,7 @@ def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
 
 
 def _base(survivors: Sequence[Survivor]) -> Survivor | None:
-    """Return the survivor with the latest snapshot that has state. A witness's has none."""
+    """Return the survivor with the latest snapshot, ignoring witnesses' stateless snapshots."""
 
     def latest(survivor: Survivor) -> SnapshotName:
         return survivor.snapshot or SnapshotName(0, 0, b"")

@@ -43,7 +43,7 @@ class Membership:
 
     Args:
         me: This node.
-        configurations: The replica's configurations, which the replica extends.
+        configurations: The membership history. The replica appends to it.
         entries: The nodes in the cluster file.
     """
 

@@ -25,14 +25,15 @@ def resume(
 ) -> tuple[SnapshotName | None, Slot]:
     """Return the snapshot to restore and the effective compaction point.
 
-    Normally this is the latest valid snapshot. If the latest is corrupt, an older snapshot, or
-    none, is enough as long as the log still has every later slot up to the compaction point as
-    decided. Otherwise no snapshot is returned, and the node must fetch one from a peer.
+    Normally this is the latest valid snapshot. If it is corrupt, the node falls back to an older
+    snapshot or to the empty state. That works only if the log still has all decided slots from
+    there to the compaction point. Otherwise no snapshot is returned, and the node must fetch one
+    from a peer.
 
     Args:
         records: All records that remain in the log.
         snapshots: The valid snapshots, oldest first.
-        spoilt: The findings for corrupt snapshots.
+        spoilt: Descriptions of the corrupt snapshots.
         compacted_through: The log's recorded compaction point.
         complete_above: No record of a slot above this one has been deleted yet.
     """
@@ -60,8 +61,9 @@ def loaded(
 ) -> Loaded:
     """Build the result of ``load``.
 
-    A lost slot that the snapshot covers is decided, but its value is unavailable. Such a slot must
-    never look empty, so the log is then treated as compacted up to the snapshot.
+    Corruption may destroy the record of a slot that the snapshot covers. That slot is decided, but
+    its value is unavailable. Such a slot must never look empty, so the log is then treated as
+    compacted up to the snapshot.
 
     Args:
         records: All records that remain in the log.

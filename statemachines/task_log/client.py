@@ -64,8 +64,8 @@ class TaskLogClient:
         machine: The name under which the cluster hosts the state machine.
         limits: The task log's limits, which should match the cluster's.
         now_us: Returns the local wall-clock time in microseconds since the Unix epoch. It is used
-            to convert durations to dates if the cluster's feature level does not support durations
-            yet. If None, such a cluster rejects them.
+            to convert relative times to timestamps for a cluster that is too old to accept them. If
+            None, such a cluster rejects them.
     """
 
     def __init__(
@@ -257,7 +257,7 @@ class TaskLogClient:
     # --- watches ---------------------------------------------------------------------------------
 
     async def wait_work(self, node: str, registration: int) -> None:
-        """Wait indefinitely until a claim by this node would return a task or be rejected.
+        """Wait until there is work for this node, or its registration becomes invalid.
 
         The watch runs on one replica, which may lag, so the next claim can still be empty.
         """

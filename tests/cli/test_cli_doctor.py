@@ -26,5 +26,5 @@ def test_doctor_of_a_cluster_without_a_voter_names_it_and_ends_with_1(tmp_path: 
         seen = cluster("doctor")
         assert seen.exit_code == 1
         assert "replicas: voter 3 is unreachable" in seen.stderr
-        assert "2 of 3 answer" in seen.stdout
+        assert "2 of 3 responded" in seen.stdout
         assert "2 within 0.0 s of this one" in seen.stdout

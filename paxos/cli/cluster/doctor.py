@@ -51,14 +51,14 @@ def doctor(target: Target) -> None:
             for finding in check.findings:
                 warn(f"{check.what}: {finding.text}", TROUBLE, finding.remedy)
         rows = [(each.what, _verdict(each), each.found) for each in checks]
-        print_table(("looked at", "", "found"), rows, folds="found")
+        print_table(("check", "", "result"), rows, folds="result")
     if found:
         count = f"{len(found)} problem{'s' * (len(found) > 1)}"
         raise CommandError(Exit.REFUSED, f"{count} found")
 
 
 def _verdict(check: Check) -> str:
-    return Marked("look", TROUBLE) if check.findings else "well"
+    return Marked("warn", TROUBLE) if check.findings else "ok"
 
 
 def _fields(check: Check) -> dict[str, Any]:
@@ -100,7 +100,7 @@ async def _of_the_cluster(target: Target) -> list[Check]:
     different = different_states(document)
     if different:
         found.insert(0, different)
-    told = f"{len(documents)} of {len(answers)} answer"
+    told = f"{len(documents)} of {len(answers)} responded"
     return [
         Check("replicas", told, tuple(found)),
         preflight.pythons(documents),

@@ -59,7 +59,7 @@ def holds_text(column: str) -> bool:
 
 
 def could_be_heading(key: str, value: str) -> bool:
-    """Whether nothing marks a first row as data: a path, a number or a boolean would."""
+    """Return False if the first row is clearly data: it has a path, a number or a boolean."""
     if _normalized(value) in _VALUE_NAMES and _words(key) & _KEY_NAMES:
         return True  # as in ``Key/Path,Value``
     if "/" in key.replace(" / ", " ") or not key[:1].isalpha():
@@ -69,9 +69,9 @@ def could_be_heading(key: str, value: str) -> bool:
 
 
 def looks_like_heading(key: str, value: str, other_keys: Sequence[str]) -> bool:
-    """Whether a first row that ``could_be_heading`` stands out as a title or an unknown header.
+    """Return whether an ambiguous first row looks like a title or a header with unknown names.
 
-    Example: ``Rakts,Vērtība`` above lower-case keys does, ``owner,alice`` does not.
+    For example, a capitalized row above lower-case keys is a header, but ``owner,alice`` is data.
     """
     key_words, value_words = _words(key), _words(value)
     if _normalized(value) in _VALUE_NAMES or (

@@ -55,7 +55,7 @@ class _Reader:
     def value(self, node: yaml.Node) -> Any:
         self._count += 1
         if self._count > VALUES_MAX:
-            raise InputInvalid(f"with its aliases it holds more than {VALUES_MAX} values")
+            raise InputInvalid(f"its aliases expand to more than {VALUES_MAX} values")
         if isinstance(node, yaml.ScalarNode):
             return _word(node)
         if any(node is each for each in self._around):

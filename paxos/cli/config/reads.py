@@ -114,7 +114,7 @@ def _get_fields(key: str, item: KeyValue | None) -> dict[str, Any]:
 
 
 def _bound(_ctx: click.Context, _param: click.Parameter, key: str | None) -> str | None:
-    """Reject a range bound that a misplaced slash would sort before or after all keys."""
+    """Reject a range bound with a misplaced slash, which no key can match."""
     fault = None if key is None else prefix_fault(key, DEFAULT_LIMITS)
     if fault is not None:
         raise click.BadParameter(fault)

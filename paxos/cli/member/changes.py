@@ -164,8 +164,8 @@ def promote(
 ) -> None:
     """Promote learners to voters.
 
-    This is the second half of `paxos member add`. Nothing changes until the nodes are reachable and
-    have caught up.
+    Use this after `paxos member add --as learner`. Nothing changes until the nodes are reachable
+    and have caught up.
     """
     parts = dict.fromkeys(nodes, (Part.VOTER, priority))
     change(
@@ -191,7 +191,7 @@ def promote(
 def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> None:
     """Remove members from the cluster.
 
-    The nodes first lose their votes, then their membership. If one is the leader, it transfers
+    The nodes are first demoted to learners, then removed. If one is the leader, it transfers
     leadership. They do not need to be running, as long as the rest of the cluster is. Their data
     can be deleted when the command returns.
     """

@@ -31,8 +31,9 @@ EXAMPLES = [
 def list_(target: Target) -> None:
     """List the current members and their status.
 
-    Includes members that joined after the cluster file was written. "part" is voter, witness or
-    learner. "lag" is the number of decided slots that a member has yet to learn.
+    Includes members that joined after the cluster file was written. The "part" column shows the
+    member type: voter, witness or learner. "lag" is the number of decided slots that a member has
+    yet to learn.
     """
 
     async def work(cluster: LiveCluster) -> Survey:
