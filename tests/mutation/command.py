@@ -1,4 +1,4 @@
-"""``python -m jepsen_like mutants``: known bugs, put into a copy of the tree and looked for."""
+"""The options and output of ``python -m jepsen_like mutants``, which runs the mutation tests."""
 
 from __future__ import annotations
 
@@ -23,28 +23,36 @@ NOT_RUN = ("waits", "equivalent", "held")
     type=click.Path(file_okay=False, path_type=Path),
     default=ROOT / "tests" / "mutants",
     show_default="tests/mutants",
-    help="Where they are: *.toml, *.patch or *.diff.",
+    help="Directory of mutant files (*.toml, *.patch or *.diff).",
 )
-@click.option("--only", metavar="ID,...", default="", help="These alone.")
-@click.option("--jobs", type=click.IntRange(min=1), help="Processes; as many as cores by default.")
+@click.option("--only", metavar="ID,...", default="", help="Run only the mutants with these IDs.")
+@click.option(
+    "--jobs",
+    type=click.IntRange(min=1),
+    help="Number of parallel processes. Default: one per CPU core.",
+)
 @click.option(
     "--bases",
     type=click.IntRange(min=1),
     default=3,
     show_default=True,
-    help="Look for each so many times, from another seed on.",
+    help="Number of simulator searches per mutant, each starting from a different seed.",
 )
-@click.option("--seeds", type=click.IntRange(min=1), help="The budget, instead of each one's own.")
+@click.option(
+    "--seeds",
+    type=click.IntRange(min=1),
+    help="Maximum seeds per search. Overrides each mutant's seed budget.",
+)
 @click.option(
     "--shrink",
     type=click.IntRange(min=0),
     default=150,
     show_default=True,
-    help="Simulations to spend on shrinking each finding; 0 to leave it as it is.",
+    help="Maximum simulations used to shrink each failure; 0 disables shrinking.",
 )
-@click.option("--story", is_flag=True, help="Tell the shrunk story of each finding.")
-@click.option("--markdown", is_flag=True, help="Print a table in Markdown.")
-@click.option("--json", "as_json", is_flag=True, help="One object per line.")
+@click.option("--story", is_flag=True, help="Print the steps of each shrunk failure.")
+@click.option("--markdown", is_flag=True, help="Print the results as a Markdown table.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def mutants_command(
     *,
     directory: Path,
@@ -57,16 +65,22 @@ def mutants_command(
     markdown: bool,
     as_json: bool,
 ) -> int:
-    """Put each known bug into a copy of the tree, and see the tests or the simulator find it.
+    """Check that the tests or the simulator detect each mutant (a deliberately injected bug).
 
-    The unchanged code then runs over the same tests and seeds, and nothing may be found there. Exit
-    status: 0 every mutant that can run was found, by what it names; 1 one was not; 2 none can run;
-    3 there are no mutants here, one does not apply, or the unchanged code was found guilty too.
+    Each mutant is applied to a copy of the source tree. As a control, the unmodified code then runs
+    on the same tests and seeds, and must pass.
+
+    \b
+    Exit status:
+      0  every runnable mutant was detected by its expected check
+      1  a mutant survived, or was detected only by an unexpected check
+      2  no mutant can run
+      3  there are no mutants, a mutant does not apply, or the control failed
     """
     patches = read_patches(directory, [each.strip() for each in only.split(",") if each.strip()])
     order = Order(bases, seeds, shrink, jobs or os.cpu_count() or 1)
     if markdown:
-        click.echo("| id | the bug | found by | seeds | steps |\n| --- | --- | --- | ---: | ---: |")
+        click.echo("| id | mutant | found by | seeds | steps |\n| --- | --- | --- | ---: | ---: |")
     results = []
     for result in hunt_all(patches, order):
         results.append(result)
@@ -83,10 +97,10 @@ def mutants_command(
     if as_json:
         click.echo(json.dumps(summary(results, status, ran, len(findings))))
     else:
-        seen = "; ".join(f"{each.check} ({each.text})" for each in findings) or "nothing"
+        seen = "; ".join(f"{each.check} ({each.text})" for each in findings) or "no failures"
         click.echo(
-            f"the unchanged code over the same {ran['tests']} tests and {ran['cluster']} seeds:"
-            f" {seen} found",
+            f"control run without mutants, on the same {ran['tests']} tests"
+            f" and {ran['cluster']} seeds: {seen}",
             err=markdown,
         )
     return status
@@ -102,7 +116,7 @@ def judge(states: Sequence[str], *, guilty: bool) -> int:
 
 
 def line(result: Result) -> str:
-    """Return one result as a line."""
+    """Format one result as a line of text."""
     patch = result.patch
     if result.state != "found":
         why = patch.reason or f"{result.trouble}  ({patch.title})"
@@ -114,7 +128,7 @@ def line(result: Result) -> str:
 
 
 def row(result: Result) -> str:
-    """Return one result as a row of a table."""
+    """Format one result as a Markdown table row."""
     by = ", ".join(result.found_by) or result.patch.reason or result.state
     seeds = "" if result.median_seconds is None else f"{result.median_seeds:g}"
     return (
@@ -124,7 +138,7 @@ def row(result: Result) -> str:
 
 
 def fields(result: Result) -> dict[str, Any]:
-    """Return one result as what JSON can say."""
+    """Return one result as a JSON object."""
     patch = result.patch
     told = {"event": "mutant", "id": patch.id, "title": patch.title, "state": result.state}
     told |= {"reason": patch.reason, "trouble": result.trouble}
@@ -149,7 +163,7 @@ def fields(result: Result) -> dict[str, Any]:
 def summary(
     results: Sequence[Result], status: int, ran: dict[str, int], findings: int
 ) -> dict[str, Any]:
-    """Return the last line of JSON."""
+    """Return the summary object, which is the last line of the JSON output."""
     states = [result.state for result in results]
     return {
         "event": "summary",
