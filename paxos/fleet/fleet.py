@@ -74,18 +74,18 @@ class Fleet:
             RequestInvalid: An argument is invalid, or the report is too large.
         """
         if health not in get_args(Health):
-            raise RequestInvalid(f"health is 'ok' or 'bad', not {health!r}")
+            raise RequestInvalid(f"health must be 'ok' or 'bad', not {health!r}")
         site = site.removesuffix("/")
         if "/" in program:
-            raise RequestInvalid(f"the name of a program has no slash: {program!r}")
+            raise RequestInvalid(f"a program name must not contain a slash: {program!r}")
         key = report_key(site, program, is_edge=False)
         if fault := key_fault(key, DEFAULT_LIMITS):
-            raise RequestInvalid(f"the report of {program!r} at {site!r}: {fault}")
+            raise RequestInvalid(f"invalid report key for {program!r} at {site!r}: {fault}")
         value = ProgramReport(health, detail, runs).packed()
         if len(value) > REPORT_BYTES_MAX:
             raise RequestInvalid(
-                f"a report of {len(value)} bytes is too long: the limit is {REPORT_BYTES_MAX}; put"
-                " what is long into a key of its own"
+                f"a report of {len(value)} bytes is too long: the limit is {REPORT_BYTES_MAX};"
+                " store large values in separate keys"
             )
         there = (await self._store.get(key)).item
         if there is not None:

@@ -66,16 +66,16 @@ class Validator:
             ):
                 raise
             raise SchemasUnavailable(
-                "schemas are checked with a library that is not installed: install it with"
+                "schema validation needs the jsonschema library, which is not installed; run"
                 " pip install 'multipaxos[schemas]'"
             ) from None
         if not isinstance(schema, dict | bool):
-            raise SchemaInvalid('a schema is a JSON object, such as {"type": "integer"}')
+            raise SchemaInvalid('a schema must be a JSON object, such as {"type": "integer"}')
         kind = validators.validator_for(schema, default=Draft202012Validator)
         try:
             kind.check_schema(schema)
         except SchemaError as error:
-            raise SchemaInvalid(f"this is no JSON Schema: {_fault(error)}") from None
+            raise SchemaInvalid(f"invalid JSON Schema: {_fault(error)}") from None
         # This registry contains only the standard meta-schemas and never fetches remote references.
         self._validator = kind(schema, registry=REGISTRY)
 
@@ -111,7 +111,7 @@ class Validator:
             return [_fault(error) for error in errors]
         except Unresolvable as error:
             raise SchemaInvalid(
-                f"the schema refers to {error.ref!r}, which it does not hold: put that below $defs"
+                f"the schema refers to {error.ref!r}, which it does not contain; add it to $defs"
             ) from None
         except RecursionError:
             return [Fault("", "it is nested too deeply to be checked")]

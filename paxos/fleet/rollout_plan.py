@@ -133,8 +133,8 @@ class State:
 def damaged(name: str) -> CommandFailed:
     """Return the error for a rollout whose stored keys are corrupt."""
     return CommandFailed(
-        f"the rollout {name} was changed by hand and cannot be read: see what is below"
-        f" {plan_key(name)}/was/, then delete {plan_key(name)} and all below it"
+        f"rollout {name} was modified manually and cannot be read; check the previous values under"
+        f" {plan_key(name)}/was/, then delete {plan_key(name)} and all keys under it"
     )
 
 
@@ -167,7 +167,7 @@ def check_name(name: str) -> None:
     fault = key_fault(name, DEFAULT_LIMITS)
     if fault or "/" in name or len(name) > NAME_MAX:
         raise RequestInvalid(
-            f"a rollout cannot be called {name!r}: take up to {NAME_MAX} characters without a"
+            f"invalid rollout name {name!r}: use up to {NAME_MAX} characters without a"
             " slash, such as faster-cameras"
         )
 
@@ -200,14 +200,18 @@ def staged(shares: Sequence[float], canaries: int, sites: int) -> tuple[Stage, .
     """
     if not all(0 < share <= 100 for share in shares) or list(shares) != sorted({*shares}):
         told = ", ".join(f"{share:g}%" for share in shares)
-        raise RequestInvalid(f"stages rise up to 100%, such as 1%, 10%, 100%; these are {told}")
+        raise RequestInvalid(
+            f"stages must be increasing percentages up to 100%, such as 1%, 10%, 100%; got {told}"
+        )
     found = [Stage(CANARY, canaries)] if canaries else []
     for share in shares:
         count = ceil(round(sites * share / 100, 6))  # so that 7.000000000000001 gives 7, not 8
         if count > (found[-1].sites if found else 0):
             found.append(Stage(f"{share:g}%", count))
     if not found:
-        raise RequestInvalid("a rollout needs a stage: name canary sites, or shares such as 100%")
+        raise RequestInvalid(
+            "a rollout needs a stage: specify canary sites or a percentage such as 100%"
+        )
     return tuple(found)
 
 
@@ -222,7 +226,7 @@ def check_settings(settings: Sequence[str], size: int) -> None:
         RequestInvalid: There are no settings, or a limit is exceeded.
     """
     if not settings:
-        raise RequestInvalid("a rollout changes something: name a setting")
+        raise RequestInvalid("a rollout needs at least one setting to write or delete")
     if len(settings) > SETTINGS_MAX:
         raise RequestInvalid(
             f"{len(settings)} settings are too many for a rollout: the limit is {SETTINGS_MAX};"
@@ -230,8 +234,8 @@ def check_settings(settings: Sequence[str], size: int) -> None:
         )
     if size > VALUES_BYTES_MAX:
         raise RequestInvalid(
-            f"{size} bytes are too much for a rollout: the limit is {VALUES_BYTES_MAX}; roll out"
-            " where the value is, and let sites fetch it"
+            f"the rollout's values total {size} bytes, but the limit is {VALUES_BYTES_MAX};"
+            " roll out a reference such as a URL, and let sites fetch the data"
         )
 
 
@@ -261,7 +265,7 @@ def check_sites(name: str, sites: Sequence[str], settings: Sequence[str]) -> Non
             raise RequestInvalid(f"a rollout cannot change {key!r}: {fault}")
         if key in seen:
             raise RequestInvalid(
-                f"a rollout would change {key} twice: a site lies within another, or a setting is"
-                " named twice"
+                f"a rollout would change {key} twice: one site is nested in another, or a setting"
+                " is listed twice"
             )
         seen.add(key)

@@ -151,7 +151,10 @@ class Rollouts:
         delete, canary = names(delete), names(canary)
         values = [Put(setting, *stored(value)) for setting, value in put.items()]
         if not 0 <= tolerate <= 1 or not 0 <= soak < float("inf"):
-            raise RequestInvalid(f"tolerate={tolerate} is no share, or soak={soak} no time")
+            raise RequestInvalid(
+                "tolerate must be from 0 to 1, and soak must be finite and non-negative;"
+                f" got tolerate={tolerate}, soak={soak}"
+            )
         check_settings([*put, *delete], sum(len(each.value) for each in values))
         known = await self._known() if sites is None else names(sites)
         where = ordered(name, [each.removesuffix("/") for each in known], canary)
@@ -180,7 +183,7 @@ class Rollouts:
         )
         if not done.succeeded:
             raise CommandFailed(
-                f"there is a rollout called {name} already: choose another name, or forget that one"
+                f"rollout {name} already exists: choose another name, or forget the existing one"
             )
         return await self.get(name)
 
@@ -216,7 +219,7 @@ class Rollouts:
         def paused(seen: Seen) -> State:
             if seen.state.phase != "running":
                 raise CommandFailed(
-                    f"{name} is {seen.state.phase}: only one that runs can be paused"
+                    f"{name} is {seen.state.phase}: only a running rollout can be paused"
                 )
             return replace(seen.state, phase="paused", why="by hand")
 
@@ -234,7 +237,7 @@ class Rollouts:
         def resumed(seen: Seen) -> State:
             state, plan = seen.state, seen.plan
             if state.phase not in ("running", "paused", "stopped"):
-                raise CommandFailed(f"{name} is {state.phase}: begin another rollout")
+                raise CommandFailed(f"{name} is {state.phase}: start a new rollout")
             is_written = state.reached >= plan.stages[state.stage].sites
             if state.phase == "running" and not skip:
                 return state

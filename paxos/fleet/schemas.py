@@ -77,8 +77,8 @@ class Schemas:
             there, known = await self._listed()
             if prefix not in known and len(known) >= SCHEMAS_MAX:
                 raise RequestInvalid(
-                    f"there are {len(known)} schemas already, which is the limit: let one count for"
-                    f" several prefixes, with {ANY} for a segment that differs"
+                    f"there are already {len(known)} schemas, which is the limit; use one"
+                    f" schema for several prefixes, with {ANY} as a wildcard segment"
                 )
             listed = Put(SCHEMAS, json_value(sorted({*known, prefix})), JSON)
             done = await self._store.transaction(
@@ -142,5 +142,5 @@ def _checked(prefix: str) -> str:
     prefix = prefix.removesuffix("/")
     fault = key_fault(prefix, DEFAULT_LIMITS) or key_fault(f"{SCHEMAS}/{prefix}", DEFAULT_LIMITS)
     if fault is not None:
-        raise RequestInvalid(f"the prefix of a schema: {fault}")
+        raise RequestInvalid(f"invalid schema prefix: {fault}")
     return prefix

@@ -186,7 +186,7 @@ class ValidatingStore(EdgeConfigClient):
                 if covered:
                     raise RequestInvalid(
                         f"{covered[0]} has a schema, and a transaction whose else branch writes"
-                        " cannot be checked by it: write that in a transaction of its own"
+                        " cannot be validated; move those writes to a separate transaction"
                     )
                 return await super().transaction(conditions, then, otherwise)
             done = await super().transaction(
@@ -305,7 +305,7 @@ def judge_of(prefix: str, item: KeyValue) -> Validator:
         return Validator(item.json())
     except ValueError as error:
         raise SchemaInvalid(
-            f"the schema of {prefix} cannot be used: {error}; set it anew, or remove it"
+            f"the schema of {prefix} cannot be used: {error}; set it again or remove it"
         ) from None
 
 
@@ -321,7 +321,7 @@ def prefixes_in(item: KeyValue) -> tuple[str, ...]:
         listed = None
     if not isinstance(listed, list) or not all(isinstance(each, str) for each in listed):
         raise SchemaInvalid(
-            f"the key {SCHEMAS} is no list of prefixes: delete it, set schemas anew"
+            f"the key {SCHEMAS} is not a list of prefixes: delete it and set the schemas again"
         )
     return tuple(listed)
 

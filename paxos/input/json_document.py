@@ -26,17 +26,17 @@ _OPENING: Final[dict[str, str | int]] = {"{": "", "[": 0}
 _CLOSING = ("}", "]")
 _CONSTANTS = ("NaN", "Infinity", "-Infinity")
 _ADVICE_BY_MESSAGE = {
-    "Unterminated string": 'the text that begins here is not closed: a " is missing',
-    "Invalid control character": r"a text holds a line end or a tab; write \n or \t in it",
-    "Invalid \\": r"a backslash in a text is written twice: \\",
+    "Unterminated string": 'the string that starts here is not closed: a " is missing',
+    "Invalid control character": r"a string contains a line break or a tab; write \n or \t instead",
+    "Invalid \\": r"a backslash in a string must be escaped: \\",
 }
 _ADVICE_BY_TEXT = (
-    (re.compile("```"), "take out the lines with ```, which are Markdown"),
-    (re.compile("['`\u2018\u2019\u201c\u201d\u201e]"), 'text stands in double quotes: "like this"'),
-    (re.compile(r"#|//|/\*"), "JSON has no comments; take them out"),
+    (re.compile("```"), "remove the Markdown code fences (```)"),
+    (re.compile("['`\u2018\u2019\u201c\u201d\u201e]"), 'strings need double quotes: "like this"'),
+    (re.compile(r"#|//|/\*"), "JSON has no comments; remove them"),
     (re.compile(r"True\b"), "write true, not True"),
     (re.compile(r"False\b"), "write false, not False"),
-    (re.compile(r"(None|nil|undefined)\b"), "write null for nothing"),
+    (re.compile(r"(None|nil|undefined)\b"), "write null for a missing value"),
 )
 
 
@@ -196,7 +196,7 @@ def _read(text: str, start: int) -> tuple[Any, int]:
         raise _too_deep() from None
     except ValueError:
         # Python limits the number of digits in an integer, because conversion takes quadratic time.
-        raise InputInvalid("a whole number has thousands of digits; write it as text") from None
+        raise InputInvalid("an integer has thousands of digits; write it as a string") from None
     for depth, _ in enumerate(_levels(document)):
         if depth > DEPTH_MAX:
             raise _too_deep()
@@ -243,7 +243,7 @@ def line_of(text: str, path: Sequence[str | int]) -> int:
 
 
 def _too_deep() -> InputInvalid:
-    return InputInvalid(f"it is nested deeper than {DEPTH_MAX} levels")
+    return InputInvalid(f"the document is nested deeper than {DEPTH_MAX} levels")
 
 
 def _at(text: str, position: int, reason: str) -> InputInvalid:
@@ -262,14 +262,14 @@ def _refused(text: str, start: int) -> InputInvalid:
             names.pop()
         elif token in _CONSTANTS:
             where = _where(text, found.start())
-            return _at(text, found.start(), f"not JSON{where}: write null or a text, not {token}")
+            return _at(text, found.start(), f"not JSON{where}: use null or a string, not {token}")
         elif token[0] == '"' and _COLON.match(text, found.end()):
             name = json.loads(token, strict=False)
             if name in names[-1]:
-                reason = f"{token} stands twice in one object: take out the one that is not meant"
+                reason = f"{token} appears twice in one object; remove the duplicate"
                 return _at(text, found.start(), reason)
             names[-1].add(name)
-    return InputInvalid("a member stands twice in one object")
+    return InputInvalid("a member appears twice in one object")
 
 
 def _mistake(text: str, position: int, message: str) -> InputInvalid:
@@ -302,21 +302,21 @@ def _advice(text: str, position: int, message: str) -> str:
             return advice
     before, here = text[:position].rstrip(), text[position : position + 80].partition("\n")[0]
     if not text[position:].strip():
-        return "it ends too soon: is it cut off?" if before else "it is empty"
+        return "unexpected end of input; is it truncated?" if before else "the input is empty"
     for pattern, advice in _ADVICE_BY_TEXT:
         if pattern.match(here):
             return advice
     if here[0] in "]}" and before.endswith(","):
-        return f"take out the comma before {here[0]}"
+        return f"remove the comma before {here[0]}"
     if not before:
-        return f"it begins with {here[:20]!r}: is it another format?"
+        return f"the input starts with {here[:20]!r}; is it in another format?"
     if message == "Extra data":
-        return f"the document has ended, and {here[:20]!r} follows"
+        return f"unexpected {here[:20]!r} after the end of the document"
     if here[0] in "+.x" or text[position - 1].isdecimal():
-        return "a number is written like 25, -0.5 or 1e6"
+        return "invalid number; write it like 25, -0.5 or 1e6"
     if "delimiter" in message:
         return f"{message.split()[1]} is missing before {here[:20]!r}"
     word = _WORD.match(here)
     if word is not None:
-        return f'{word[0]!r} stands without quotes; write text and names as "{word[0]}"'
+        return f'{word[0]!r} is not quoted; write strings and names as "{word[0]}"'
     return f"{here[:20]!r} is not expected here"

@@ -160,7 +160,7 @@ def parse_moment(text: str) -> int:
     except ValueError:
         raise QuantityInvalid(how) from None
     if moment.tzinfo is None:
-        raise QuantityInvalid(f"{text!r} says no time zone; end it with Z or an offset like +01:00")
+        raise QuantityInvalid(f"{text!r} has no time zone; end it with Z or an offset like +01:00")
     if moment < _EPOCH:
         raise QuantityInvalid(f"{text!r} is before 1970")
     # Use integer arithmetic, because timestamp() would round.

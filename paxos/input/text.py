@@ -37,7 +37,7 @@ _WORD_END = re.compile(rb"[^\x00-\x20\"',:;=/]*\Z")
 _WORD_START = re.compile(rb"[^\x00-\x20\"',:;=/]{0,20}")
 _GZIP = b"\x1f\x8b"
 _ARCHIVES = {
-    b"PK\x03\x04": "a ZIP archive, as spreadsheets are too",
+    b"PK\x03\x04": "a ZIP archive (possibly a spreadsheet)",
     b"\xfd7zXZ": "compressed with xz",
     b"BZh": "compressed with bzip2",
     b"\x28\xb5\x2f\xfd": "compressed with Zstandard",
@@ -138,7 +138,7 @@ def _opened(source: Path | BinaryIO) -> Iterator[io.BufferedReader[Any]]:
         try:
             yield io.BufferedReader(gzip.GzipFile(fileobj=buffered))
         except (gzip.BadGzipFile, EOFError, zlib.error) as error:
-            raise InputInvalid(f"its gzip compression is damaged or cut off: {error}") from None
+            raise InputInvalid(f"the gzip data is corrupt or truncated: {error}") from None
 
 
 class _Borrowed(io.RawIOBase):
@@ -162,7 +162,7 @@ def _read_bounded(file: BinaryIO, bytes_max: int) -> bytearray:
         data += piece
         if len(data) > bytes_max:
             most = bytes_max // MEBIBYTE
-            raise InputInvalid(f"it is larger than {most} MiB; split it into several files")
+            raise InputInvalid(f"the input is larger than {most} MiB; split it into several files")
     return data
 
 
@@ -190,25 +190,25 @@ def _decoded(data: bytes | bytearray, encoding: str) -> str:
         raise _undecodable(bytes(data), encoding, error) from None
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise InputInvalid("it holds a zero byte, which no text does", line)
+        raise InputInvalid("the input contains a NUL byte, so it is not text", line)
     return text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
 def _undecodable(data: bytes, encoding: str, error: UnicodeDecodeError) -> InputInvalid:
     for magic, what in _ARCHIVES.items():
         if data.startswith(magic):
-            return InputInvalid(f"it is {what}, not text; unpack or export it first")
+            return InputInvalid(f"the input is {what}, not text; unpack or export it first")
     if encoding != "utf-8":
-        return InputInvalid(f"it begins as {encoding.upper()} and goes on as something else")
+        return InputInvalid(f"the input starts as {encoding.upper()} but contains invalid bytes")
     line = data.count(b"\n", 0, error.start) + 1
     if b"\0" in data:
-        return InputInvalid("it is not text: a picture, a program or an archive?", line)
+        return InputInvalid("the input is not text; is it an image, a program or an archive?", line)
     # Quote the whole word, so that the user can check whether the suggested encoding is right.
     word = _WORD_END.search(data[max(0, error.start - 20) : error.start])
     after = _WORD_START.match(data, error.start)
     guess = ((word[0] if word else b"") + (after[0] if after else b"")).decode("cp1252", "replace")
     return InputInvalid(
         f"the byte 0x{data[error.start]:02x} is not UTF-8: save the file as UTF-8. If {guess!r}"
-        " reads right, this does it: iconv -f WINDOWS-1252 -t UTF-8 FILE > NEW",
+        " looks correct, convert it with: iconv -f WINDOWS-1252 -t UTF-8 FILE > NEW",
         line,
     )

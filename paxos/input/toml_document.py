@@ -12,9 +12,9 @@ from paxos.input.text import InputInvalid
 _PLACE = re.compile(r"(.*) \(at (?:line (\d+), column (\d+)|end of document)\)", re.DOTALL)
 _LINE_SHOWN_MAX = 60
 _CLEARER = {
-    "Cannot overwrite a value": "a key stands twice",
-    "Invalid value": "no value (text stands in quotes)",
-    r"Unescaped '\' in a string": "a backslash (write the text in single quotes)",
+    "Cannot overwrite a value": "duplicate key",
+    "Invalid value": "invalid value (strings need quotes)",
+    r"Unescaped '\' in a string": "unescaped backslash (put the string in single quotes)",
 }
 
 
@@ -40,4 +40,4 @@ def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str
         here = text.split("\n")[line - 1].strip()
         raise InputInvalid(f"not TOML: {reason} in {here[:_LINE_SHOWN_MAX]!r}", line) from None
     except RecursionError:
-        raise InputInvalid("it is nested too deep") from None
+        raise InputInvalid("the document is nested too deeply") from None

@@ -27,7 +27,7 @@ def test_transaction_whose_guard_stands_twice_is_refused_and_changes_nothing(
         b' "then": [{"put": "twice/guarded", "value": "bob"}]}',
     )
     assert refused.exit_code == 2
-    assert 'standard input: line 2, column 2: "if" stands twice' in refused.stderr
+    assert 'standard input: line 2, column 2: "if" appears twice' in refused.stderr
     assert tcp_cluster("config", "get", "twice/guarded").exit_code == 1
 
 
@@ -116,7 +116,7 @@ def test_transaction_that_compares_imported_text_says_how_it_is_written(
     ("document", "told"),
     [
         ('{"id": "a", "kind": "k"}\n{"id": "b", "kind": "k"}\n{"id": "c", "kind": k}', "line 3,"),
-        ('[{"id": "a", "kind": "k", "payload": "1", "payload": "2"}]', '"payload" stands twice'),
+        ('[{"id": "a", "kind": "k", "payload": "1", "payload": "2"}]', '"payload" appears twice'),
         ('{"id": "a", "kind": "k"}\n{"id": "b", "knid": "k"}', "line 2: task 2: unknown member"),
     ],
 )

@@ -96,7 +96,10 @@ def test_rollout_is_stopped_by_bad_health_and_rolled_back(fleet: Replicas) -> No
         (["rollout", "start", "x", "a=1,", "--as-json"], "a: "),
         (["rollout", "start", "x", "a=1", "--stages", "few"], "write it like 1%,10%"),
         (["rollout", "start", "x", "a=1", "--tolerate", "few"], "write it like 5%"),
-        (["rollout", "start", "x", "a=1", "--sites", "s", "--stages", "9,1"], "stages rise"),
+        (
+            ["rollout", "start", "x", "a=1", "--sites", "s", "--stages", "9,1"],
+            "stages must be increasing",
+        ),
         (["fleet", "--live", "--json"], "--live cannot be used with --json"),
         (["fleet", "--refreshes", "2"], "--refreshes requires --live"),
     ],

@@ -50,4 +50,4 @@ def test_schema_is_set_shown_kept_to_and_removed(tcp_cluster: Replicas) -> None:
 def test_document_that_is_no_schema_is_refused(tcp_cluster: Replicas) -> None:
     refused = tcp_cluster("config", "schema", "set", "yard", "-", stdin=b'{"type": "whole"}')
     assert refused.exit_code == 2
-    assert "this is no JSON Schema: at type: 'whole'" in refused.stderr
+    assert "invalid JSON Schema: at type: 'whole'" in refused.stderr

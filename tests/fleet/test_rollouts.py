@@ -346,7 +346,7 @@ async def test_pause_holds_at_once_and_what_is_over_is_refused(autojump_clock: M
         await Rollouts(Link(store)).pause("x")
         await trio.sleep(0.1)
         assert not nursery.child_tasks
-    with pytest.raises(CommandFailed, match="x is paused: only one that runs can be paused"):
+    with pytest.raises(CommandFailed, match="x is paused: only a running rollout can be paused"):
         await rollouts.pause("x")
     await rollouts.resume("x")
     with pytest.raises(CommandFailed, match="x is running: pause it or roll it back first"):
@@ -356,7 +356,7 @@ async def test_pause_holds_at_once_and_what_is_over_is_refused(autojump_clock: M
     for act in (rollouts.rollback, rollouts.resume):
         with pytest.raises(CommandFailed, match="x is rolled back"):
             await act("x")
-    with pytest.raises(CommandFailed, match="there is a rollout called x already"):
+    with pytest.raises(CommandFailed, match="rollout x already exists"):
         await rollouts.start("x", {"fps": 3}, sites=SITES)
     with pytest.raises(CommandFailed, match="there is no rollout called y"):
         await rollouts.get("y")
@@ -407,20 +407,20 @@ async def test_rollout_keeps_to_schemas_at_its_start_and_on_its_way(
 @pytest.mark.parametrize(
     ("options", "told"),
     [
-        ({"name": "a/b"}, "a rollout cannot be called 'a/b'"),
-        ({"put": {}}, "name a setting"),
-        ({"put": {"fps": b"x" * 600_000}}, "roll out where the value is"),
+        ({"name": "a/b"}, "invalid rollout name 'a/b'"),
+        ({"put": {}}, "needs at least one setting"),
+        ({"put": {"fps": b"x" * 600_000}}, "roll out a reference such as a URL"),
         ({"put": {f"{at}": 1 for at in range(51)}}, "51 settings are too many"),
         ({"put": {"/fps": 1}}, "a rollout cannot change 'a//fps'"),
         ({"put": {"b/fps": 1, "fps": 1}, "sites": ["a", "a/b"]}, "would change a/b/fps twice"),
         ({"delete": ["fps"]}, "would change a/fps twice"),
         ({"sites": []}, "no site has reported, and none was named"),
         ({"sites": [f"{at}" for at in range(SITES_MAX + 1)]}, "make one for each region"),
-        ({"stages": [10, 1]}, "stages rise up to 100%"),
-        ({"stages": [200]}, "these are 200%"),
+        ({"stages": [10, 1]}, "stages must be increasing percentages up to 100%"),
+        ({"stages": [200]}, "got 200%"),
         ({"stages": []}, "needs a stage"),
-        ({"tolerate": 5}, "tolerate=5 is no share"),
-        ({"soak": -1}, "soak=-1 no time"),
+        ({"tolerate": 5}, "got tolerate=5,"),
+        ({"soak": -1}, "non-negative; got tolerate=0.0, soak=-1"),
     ],
 )
 @trio_test

@@ -218,12 +218,14 @@ async def test_schemas_of_two_who_set_them_at_once_are_both_kept() -> None:
 async def test_values_that_somebody_wrote_where_schemas_are_kept_are_told() -> None:
     link = Link(OneStore())
     await EdgeConfigClient(link).put(".schemas", b"mine", TEXT)
-    with pytest.raises(SchemaInvalid, match=r"the key \.schemas is no list of prefixes: delete it"):
+    with pytest.raises(
+        SchemaInvalid, match=r"the key \.schemas is not a list of prefixes: delete it"
+    ):
         await ValidatingConfig(link).put("fps", 1)
     await EdgeConfigClient(link).delete(".schemas")
     await Schemas(link).set("fps", FPS)
     await EdgeConfigClient(link).put(".schemas/fps", b"mine", TEXT)
-    with pytest.raises(SchemaInvalid, match=r"the schema of fps cannot be used: .*; set it anew"):
+    with pytest.raises(SchemaInvalid, match=r"the schema of fps cannot be used: .*; set it again"):
         await ValidatingConfig(link).put("fps", 1)
 
 

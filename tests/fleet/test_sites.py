@@ -132,11 +132,14 @@ async def test_program_whose_clock_is_wrong_reports_all_the_same() -> None:
 @pytest.mark.parametrize(
     ("options", "told"),
     [
-        ({"health": "ill"}, "health is 'ok' or 'bad', not 'ill'"),
-        ({"program": "a/b"}, "the name of a program has no slash: 'a/b'"),
-        ({"program": ""}, "the report of '' at 'a': "),
+        ({"health": "ill"}, "health must be 'ok' or 'bad', not 'ill'"),
+        ({"program": "a/b"}, "a program name must not contain a slash: 'a/b'"),
+        ({"program": ""}, "invalid report key for '' at 'a': "),
         ({"runs": {"fps": b"25"}}, "the value is not JSON"),
-        ({"detail": "x" * 20_000}, "too long: the limit is 16384; put what is long into a key"),
+        (
+            {"detail": "x" * 20_000},
+            "too long: the limit is 16384; store large values in separate keys",
+        ),
     ],
 )
 @trio_test

@@ -56,8 +56,8 @@ def test_text_in_a_code_page_is_refused_with_line_and_way_out() -> None:
     [
         (b"\x89PNG\r\n\x1a\n\x00\x01\xff\xfe", "not text"),
         (b"PK\x03\x04\x14\x00\xff", "a ZIP archive"),
-        (b"a\nb\x00c", "line 2: it holds a zero byte"),
-        (gzip.compress(b"text" * 1000, mtime=0)[:-9], "cut off"),
+        (b"a\nb\x00c", "line 2: the input contains a NUL byte"),
+        (gzip.compress(b"text" * 1000, mtime=0)[:-9], "truncated"),
         (b"\xff\xfea", "UTF-16"),
     ],
 )

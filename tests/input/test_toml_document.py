@@ -15,9 +15,9 @@ def test_toml_without_a_mistake_is_read_as_it_stands() -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("a = 1\nb = x\n", "line 2: not TOML: no value (text stands in quotes) in 'b = x'"),
-        ("a = 1\na = 2\n", "line 2: not TOML: a key stands twice in 'a = 2'"),
-        ("a = 1\na = 2", "line 2: not TOML: a key stands twice in 'a = 2'"),
+        ("a = 1\nb = x\n", "line 2: not TOML: invalid value (strings need quotes) in 'b = x'"),
+        ("a = 1\na = 2\n", "line 2: not TOML: duplicate key in 'a = 2'"),
+        ("a = 1\na = 2", "line 2: not TOML: duplicate key in 'a = 2'"),
         ('a = "C:\\dir"', "single quotes"),
         ("a: 1", "line 1: not TOML: Expected '='"),
         ("a = " + "[" * 100_000, "too deep"),
