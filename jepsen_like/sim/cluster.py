@@ -99,7 +99,7 @@ class Cluster:
         if len({*decided, *applied}) != 1:
             return f"decided through {decided}, applied through {applied}"
         if decided[0] + 1 < self.invariants.timeline.latest_first:
-            return f"version {latest.version} does not govern yet"
+            return f"version {latest.version} is not active yet"
         versions = [node.configurations.latest.version for node in members]
         if set(versions) != {latest.version}:
             return f"the latest configurations are {versions}, not {latest.version}"

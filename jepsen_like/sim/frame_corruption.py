@@ -59,7 +59,7 @@ class Garbler:
         except codec.ProtocolError:
             return
         except Exception as error:
-            raise Violation(0, f"the decoder raised {error!r} at {frame!r}") from error
+            raise Violation(0, f"the decoder raised {error!r} on {frame!r}") from error
         self._feed(sender, garbled)
 
     def client_frame(self, rng: random.Random, message: ClientMessage) -> None:
@@ -71,7 +71,7 @@ class Garbler:
         except codec.ProtocolError:
             return
         except Exception as error:
-            raise Violation(0, f"the decoder raised {error!r} at {frame!r}") from error
+            raise Violation(0, f"the decoder raised {error!r} on {frame!r}") from error
 
     def answer_frame(self, rng: random.Random, message: ClientAnswer) -> None:
         """Corrupt a response frame and decode it."""
@@ -81,7 +81,7 @@ class Garbler:
         except codec.ProtocolError:
             return
         except Exception as error:
-            raise Violation(0, f"the decoder raised {error!r} at {frame!r}") from error
+            raise Violation(0, f"the decoder raised {error!r} on {frame!r}") from error
 
     def _feed(self, sender: Voter, message: PeerMessage) -> None:
         now = Instant(self._world.now, int(self._world.now * 1e6))
@@ -103,7 +103,7 @@ class Garbler:
         except InvariantBroken:
             self._victim = None  # for example, it received two values for one slot
         except Exception as error:
-            raise Violation(0, f"a replica raised {error!r} at the garbled {message}") from error
+            raise Violation(0, f"a replica raised {error!r} on corrupted {message}") from error
 
 
 def _garble(rng: random.Random, frame: bytes) -> bytes:

@@ -180,7 +180,7 @@ class Machine(StepOrder, ABC):
             self._sync_failed()
             return
         if full and self.fills is None:
-            raise Violation(0, f"{self.voter} finds no room on a disk that has it")
+            raise Violation(0, f"{self.voter} reports a full disk, but the disk has free space")
         if full is not self._full_told:
             self._full_told = full
             if full and self.fills is not None:

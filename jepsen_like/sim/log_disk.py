@@ -119,7 +119,11 @@ class LogDisk:
             raise
         except StorageError as error:
             require(
-                self._corrupted, 10, "n{}: a mere crash is damage: {}", self._identity.node, error
+                self._corrupted,
+                10,
+                "n{}: crash reported as corrupt log: {}",
+                self._identity.node,
+                error,
             )
             self.close()
             raise
@@ -144,10 +148,12 @@ class LogDisk:
     def _compare(self, loaded: Loaded) -> Sequence[Record]:
         """Check the loaded records against the durable ones, and return any extra records."""
         node, damage = self._identity.node, loaded.damage
-        require(damage is None or self._corrupted, 10, "n{}: a crash is damage: {}", node, damage)
+        require(
+            damage is None or self._corrupted, 10, "n{}: crash seen as corruption: {}", node, damage
+        )
         survived = self._survived(loaded.records)
         kept = loaded.records[: len(loaded.records) - len(survived)]
-        text = "n{} finds {} records, and not the {} that were durable"
+        text = "n{} recovered {} records that differ from the {} that were durable"
         if damage is None and not loaded.compacted_through:
             found = list(kept)
             require(found == self._durable, 7, text, node, len(found), len(self._durable))
@@ -173,7 +179,7 @@ class LogDisk:
         """
         before, after = replay(self._durable).held, replay(kept).held
         repaired = replay(survived).held
-        text = "n{} held {} in slot {}, has lost it to damage, and does not say so"
+        text = "n{} held {} in slot {}, lost it to corruption, and does not report the loss"
         for slot, held in before.items():
             if slot <= above or any(first <= slot <= last for first, last in unknown):
                 continue
@@ -208,7 +214,7 @@ class LogDisk:
         try:
             records = sync.complete()
         except StorageFull as error:
-            text = "n{} wrote what there was no room for: {}"
+            text = "n{} wrote records that did not fit on the disk: {}"
             raise Violation(0, text.format(self._identity.node, error)) from error
         self._durable += records
         del self._unwritten[: len(records)]

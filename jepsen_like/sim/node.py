@@ -321,7 +321,7 @@ class SimNode(Machine):
         Rollback detection must have no false positives: an intact log must contain that position.
         """
         told = peer.replica.peer_logs.of(self.voter)
-        text = "{} is sound, and {} has it take itself for an older copy: {}"
+        text = "{} has an intact log, but {} triggers rollback detection with log position {}"
         require(not self.disk.lacks(told), 2, text, self.voter, peer.voter, told)
 
     def peer_connected(self, peer: Voter) -> None:

@@ -336,7 +336,7 @@ class Simulation:
             now_done = self._progress()
             if now_done > progress:
                 progress, since = now_done, world.now
-            text = "healed, and no progress for {:.1f} s: {}"
+            text = "no progress for {:.1f} s although all faults have ended: {}"
             stuck_s = world.now - since
             if stuck_s >= bound:
                 patience = FETCH_TIMEOUTS * self._plan.timing.election_timeout_s
@@ -374,7 +374,7 @@ class Simulation:
         while any(client.waiting for client in self._clients):
             self.world.step()
             late = [client.number for client in self._clients if client.waiting]
-            require(self.world.now < deadline, 13, "clients {} are told nothing", late)
+            require(self.world.now < deadline, 13, "clients {} received no response", late)
 
     def _asked_enough(self) -> bool:
         begun = sum(client.begun for client in self._clients)

@@ -117,7 +117,7 @@ class SnapshotDesk:
     def save(self, snapshot: Snapshot) -> None:
         """Start saving a snapshot."""
         if self._saving is not None:
-            raise Violation(0, f"snapshot {snapshot.head.through} while one is being saved")
+            raise Violation(0, f"snapshot {snapshot.head.through} requested during another save")
         self._saving = snapshot
         self._after(self._rng.random() * PAUSE_S, self._begin)
 

@@ -75,7 +75,7 @@ class TaskBoard:
         self._note(drawn, "invoke", drawn.value)
         if final:
             self._closings += 1
-            text = "not every task came to its end in {} operations"
+            text = "not every task finished within {} operations"
             require(self._closings <= CLOSING_MAX, 13, text, CLOSING_MAX)
         return Asked(self._number, drawn, floor)
 
@@ -194,7 +194,7 @@ def _reply(drawn: Draw, outcome: Outcome) -> Reply | None:
         try:
             return WORKLOAD.reply(drawn.f, drawn.value, outcome.data)
         except AnswerSenseless as error:
-            require(False, 11, "{} was answered senselessly: {}", drawn.f, error)
+            require(False, 11, "{} received an invalid response: {}", drawn.f, error)
     if isinstance(outcome, Failed):
         return WORKLOAD.refusal(drawn.f, outcome.reason)
     if isinstance(outcome, Refused):

@@ -73,7 +73,7 @@ class World:
             else:
                 self._steps_now += 1
                 if self._steps_now > STEPS_AT_ONE_INSTANT_MAX:
-                    text = f"time does not move on; what happens last is {act.__qualname__}"
+                    text = f"simulated time does not advance; last callback: {act.__qualname__}"
                     raise Violation(13, text)
             act(*arguments)
 

@@ -159,7 +159,7 @@ def test_record_lost_to_rot_that_a_later_write_says_again_needs_no_mention() -> 
     record = AcceptedRecord(Ballot(1, 1), 1, Value(1, b"x"))
     write_durably(disk, Persist((record,), ()))
     disk._compare_damaged([], [record], 0, ())
-    with pytest.raises(Violation, match="does not say so"):
+    with pytest.raises(Violation, match="does not report the loss"):
         disk._compare_damaged([], [], 0, ())
 
 

@@ -44,7 +44,7 @@ def test_stamps_by_one_clock_and_the_truth_are_fine() -> None:
 def test_time_that_stands_still_or_leaps_while_one_node_leads_is_found(time: int) -> None:
     stage = Stage()
     stage.stamp(10, 10 * S)
-    with pytest.raises(Violation, match=r"I17.*its leader's clock measured 1000000 us"):
+    with pytest.raises(Violation, match=r"I17.*the leader's clock by 1000000 us"):
         stage.stamp(11, time)
 
 
@@ -58,7 +58,7 @@ def test_time_that_goes_on_from_an_earlier_leaders_proposal_is_fine() -> None:
 def test_time_that_a_new_leader_loses_is_found_once_the_clocks_are_right() -> None:
     stage = Stage()
     stage.stamp(10, 10 * S)
-    with pytest.raises(Violation, match=r"I17.*off by -8000000 us"):
+    with pytest.raises(Violation, match=r"I17.*drifted by -8000000 us"):
         stage.stamp(20, 12 * S, node=2)
 
 
@@ -66,7 +66,7 @@ def test_time_that_a_new_leader_gains_is_found_once_the_clocks_are_right() -> No
     stage = Stage()
     stage.stamp(1, 1 * S, node=3)
     stage.stamp(10, 10 * S)
-    with pytest.raises(Violation, match=r"I17.*off by 8000000 us"):
+    with pytest.raises(Violation, match=r"I17.*drifted by 8000000 us"):
         stage.stamp(20, 28 * S, node=2)
 
 
@@ -75,7 +75,7 @@ def test_time_may_leap_to_where_wrong_clocks_had_put_it_and_no_further() -> None
     stage.stamp(1, 1 * S + YEAR, EPOCH_US + YEAR, node=3)  # nobody hears of it for a while
     stage.stamp(10, 10 * S)
     stage.stamp(11, 1 * S + YEAR)
-    with pytest.raises(Violation, match=r"I17.*off by"):
+    with pytest.raises(Violation, match=r"I17.*drifted by"):
         stage.stamp(20, 28 * S + YEAR, node=2)
 
 
@@ -84,7 +84,7 @@ def test_calendar_is_asked_for_the_truth_only_some_time_after_the_clocks_are_rig
     for clock in stage.clocks.values():
         clock.set_wall(0, 10.0)
     stage.stamp(15, 15 * S, EPOCH_US + YEAR)
-    with pytest.raises(Violation, match=r"I17.*enough clocks are right"):
+    with pytest.raises(Violation, match=r"I17.*enough clocks are correct"):
         stage.stamp(17, 17 * S, EPOCH_US + YEAR)
 
 
@@ -101,5 +101,5 @@ def test_calendar_is_nobodys_fault_where_the_leader_may_have_heard_too_many_wron
 def test_calendar_that_follows_one_wrong_clock_of_five_is_found() -> None:
     stage = Stage(5)
     stage.clocks[2].set_wall(-YEAR, 0.0)
-    with pytest.raises(Violation, match=r"I17.*enough clocks are right"):
+    with pytest.raises(Violation, match=r"I17.*enough clocks are correct"):
         stage.stamp(17, 17 * S, EPOCH_US - YEAR)

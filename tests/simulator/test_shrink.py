@@ -70,12 +70,12 @@ def test_shrunk_run_of_a_broken_replica_is_small_and_violates_the_same_invariant
 def test_shrinking_a_replica_with_two_bugs_ends_at_the_one_it_began_with() -> None:
     """Both break I7, and the other one is easily met in a smaller run of the first."""
     found = [run_case(whole_case(seed), HastyInTwoWays) for seed in range(14)]
-    late = [each for each in found if "lets Accepted(" in each.text]
+    late = [each for each in found if "sends Accepted(" in each.text]
     assert late
     for first in late:
         shrunk = shrink(whole_case(first.seed), HastyInTwoWays, runs=40)
         assert (shrunk.outcome.number, shrunk.outcome.rule) == (7, first.rule)
-        assert "lets Accepted(" in shrunk.outcome.text
+        assert "sends Accepted(" in shrunk.outcome.text
 
 
 def test_shrinking_twice_gives_the_same_run_and_the_same_trace() -> None:

@@ -26,7 +26,7 @@ def test_story_of_a_watermark_names_the_message_that_told_it() -> None:
         "0.5 n2 . -> n3 Accept(1.2 4=noop decided=2)",
         "0.8735 n3 | n2 -> Heartbeat(#7 leads=1.2 decided=4)",
         "0.8735 n3 . -> n2 HeartbeatAnswer(#7 decided=4)",
-        "0.8735 VIOLATION I5 (the log has no gap): n3 holds nothing in decided slot 3",
+        "0.8735 VIOLATION I5 (the log has no gap): n3 has no value in decided slot 3",
     )
     assert story[-2] == (
         "n3 handles a message from n2: Heartbeat(#7 leads=1.2 decided=4)"
@@ -37,7 +37,7 @@ def test_story_of_a_watermark_names_the_message_that_told_it() -> None:
 def test_story_of_what_nobody_did_names_no_step() -> None:
     (end,) = told(
         "0.5 n3 | deadline",
-        "9.0 VIOLATION I13 (a healed cluster works): healed, and no progress for 8.0 s",
+        "9.0 VIOLATION I13 (the cluster makes progress once faults end): no progress for 8.0 s",
     )
     assert "no progress" in end
 
@@ -48,7 +48,8 @@ def test_story_of_a_command_tells_that_it_was_asked_again() -> None:
         "0.2 c1 . -> Submit(s1 1+1 registers)",
         "0.3 c1 . connect n2",
         "0.4 c1 . -> Submit(s1 1+1 registers)",
-        "0.5 VIOLATION I9 (exactly once): n2 runs in slot 3 what ran in slot 2 already: b'a'",
+        "0.5 VIOLATION I9 (each request is applied at most once): n2 applies in slot 3 a command"
+        " already applied in slot 2: b'a'",
     )
     asked = [line.partition(" (")[0] for line in story if "Submit(" in line]
     assert asked == [
@@ -70,8 +71,8 @@ def test_command_that_runs_twice_is_named_as_the_request_it_is(stage: Stage) -> 
     stage.runs(1, 1, b"a", b"k", b"x", result=b"1")
     with pytest.raises(Violation) as found:
         stage.checks.machines.runs(stage.facts[1], REGISTERS, Stamp(2, 0, 1), command, b"2", False)
-    assert "runs in slot 2 what ran in slot 1 already" in found.value.text
-    assert "request 8 of session 5, asked again" in found.value.text
+    assert "applies in slot 2 a command already applied in slot 1" in found.value.text
+    assert "request 8 of session 5, retried" in found.value.text
 
 
 def test_session_that_came_back_is_named_with_who_took_its_place() -> None:
@@ -85,7 +86,7 @@ def test_session_that_came_back_is_named_with_who_took_its_place() -> None:
     assert session_that_came_back(chosen, 2) == ""
     chosen[5] = batch(Submit(2, 1, 0, REGISTERS, ()))
     assert session_that_came_back(chosen, 2) == (
-        "session 2 was evicted in slot 3, when session 3 was opened, and asks again in slot 5"
+        "session 2 was evicted in slot 3, when session 3 was opened, but submits again in slot 5"
     )
 
 
@@ -104,7 +105,7 @@ PARTS = (SnapshotPart(SESSIONS, b"one"), SnapshotPart("m", b"a" * 90 + b"b"))
             "in the table of sessions it has b'one'",
         ),
         (HEAD, (PARTS[0], SnapshotPart("m", b"a" * 91)), "aab', and not b'aaaa"),
-        (HEAD._replace(results_digest=b"x"), PARTS, "the state is the same"),
+        (HEAD._replace(results_digest=b"x"), PARTS, "the states are equal"),
     ],
 )
 def test_snapshots_that_differ_are_told_apart_by_what_differs(

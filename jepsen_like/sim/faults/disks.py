@@ -153,7 +153,7 @@ def older_copy(strike: Strike) -> Undo | None:
         node.disk = copy
         strike.effect("older copy")
         node.start()
-        text = "{} runs on an older copy of its directory, though it was told of {}"
+        text = "{} runs on a rolled-back data directory, although a peer reported log position {}"
         require(not node.up, 2, text, voter, told)
 
     timeouts = COPY_TIMEOUTS * strike.rng.random()

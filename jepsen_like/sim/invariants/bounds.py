@@ -39,7 +39,7 @@ class Bounds:
         # A single oversized submission is accepted if the queue is empty.
         held = replica.proposer.pending_bytes
         bound = max(self._limits.pending_bytes_max, facts.submission_bytes)
-        within(facts, "bytes of submissions without a slot", held, bound)
+        within(facts, "bytes of pending submissions", held, bound)
         sessions, most = replica.executor.sessions, self._limits.sessions_max
         if sessions > most:
             why = session_that_came_back(self._ledger.chosen, most) or "none was evicted"
@@ -49,14 +49,14 @@ class Bounds:
     def slots(self, facts: NodeFacts, replica: Replica) -> None:
         """Check the number of proposed but undecided slots."""
         within(facts, "slots in flight", len(replica.proposer.in_flight), self._alpha)
-        within(facts, "slots whose votes are counted", len(replica.learner.votes), self._alpha)
+        within(facts, "slots with vote tallies", len(replica.learner.votes), self._alpha)
 
     def waiting(self, facts: NodeFacts, _: Replica) -> None:
         """Check the pending reads and watches of each client connection."""
         for reads in facts.reads.values():
-            within(facts, "waiting reads of one client", len(reads), self._limits.reads_max)
+            within(facts, "pending reads of one client", len(reads), self._limits.reads_max)
         for watches in facts.watches.values():
-            within(facts, "waiting watches of one client", len(watches), self._limits.watches_max)
+            within(facts, "pending watches of one client", len(watches), self._limits.watches_max)
 
 
 def within(facts: NodeFacts, what: str, count: int, bound: int) -> None:

@@ -69,7 +69,7 @@ class Clocks:
         if before is None:
             return
         gained, own = stamp - before[0], elapsed - before[1]
-        text = "{}: replicated time rose by {} us while its leader's clock measured {} us"
+        text = "ballot {}: replicated time advanced by {} us, the leader's clock by {} us"
         require(gained >= own - ROUNDING_US, 17, text, ballot, gained, own)
         # A leader may have to catch up with an earlier leader's timestamp.
         fair = gained <= own + ROUNDING_US or stamp <= self._highest
@@ -97,14 +97,14 @@ class Clocks:
             return
         late = int(READING_TIMEOUTS * self._timeout_s * 1e6)
         wrong = calendar - EPOCH_US - int(now * 1e6)
-        text = "{}: the calendar is wrong by {} us though enough clocks are right"
+        text = "ballot {}: the calendar is wrong by {} us although enough clocks are correct"
         require(abs(wrong) <= CORRECTION_MIN + late, 17, text, ballot, wrong)
         lead = stamp - int(now * 1e6)
         if self._lead is None:
             assert self._lead_max is not None
             self._lead, self._misled = lead, self._lead_max
         self._led.add(ballot)
-        text = "{}: replicated time is off by {} us since {} s, after {} leaders"
+        text = "ballot {}: replicated time has drifted by {} us since {} s, across {} leaders"
         drift = lead - self._lead
         # A leader misled by wrong clocks may have run ahead. Its values can be decided at any later
         # time, and the replicated clock never goes back, so it may jump that far.

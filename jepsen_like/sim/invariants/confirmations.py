@@ -77,12 +77,12 @@ class Confirmations:
             confirmed.append(me)
         voters = frozenset(confirmed)
         text = (
-            "{} answers {} as the leader at {}, having promised {} when the read came; only {}"
-            " confirmed its lead after that"
+            "{} serves {} as leader at ballot {} (promised {} when the read arrived); only {}"
+            " confirmed its leadership after that"
         )
         for configuration in self._timeline.live(facts.knows_through):
             sound = configuration.quorums.is_phase2(voters)
             names = sorted(map(str, confirmed))
             require(sound, 11, text, me, read, facts.issued, promised, names)
-        text = "{} answers {} as of slot {}, and slot {} had been run when the read came"
+        text = "{} serves {} at slot {}, but slot {} was already applied when the read arrived"
         require(answer.slot >= applied, 11, text, me, read, answer.slot, applied)

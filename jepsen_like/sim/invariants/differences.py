@@ -18,7 +18,7 @@ def difference(one: Snapshot, other: Snapshot) -> str:
     for mine, theirs in zip_longest(one.parts(), other.parts()):
         if mine != theirs:
             return _difference(mine, theirs)
-    return "all results so far came to something else, and the state is the same"
+    return "the states are equal, but the digests of the command results differ"
 
 
 def _difference(mine: SnapshotPart | None, theirs: SnapshotPart | None) -> str:

@@ -111,7 +111,7 @@ class Elections:
         for voter, answer in contacts.answers.items():
             if answer.leader.node in (0, me.node):
                 willing.append(voter)
-        text = "{} campaigns at {}, and only {} have said that they hear no other leader"
+        text = "{} campaigns at ballot {} without a pre-vote quorum: only {} report no other leader"
         voters, names = frozenset(willing), [str(voter) for voter in willing]
         for quorums in self._live(facts):
             enough = quorums.is_phase1(voters) and quorums.is_phase2(voters)
@@ -121,7 +121,7 @@ class Elections:
         """Check that the candidate is a full voter, or a standalone proposer and never a member."""
         live = self._timeline.live(facts.knows_through)
         member = [each for each in live if facts.voter in each.full_voters]
-        text = "{} campaigns at {}, and is no full voter of any configuration that it knows"
+        text = "{} campaigns at ballot {}, but is not a full voter in any active configuration"
         require(member or self._is_outsider(facts), 13, text, facts.voter, record.ballot)
 
     def _is_outsider(self, facts: NodeFacts) -> bool:
@@ -139,7 +139,7 @@ class Elections:
         if contacts.since > since:
             return
         reached = [me, *(voter for voter, sent in contacts.reached.items() if sent >= since)]
-        text = "{} goes on leading at {}, and only {} answered within {:.2f} s"
+        text = "{} remains leader at ballot {}, but only {} responded within {:.2f} s"
         voters, names = frozenset(reached), [str(voter) for voter in reached]
         for quorums in self._live(facts):
             enough = quorums.is_phase2(voters)
@@ -156,20 +156,20 @@ class Elections:
         contacts = self._contacts[facts.voter.node]
         if configuration.version != latest.version + 1 or not contacts.sent:
             return  # a void change, or no heartbeat to compare with yet
-        text = "{} proposes version {}, in which {} is to vote, which {}"
+        text = "{} proposes configuration version {} with the new voter {}, which {}"
         for voter in configuration.voters:
             if voter in latest.voters or voter == facts.voter:
                 continue
             answer = contacts.answers.get(voter)
             told = (facts.voter, configuration.version, voter)
-            require(answer is not None, 13, text, *told, "never answered it")
+            require(answer is not None, 13, text, *told, "never responded to a heartbeat")
             if answer is None or answer.number not in contacts.sent:
                 continue
             before = contacts.sent[answer.number] - 3 * self._interval_s
             known = [contacts.knew[n] for n, sent in contacts.sent.items() if sent <= before]
             behind = max(known, default=0) - answer.decided_through
             alpha = self._timeline.alpha
-            lacks = f"lacked {behind} slots when it last answered, of at most {alpha}"
+            lacks = f"was {behind} slots behind at its last response (limit {alpha})"
             require(behind <= alpha, 13, text, *told, lacks)
 
     def _live(self, facts: NodeFacts) -> list[QuorumSystem]:

@@ -51,13 +51,17 @@ class Histories:
         """Check the result of a command."""
         index = self._machines.where.get(unique)
         require(
-            index is not None, 10, "{!r} is said to be done in slot {}, and is not", unique, slot
+            index is not None,
+            10,
+            "{!r} was acknowledged in slot {}, but never applied",
+            unique,
+            slot,
         )
         ran = self._machines.ran[index or 0]
         same = (ran.at.slot, ran.result, ran.failed) == (slot, data, failed)
-        text = "{!r} is said to have given {!r} in slot {}, but gave {!r} in slot {}"
+        text = "{!r} was acknowledged with result {!r} in slot {}, but returned {!r} in slot {}"
         require(same, 10, text, unique, data, slot, ran.result, ran.at.slot)
-        text = "{!r} took effect in slot {}, before {}, which had ended when it began"
+        text = "{!r} took effect in slot {}, but slot {} was acknowledged before it was submitted"
         require(slot > floor, 11, text, unique, slot, floor)
         self.ended_through = max(self.ended_through, slot)
         self._saw(client, slot)
@@ -80,9 +84,11 @@ class Histories:
         client: int = 0,
     ) -> None:
         """Check a read result. ``floor`` is the minimum slot for its consistency level."""
-        text = "a read of {!r} reflects slot {}, but {} was its bound when it began"
+        text = (
+            "a read of {!r} reflects slot {}, but its consistency level requires at least slot {}"
+        )
         require(slot >= floor, 11, text, query, slot, floor)
-        text = "a read of {!r} at slot {} says {!r}, the log says {!r}"
+        text = "a read of {!r} at slot {} returned {!r}, but the log has {!r}"
         expected = self._machines.value_at(query, slot)
         require(data == expected, 11, text, query, slot, data, expected)
         if linearizable:
@@ -96,7 +102,7 @@ class Histories:
     def told(self, key: bytes, start: int, elements: Sequence[bytes]) -> None:
         """Check the result of a watch for a list's elements from index ``start``."""
         expected = self._machines.lists.get(key, [])[start : start + len(elements)]
-        text = "a watch of {!r} from {} tells {!r}, the log says {!r}"
+        text = "a watch of {!r} from index {} delivered {!r}, but the log has {!r}"
         require(elements and expected == list(elements), 12, text, key, start, elements, expected)
 
     def means(self, command: bytes, meaning: Meaning) -> None:
@@ -106,7 +112,7 @@ class Histories:
     def told_changes(self, pattern: str, after: int, batch: WatchBatch) -> None:
         """Check the result of a configuration store watch for revisions above ``after``."""
         revision = self.revision()
-        text = "a watch of {!r} after revision {} tells what happened through {}; there are {}"
+        text = "a watch of {!r} after revision {} delivered events through {}; the latest is {}"
         require(
             after < batch.revision <= revision, 12, text, pattern, after, batch.revision, revision
         )
@@ -114,9 +120,7 @@ class Histories:
         expected = self._edge.between(pattern, after, batch.revision)
         if told != expected:
             missing = "; ".join(str(each) for each in expected if each not in told) or "nothing"
-            text = (
-                "a watch of {!r} after revision {} tells all through {} but for: {}; it tells: {}"
-            )
+            text = "a watch of {!r} after revision {} through {} omitted: {}; it delivered: {}"
             names = "; ".join(map(str, told)) or "nothing"
             require(False, 12, text, pattern, after, batch.revision, missing, names)
         if batch.revision < revision:
@@ -136,5 +140,5 @@ class Histories:
     def finished(self) -> None:
         """Check at the end of a run that no refused command was applied."""
         for command in self._refused:
-            text = "{!r} was refused for good, and ran"
+            text = "{!r} was definitively rejected, but was applied"
             require(command not in self._machines.where, 11, text, command)

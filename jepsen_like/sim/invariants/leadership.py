@@ -45,7 +45,7 @@ class Leadership:
             self._mark(last, ballot)
         if self._before is not None:
             led = len(self.ballots) - self._before
-            text = "{} is the {}. ballot to lead since everything was healed"
+            text = "too many leader changes: ballot {} is leader number {} since all faults ended"
             require(led <= HEALED_LEADERS_MAX, 13, text, ballot, led)
 
     def _mark(self, last: Ballot, ballot: Ballot) -> None:

@@ -47,9 +47,9 @@ class Ledger:
         known = proposals.get(ballot)
         if known is value:
             return
-        require(ballot.node == node, 3, "n{} proposes at {}", node, ballot)
+        require(ballot.node == node, 3, "n{} proposes at another node's ballot {}", node, ballot)
         if known is not None:
-            text = "two values at {} in slot {}: {} and {}"
+            text = "two values at ballot {} in slot {}: {} and {}"
             require(known == value, 3, text, ballot, slot, known, value)
             return
         self.clocks.proposed(ballot, value, self._timeline.at(slot), not proposals)
@@ -102,7 +102,7 @@ class Ledger:
         proposals = self._proposals.get(slot)
         proposal = None if proposals is None else proposals.get(ballot)
         if proposal is not value:
-            text = "{} accepted at {} in slot {} what was not proposed: {}"
+            text = "{} accepted a value at ballot {} in slot {} that was not proposed: {}"
             require(proposal == value, 3, text, voter, ballot, slot, value)
         key = (ballot, slot)
         votes = self._votes.get(key)
@@ -147,7 +147,7 @@ class Ledger:
                 self._stamp = max(self._stamp, stamp)
 
     def _compare_chosen(self, slot: Slot, ballot: Ballot, value: Value, number: int = 4) -> None:
-        text = "slot {} was chosen at {} as {}, and {} at {} says {}"
+        text = "slot {} was chosen at ballot {} with value {}, but {} at ballot {} has value {}"
         verb = "a quorum" if number == 1 else "a proposal"
         chosen = self.chosen[slot]
         require(
@@ -160,8 +160,8 @@ class Ledger:
         """Check that a value that a node considers decided was chosen."""
         chosen = self.chosen.get(slot)
         if chosen is not value:
-            text = "n{} takes slot {} for decided, but no phase-2 quorum has accepted a value there"
+            text = "n{} marks slot {} as decided, but no phase-2 quorum has accepted a value there"
             require(chosen is not None, 8, text, node, slot)
-            text = "n{} takes slot {} for decided as {}, but {} was chosen"
+            text = "n{} marks slot {} as decided with value {}, but {} was chosen"
             require(chosen == value, 1, text, node, slot, value, chosen)
         self._known.add(slot)

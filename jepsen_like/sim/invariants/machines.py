@@ -75,7 +75,7 @@ class StateMachines:
             self._first(facts, Ran(machine, at, command, result, failed))
         elif self.ran[index] != (machine, at, command, result, failed):
             ran = Ran(machine, at, command, result, failed)
-            text = "command {} of {} is: {}; but of another node: {}"
+            text = "applied command {} on {} is: {}; but on another node it is: {}"
             require(False, 6, text, index + 1, facts.voter, ran, self.ran[index])
 
     def restored(self, facts: NodeFacts) -> None:
@@ -84,21 +84,21 @@ class StateMachines:
 
     def _first(self, facts: NodeFacts, ran: Ran) -> None:
         at, command = ran.at, ran.command
-        text = "{} runs slot {}, where no phase-2 quorum has accepted a value"
+        text = "{} applies slot {}, where no phase-2 quorum has accepted a value"
         require(at.slot in self._ledger.chosen, 8, text, facts.voter, at.slot)
-        text = "{} runs slot {} though only slots through {} are chosen"
+        text = "{} applies slot {}, but only slots through {} are chosen"
         chosen_through = self._ledger.chosen_through
         require(at.slot <= chosen_through, 5, text, facts.voter, at.slot, chosen_through)
         if self.ran:
             last = self.ran[-1]
             in_order = at[:2] > last.at[:2] and at.time >= last.at.time
-            require(in_order, 5, "{} runs {} behind {}", facts.voter, ran, last)
+            require(in_order, 5, "{} applies out of order: {} after {}", facts.voter, ran, last)
         if command in self.where:
             before = self.ran[self.where[command]]
             chosen = self._ledger.chosen
             asked = [request_of(command, slot, chosen) for slot in (before.at.slot, at.slot)]
-            again = f"{asked[0]}, asked again" if asked[0] == asked[1] else " and ".join(asked)
-            text = "{} runs in slot {} what ran in slot {} already ({}): {}; there it was: {}"
+            again = f"{asked[0]}, retried" if asked[0] == asked[1] else " and ".join(asked)
+            text = "{} applies in slot {} a command already applied in slot {} ({}): {}; first: {}"
             require(False, 9, text, facts.voter, at.slot, before.at.slot, again, ran, before)
         self.where[command] = len(self.ran)
         self.ran.append(ran)
@@ -114,7 +114,7 @@ class StateMachines:
             result, failed = model.apply(ran.command, ran.at), False
         except Exception as error:  # noqa: BLE001 - a careless state machine may raise anything
             result, failed = describe(error), True
-        text = "{}, but the model says {!r}"
+        text = "{}, but the model returns {!r}"
         require((result, failed) == (ran.result, ran.failed), 6, text, ran, result)
 
     def _remember(self, slot: Slot, command: bytes) -> None:
@@ -142,6 +142,6 @@ class StateMachines:
     def applied(self, facts: NodeFacts, applied_through: Slot) -> None:
         """Check that a node applied every command up to its applied watermark."""
         expected = bisect_right(self._slots, applied_through)
-        text = "{} applied through {} but ran {} commands instead of {}"
+        text = "{} applied through slot {}, but executed {} commands instead of {}"
         same = facts.applied == expected
         require(same, 6, text, facts.voter, applied_through, facts.applied, expected)

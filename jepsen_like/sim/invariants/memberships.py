@@ -51,7 +51,7 @@ class Memberships:
 
     def settled_leaves(self, facts: NodeFacts, message: Settled, _: Replica) -> None:
         """Check a voter's claim that all slots up to ``message.through`` are durably decided."""
-        text = "{} leaves n{}, which does not hold all of that durably"
+        text = "{} is sent by n{} before all of those slots are durably decided on it"
         sound = facts.decided_durably(message.through)
         require(sound, 7, text, message, facts.voter.node)
         before = self._settled.get(facts.voter, 0)
@@ -72,10 +72,10 @@ class Memberships:
 
     def _require_settled(self, facts: NodeFacts, configuration: Configuration) -> None:
         first = self._timeline.first_of(configuration)
-        text = "{} says that the change to version {} is done, which was never chosen"
+        text = "{} acknowledges configuration version {}, which was never chosen"
         require(first is not None, 10, text, facts.voter, configuration.version)
         before = (first or 1) - 1
-        text = "{} says that the change to version {} is done; slots are chosen only through {}"
+        text = "{} acknowledges configuration version {}, but slots are chosen only through {}"
         through = self._ledger.chosen_through
         require(through >= before, 10, text, facts.voter, configuration.version, through)
         # A later configuration also suffices: settling it settles all earlier ones.
@@ -85,7 +85,7 @@ class Memberships:
             for each in since
         ]
         text = (
-            "{} says that the change to version {} is done, and slots through {} are durable as"
+            "{} acknowledges configuration version {}, but slots through {} are durably"
             " decided only on {}"
         )
         enough = any(

@@ -75,9 +75,9 @@ class PhaseOne:
         """Check that a sent Prepare's ballot belongs to this node and this process."""
         ballot = prepare.ballot
         issuer = self.issuers.setdefault(ballot, (node, life))
-        text = "ballot {} is issued by n{} in life {}, and by n{} in life {}"
+        text = "ballot {} is issued twice: by n{} (start count {}) and by n{} (start count {})"
         require(issuer == (node, life), 3, text, ballot, *issuer, node, life)
-        require(ballot.node == node, 3, "n{} issues the ballot {}", node, ballot)
+        require(ballot.node == node, 3, "n{} issues another node's ballot {}", node, ballot)
 
     def promise_arrives(
         self, sender: Voter, life: int, promise: Promise, decided_through: Slot
@@ -121,7 +121,7 @@ class PhaseOne:
         ballot, slot, decided_through = accept.ballot, accept.slot, learner.decided_through
         window = decided_through + self._timeline.alpha
         if slot >= window:
-            text = "{} leaves though only slots through {} are decided there"
+            text = "{} is sent beyond the alpha window: the sender has decided only through slot {}"
             require(slot == window, 8, text, accept, decided_through)
             self._marks.hit("window was full")
         configuration = self._timeline.at(slot)
@@ -132,7 +132,7 @@ class PhaseOne:
                 self._sound.add(key)
         through = self._proposed_through.get(ballot, 0)
         if slot > through:
-            text = "{} leaves, but nothing was proposed at this ballot for slot {} below it"
+            text = "{} is sent, but nothing was proposed at this ballot for the earlier slot {}"
             for hole in range(max(through, decided_through) + 1, slot):
                 require(learner.is_decided(hole), 5, text, accept, hole)
             if not through and ballot in self._behind:
@@ -147,7 +147,7 @@ class PhaseOne:
         promised = {voter for voter in whole if not answers[voter].doubts(accept.slot)}
         if len(promised) < len(whole):
             self._marks.hit("promise did not count for an unknown slot")
-        text = "{} leaves with promises for its slot only of {}, under version {}"
+        text = "{} is sent without a phase-1 quorum: only {} promised (configuration version {})"
         sound = configuration.quorums.is_phase1(promised)
         names = [str(voter) for voter in sorted(promised)]
         require(sound, 8, text, accept, names, configuration.version)
@@ -164,6 +164,6 @@ def require_meeting(configuration: Configuration) -> None:
         some = {voter for place, voter in enumerate(voters) if number >> place & 1}
         if quorums.is_phase1(some):
             rest = quorums.voters - some
-            text = "{} are a phase-1 quorum, and {}, none of them, are a phase-2 quorum"
+            text = "the phase-1 quorum {} does not intersect the phase-2 quorum {}"
             names = [sorted(map(str, each)) for each in (some, rest)]
             require(not quorums.is_phase2(rest), 8, text, *names)

@@ -58,7 +58,7 @@ class Recovery:
                 continue
             settled = any(self._still_knows(each, slot) for each in since[1:])
             blind = [str(voter) for voter in sorted(self._blind(since[0], slot, value))]
-            text = "slot {} was chosen, but {} hold another value or none there"
+            text = "slot {} was chosen, but the phase-1 quorum {} cannot recover its value"
             require(settled, 10, text, slot, blind)
 
     def _gives_back(self, configuration: Configuration, slot: Slot, value: Value) -> bool:

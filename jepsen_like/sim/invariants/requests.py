@@ -48,5 +48,5 @@ def session_that_came_back(chosen: Mapping[Slot, Value], most: int) -> str:
                 known[submission.session] = None
             elif submission.session in gone:
                 number, why = submission.session, gone[submission.session]
-                story = f"session {number} {why}, and asks again in slot {slot}"
+                story = f"session {number} {why}, but submits again in slot {slot}"
     return story

@@ -56,10 +56,10 @@ class Snapshots:
         applied = replica.executor.applied_through
         if not facts.executes:
             applied = replica.learner.decided_through
-        text = "{} takes a snapshot of slot {} and has applied through {}"
+        text = "{} takes a snapshot of slot {}, but has applied only through slot {}"
         require(head.through <= applied, 5, text, facts.voter, head.through, applied)
         expected = self._timeline.governing(head.through)
-        text = "{} takes a snapshot of slot {} that says that {} govern, and not {}"
+        text = "{} takes a snapshot of slot {} with active configurations {} instead of {}"
         same = tuple(head.governing) == expected
         told, wanted = (
             [f"v{g.configuration.version} from {g.first}" for g in each]
@@ -77,7 +77,7 @@ class Snapshots:
         if recall is not None:
             self._kept.setdefault(name, []).append(recall)
         if first != name:
-            text = "{} has the snapshot {}, and another node had {}: {}"
+            text = "{} has the snapshot {}, but another node had {}: {}"
             why = self._difference(name, first)
             require(False, 6, text, facts.voter, name, first, why)
         facts.snapshot_through = max(facts.snapshot_through, name.through)
@@ -86,7 +86,7 @@ class Snapshots:
         """Describe how two snapshots differ, if both are still readable."""
         found = [self._read(each) for each in (name, first)]
         if found[0] is None or found[1] is None:
-            return "one of them is gone by now"
+            return "one of them is no longer readable"
         return difference(found[0], found[1])
 
     def _read(self, name: SnapshotName) -> Snapshot | None:
@@ -100,19 +100,19 @@ class Snapshots:
     def compacts(self, facts: NodeFacts, through: Slot, replica: Replica) -> None:
         """Check that a node may compact the slots at or below ``through``."""
         me, decided = facts.voter, replica.learner.decided_through
-        text = "{} lets go of slots through {} and knows slots decided only through {}"
+        text = "{} compacts through slot {}, but has decided only through slot {}"
         require(through <= decided, 5, text, me, through, decided)
         facts.compacted_through = max(facts.compacted_through, through)
         if not facts.executes:
             self._witness_compacts(facts, through, decided)
             return
-        text = "{} lets go of slots through {}, and its durable snapshot is of slot {}"
+        text = "{} compacts through slot {}, but its durable snapshot is of slot {}"
         covered = through <= facts.snapshot_through
         require(covered, 5, text, me, through, facts.snapshot_through)
 
     def _witness_compacts(self, facts: NodeFacts, through: Slot, decided: Slot) -> None:
         """Check that full voters have snapshots of the slots that a witness compacts."""
-        text = "{} is a witness and lets go of slots through {}, which only {} have in a snapshot"
+        text = "witness {} compacts through slot {}, but only {} have a snapshot that covers it"
         if through > self._forgettable.get(facts.voter.node, 0):
             for names in self._lacking(through, decided):
                 require(False, 5, text, facts.voter, through, names)
@@ -167,7 +167,7 @@ class Snapshots:
     def stores(self, facts: NodeFacts, piece: StoreChunk) -> None:
         """Check that a chunk is stored in the right snapshot at the right offset."""
         came = self._arrived[facts.voter.node]
-        text = "{} puts into the snapshot {}, from byte {} on, what is of {} from byte {} on"
+        text = "{} writes to snapshot {} at offset {} a chunk from snapshot {} at offset {}"
         same = (came.name, came.offset) == (piece.name, piece.offset)
         told = (piece.name, piece.offset, came.name, came.offset)
         require(same, 6, text, facts.voter, *told)

@@ -54,15 +54,15 @@ class Ages:
         """Check that a response is at most ``answer.age`` older than the read's arrival."""
         node = facts.voter.node
         came = self._came.pop((node, client, read.number))
-        text = "{} answers {} by a state that is {} us old"
+        text = "{} serves {} from state that is {} us old, which exceeds the maximum age"
         require(answer.age <= read.max_age, 18, text, facts.voter, read, answer.age)
         least = self.done_by(came - self._clocks.of(node).seconds(answer.age))
-        text = "{} answers {} as of slot {}, {} us old when it came; slot {} had been run by then"
+        text = "{} serves {} at slot {} with age {} us, but slot {} was applied longer ago"
         fresh = answer.slot >= least
         require(fresh, 18, text, facts.voter, read, answer.slot, answer.age, least)
 
     def told(self, slot: Slot, age_s: float, now: float, drift: float) -> None:
         """Check the age reported to a client, allowing for a relative clock ``drift``."""
         least = self.done_by(now - age_s / (1.0 - drift))
-        text = "a client is told slot {}, {} s old; slot {} had been run by then"
+        text = "a client receives slot {} with age {} s, but slot {} was applied longer ago"
         require(slot >= least, 18, text, slot, age_s, least)

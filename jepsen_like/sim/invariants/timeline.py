@@ -87,9 +87,9 @@ class Timeline:
         for member in configuration.members:
             same = known.get(member.node, member.incarnation) == member.incarnation
             fresh = member.node in known or member.node >= before.next_node
-            text = "version {} names n{} with an id or an incarnation that another node had"
+            text = "configuration version {} reuses the ID of n{} or changes its incarnation"
             require(same and fresh, 8, text, configuration.version, member.node)
-        text = "version {} forgets that ids through n{} were given out"
+        text = "configuration version {} lowers next_node, but IDs through n{} were assigned"
         least = before.next_node
         require(configuration.next_node >= least, 8, text, configuration.version, least - 1)
         self._mark(configuration, before)
@@ -114,7 +114,7 @@ class Timeline:
         """Check a node's active configurations against the timeline."""
         mine = self.governing(decided_through)
         theirs = believed.governing(decided_through)
-        text = "{} knows slots decided through {} and takes {} to govern after it, which is {}"
+        text = "{} has decided through slot {} and has active configurations {} instead of {}"
         require(
             mine == theirs,
             8,

@@ -21,7 +21,7 @@ def accepts(facts: NodeFacts, record: AcceptedRecord) -> None:
     """Check that a staged acceptance is not below the node's promise."""
     ballot = record.ballot
     if ballot is not facts.promised:
-        text = "{} accepts at {} below its promise {}"
+        text = "{} accepts at ballot {}, below its promised ballot {}"
         require(ballot >= facts.promised, 2, text, facts.voter, ballot, facts.promised)
         facts.promised = ballot
 
@@ -29,7 +29,7 @@ def accepts(facts: NodeFacts, record: AcceptedRecord) -> None:
 def promises(facts: NodeFacts, record: PromisedRecord, _: Replica) -> None:
     """Check that a staged promise is not below the previous one."""
     ballot = record.ballot
-    text = "{} promises {} below its promise {}"
+    text = "{} promises ballot {}, below its promised ballot {}"
     require(ballot >= facts.promised, 2, text, facts.voter, ballot, facts.promised)
     facts.promised = ballot
 
@@ -37,13 +37,13 @@ def promises(facts: NodeFacts, record: PromisedRecord, _: Replica) -> None:
 def issues(facts: NodeFacts, record: IssuedRecord, _: Replica) -> None:
     """Check that a new ballot is above all that the node has issued or durably promised."""
     floor = max(facts.issued, facts.durable_promised)
-    text = "{} issues {} at or below {}, which it issued or promised"
+    text = "{} issues ballot {}, at or below ballot {}, which it already issued or promised"
     require(record.ballot > floor, 2, text, facts.voter, record.ballot, floor)
 
 
 def recovered(facts: NodeFacts, replica: Replica) -> None:
     """Check that a node recovered its highest promised and issued ballots."""
-    text = "{} recovered the promise {} but had durably promised {}"
+    text = "{} recovered promised ballot {}, but had durably promised ballot {}"
     found, promised = replica.acceptor.promised, facts.durable_promised
     require(found >= promised, 2, text, facts.voter, found, promised)
     text = "{} recovered {} as the last ballot it issued but had durably issued {}"
@@ -54,7 +54,7 @@ def recovered(facts: NodeFacts, replica: Replica) -> None:
 
 def holds(facts: NodeFacts, found: Ballot) -> None:
     """Check that the acceptor's promise equals the highest staged ballot."""
-    text = "{} holds the promise {} but wrote {}"
+    text = "{} has promised ballot {} in memory, but wrote ballot {} to its log"
     require(found == facts.promised, 2, text, facts.voter, found, facts.promised)
 
 
@@ -64,10 +64,10 @@ def holds(facts: NodeFacts, found: Ballot) -> None:
 def durable(facts: NodeFacts, record: Record) -> None:
     """Check that records become durable in the order in which they were staged."""
     if not facts.unwritten:
-        require(False, 7, "{} has durable, and never asked for: {}", facts.voter, record)
+        require(False, 7, "{} has a durable record that it never staged: {}", facts.voter, record)
     first = facts.unwritten.popleft()
     if first is not record:
-        text = "{} has durable: {}; and not, though it was asked for before: {}"
+        text = "on {}, record {} became durable before record {}, which was staged earlier"
         require(first == record, 7, text, facts.voter, record, first)
 
 
@@ -100,7 +100,7 @@ def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica) -> None:
     reported = {report.slot: report for report in promise.reports}
     for slot in facts.doubt:
         if above < slot <= through and slot not in reported:
-            text = "{} promises {} and says nothing of slot {}, of which damage took the value"
+            text = "{} promises ballot {}, but omits slot {}, whose value was lost to corruption"
             said = any(first <= slot <= last for first, last in promise.unknown)
             require(said, 10, text, facts.voter, promise.ballot, slot)
     for slot in range(above + 1, through + 1):
@@ -110,22 +110,22 @@ def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica) -> None:
         report = reported.get(slot)
         if report is None and any(a <= slot <= b for a, b in promise.unknown):
             continue  # reported as unknown
-        text = "{} promises {} and says nothing of slot {}, where it accepted {} at {}"
+        text = "{} promises ballot {}, but omits slot {}, where it accepted {} at ballot {}"
         require(report is not None, 10, text, facts.voter, promise.ballot, slot, value, ballot)
         if report is not None and report.ballot is not None:
-            text = "{} promises {} and reports slot {} as {}, where it accepted {} at {}"
+            text = "{} promises ballot {} and reports slot {} as {}, but accepted {} at ballot {}"
             same = report.ballot == ballot and report.value == value
             require(same, 10, text, facts.voter, promise.ballot, slot, report, value, ballot)
 
 
 def unbacked(facts: NodeFacts, message: object) -> None:
     """Raise a violation for a vote sent before it was durable."""
-    require(False, 7, "{} lets {} leave, which nothing durable backs", facts.voter, message)
+    require(False, 7, "{} sends {} before its record is durable", facts.voter, message)
 
 
 def refuse(facts: NodeFacts, message: object) -> None:
     """Raise a violation for a vote sent after a failed fsync or a possibly lost promise."""
-    why = "a failed sync" if facts.failed else "damage that may hide a promise"
+    why = "a failed fsync" if facts.failed else "corruption that may hide a promise"
     require(False, 14, "{} sends {} after {}", facts.voter, message, why)
 
 
@@ -140,7 +140,7 @@ def peer_log_durable(facts: NodeFacts, record: PeerLogRecord) -> None:
 def peer_logs_recovered(facts: NodeFacts, replica: Replica) -> None:
     """Check that a node recovered the log positions of all current members."""
     members = () if facts.believed is None else facts.believed.everyone
-    text = "{} had noted that the log of {} reached {}, and has forgotten it"
+    text = "{} had durably recorded that the log of {} reached {}, but did not recover that record"
     for peer, end in facts.peer_logs.items():
         known = replica.peer_logs.of(peer).batch >= end.batch
         require(known or peer not in members, 2, text, facts.voter, peer, end)

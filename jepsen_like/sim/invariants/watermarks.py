@@ -76,7 +76,7 @@ class Watermarks:
         if applied:
             self.applied(facts, applied)
         acceptor = replica.acceptor
-        text = "{} recovered {} in slot {}, where it had durably accepted {} at {}"
+        text = "{} recovered {} in slot {}, where it had durably accepted {} at ballot {}"
         let_go = max(facts.compacted_through, facts.snapshot_through)
         for slot, (ballot, value) in facts.held.items():
             if slot <= let_go:
@@ -96,7 +96,7 @@ class Watermarks:
         """Check that a sent message does not overstate the sender's decided watermark."""
         claim = CLAIMS.get(type(message))
         if claim is not None and claim(message) > replica.learner.decided_through:
-            text = "{} says in {} that it knows slots decided through {}, and knows them through {}"
+            text = "{} sends {} with decided watermark {}, but has decided only through slot {}"
             known = replica.learner.decided_through
             require(False, 5, text, facts.voter, message, claim(message), known)
 
@@ -104,21 +104,21 @@ class Watermarks:
         """Check a change of the applied watermark."""
         before, decided = facts.applied_through, facts.decided_through
         if not before < applied <= decided:
-            text = "{} had applied through {}, now through {}, and knows slots decided through {}"
+            text = "{} moved its applied watermark from slot {} to {}; its decided watermark is {}"
             require(False, 5, text, facts.voter, before, applied, decided)
         self._machines.applied(facts, applied)
         facts.applied_through = applied
 
     def decided(self, facts: NodeFacts, replica: Replica, decided: Slot) -> None:
         """Check a change of the decided watermark."""
-        text = "{} knew slots decided through {}, now only through {}"
+        text = "{} moved its decided watermark back from slot {} to {}"
         before = facts.decided_through
         require(decided > before, 5, text, facts.voter, before, decided)
         covered = max(facts.snapshot_through, facts.compacted_through)
         for slot in range(max(before, covered) + 1, decided + 1):
             held = replica.acceptor.held(slot)
             if held is None:
-                require(False, 5, "{} holds nothing in decided slot {}", facts.voter, slot)
+                require(False, 5, "{} has no value in decided slot {}", facts.voter, slot)
             else:
                 self._ledger.marked(facts.voter.node, slot, held.value)
         facts.decided_through = decided
