@@ -182,7 +182,7 @@ def test_client_opened_of_nonsense_says_so_in_asyncio_and_threads() -> None:
 
 def test_client_opened_of_nearly_the_right_thing_says_what_was_meant(tmp_path: Any) -> None:
     (tmp_path / "cluster.toml").touch()
-    for target, meant in [(tmp_path, f"name {tmp_path}/cluster.toml"), ("a:7001", "tcp://a:7001")]:
+    for target, meant in [(tmp_path, f"use {tmp_path}/cluster.toml"), ("a:7001", "tcp://a:7001")]:
         with pytest.raises(paxos.ConfigurationInvalid) as refused:
             paxos.blocking.open_client(target)
         assert str(refused.value).endswith(meant)

@@ -27,7 +27,7 @@ async def test_timed_out_call_names_its_request_and_the_client_explains_it(
         assert (explained.state, explained.slot) == ("waiting", done.slot + 1)
         assert explained.waiting is not None
         assert explained.waiting["voted"] == [leader]
-        assert "it needs 2 votes" in str(explained)
+        assert "needs 2 votes" in str(explained)
         assert (await client.explain("1.1")).state == "done"
         with pytest.raises(ValueError, match="is not a request name"):
             await client.explain("1")

@@ -88,7 +88,7 @@ async def test_refusals_and_mistakes_are_told_as_over_a_connection() -> None:
         await node.client.read(NAME, b"", max_age=60)
         with pytest.raises(paxos.CommandFailed, match="no state machine is named 'other'"):
             await node.client.read("other", b"", max_age=60)
-        with pytest.raises(TypeError, match="a query is bytes"):
+        with pytest.raises(TypeError, match="a query must be bytes"):
             await node.client.read(NAME, "text", max_age=60)
     assert node.read_at_once(NAME, b"", 60, 0) is None
     with pytest.raises(paxos.RequestRefused, match="closed"):

@@ -229,7 +229,7 @@ def test_late_frame_of_a_wiped_node_is_never_held_and_sent_in_the_name_of_the_ne
     node = cluster.join(7, witness=False)
     before, network = node.voter, cluster.network
     node.wipe(8)
-    way, held = network._ways[before.node, 1], []
+    way, held = network._links[before.node, 1], []
     way.pair.up, way.cuts = True, ["a cut"]
     network._blocked = lambda _, messages: held.extend(messages)
     network._arrive(way, before, None, ["of the old one"])
