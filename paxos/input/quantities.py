@@ -11,6 +11,7 @@ import math
 import re
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal, InvalidOperation
+from fractions import Fraction
 from typing import Final
 
 MICRO: Final = 1_000_000
@@ -219,7 +220,8 @@ def moment_text(micros: int) -> str:
 
 def _exact(number: str, scale: int, too_fine: str) -> int:
     try:
-        value = Decimal(number) * scale
+        # Decimal multiplication would round to 28 digits.
+        value = Fraction(Decimal(number)) * scale
     except InvalidOperation:
         raise QuantityInvalid(f"{number!r} is not a number") from None
     if value != int(value):

@@ -193,3 +193,8 @@ def test_size_with_a_unit_is_exact_bytes(text: str, count: int) -> None:
 def test_size_that_is_none_is_refused(text: str) -> None:
     with pytest.raises(QuantityInvalid):
         parse_size(text)
+
+
+def test_amount_with_more_than_28_digits_is_not_rounded() -> None:
+    with pytest.raises(QuantityInvalid, match="finer than a millionth"):
+        parse_amount("1." + "0" * 30 + "1")
