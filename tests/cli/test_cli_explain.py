@@ -45,7 +45,7 @@ def test_write_that_is_nowhere_is_explained_by_the_state_of_the_cluster(
     assert "node 1 is the leader, and all its proposals are decided" in idle.stdout
     leaderless = explained(monkeypatch, [answer(1, 7, 7), silent(2)])
     assert "there is no leader" in leaderless.stdout
-    assert "node 2 does not answer" in leaderless.stdout
+    assert "node 2 is unreachable" in leaderless.stdout
     assert explained(monkeypatch, [silent(1)]).exit_code == 4
 
 

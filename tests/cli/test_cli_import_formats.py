@@ -114,7 +114,7 @@ def test_export_that_is_asked_for_as_a_document_is_one() -> None:
         ('{"apiVersion":"v1","kind":"Pod"}', "a Pod of Kubernetes"),
         (json.dumps([{"key": "a", "flags": 0, "value": "!"}]), "a: not base64"),
         ('{"a": 1}\n{"b": 2}', "line 2: a second JSON document"),
-        ("", "it is empty"),
+        ("", "the document is empty"),
         ("fps: 25", "--format"),
     ],
 )
@@ -207,7 +207,7 @@ def test_toml_ini_env_and_csv_give_the_keys_that_they_show() -> None:
         ("a.csv", "key,value\ngain,1,5\n", "line 2: 3 columns instead of 2; put a value"),
         ("a.csv", "a,1\nkey,value\nb,2\n", "Line 2 names the columns"),
         ("a.csv", "a,1\n a ,2\n", "line 2: duplicate key a"),
-        ("a.csv", "\n", "it is empty"),
+        ("a.csv", "\n", "the document is empty"),
         ("a.csv", "a,b,c\n1,2,3\n", "3 columns"),
         ("a.csv", "a,b\nc\n", "line 2: 1 columns instead of 2"),
     ],

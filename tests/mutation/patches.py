@@ -11,7 +11,7 @@ Owns the two formats that a directory may hold. ``*.toml``, one bug each:
 
     [[edit]]                           # one or more
     file = "paxos/core/acceptor.py"    # from the root of the checkout
-    old = "..."                        # stands there exactly once
+    old = "..."                        # must occur exactly once
     new = "..."
 
 Instead of edits it may say ``waits_for`` (the feature it needs), ``equivalent`` (why it changes
@@ -112,7 +112,7 @@ def read_patches(directory: Path, ids: Sequence[str] = ()) -> list[Patch]:
                 raise PatchInvalid(f"{directory}: two mutants are named {patch.id}")
             patches[patch.id] = patch
     if not patches:
-        raise PatchInvalid(f"{directory}: holds no mutant (*.toml, *.patch or *.diff)")
+        raise PatchInvalid(f"{directory}: contains no mutants (*.toml, *.patch or *.diff)")
     missing = [each for each in ids if each not in patches]
     if missing:
         raise PatchInvalid(f"no mutant is named {', '.join(missing)}")
@@ -136,7 +136,7 @@ def read_patch(path: Path) -> Patch:
     try:
         return _from_table(tomllib.loads(path.read_text(encoding="utf-8")))
     except (ValueError, TypeError, KeyError, AttributeError) as error:
-        raise PatchInvalid(f"{path}: is no mutant: {error!r}") from error
+        raise PatchInvalid(f"{path}: invalid mutant: {error!r}") from error
 
 
 def _from_table(table: dict[str, Any]) -> Patch:
@@ -204,7 +204,7 @@ def apply(patch: Patch, tree: Path) -> None:
         count = text.count(old)
         if count != 1:
             raise PatchInvalid(
-                f"{patch.id}: in {file} the text to replace stands {count} times, not once"
+                f"{patch.id}: in {file} the text to replace occurs {count} times, not once"
                 f" ({old.strip().splitlines()[0]!r} ...)"
             )
         path.write_text(text.replace(old, new), encoding="utf-8")

@@ -90,7 +90,7 @@ NAMED = 'id = "X1"\ntitle = "t"\n'
 )
 def test_file_that_holds_no_known_bug_is_refused_by_name(tmp_path: Path, text: str) -> None:
     (tmp_path / "x1.toml").write_text(text)
-    with pytest.raises(PatchInvalid, match=r"x1\.toml: is no mutant"):
+    with pytest.raises(PatchInvalid, match=r"x1\.toml: invalid mutant"):
         read_patches(tmp_path)
 
 
@@ -99,7 +99,7 @@ def test_file_that_holds_no_known_bug_is_refused_by_name(tmp_path: Path, text: s
     [
         ("jepsen_like/history.py", "import", "is no file of paxos"),
         ("../paxos/core/quorum.py", "import", "is no file of paxos"),
-        ("paxos/core/quorum.py", "self.voters", r"stands \d+ times, not once"),
+        ("paxos/core/quorum.py", "self.voters", r"occurs \d+ times, not once"),
         ("paxos/core/quorum.py", "class Quorums:", "is no Python"),
     ],
 )

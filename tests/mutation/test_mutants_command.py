@@ -76,7 +76,7 @@ def test_mutants_of_which_none_can_run_end_with_2(tmp_path: Path) -> None:
 def test_mutant_that_no_longer_applies_ends_with_3(tmp_path: Path) -> None:
     (tmp_path / "x1.toml").write_text(COMMENT.replace('old = "class', 'old = "no class'))
     done = run("--from", str(tmp_path))
-    assert "INVALID: X1: in paxos/core/quorum.py the text to replace stands 0 times" in done.stdout
+    assert "INVALID: X1: in paxos/core/quorum.py the text to replace occurs 0 times" in done.stdout
     assert done.return_value == 3
 
 

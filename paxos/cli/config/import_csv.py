@@ -194,7 +194,7 @@ def _without_header(text: str, delimiters: str) -> Found:
     table = _Table(text, _delimiter(text, delimiters))
     rows = list(table)
     if not rows:
-        raise InputInvalid("it is empty")
+        raise InputInvalid("the document is empty")
     first = rows[0]
     header = repr(f"key{table.delimiter}value")
     if len(first.cells) == 1:

@@ -64,7 +64,7 @@ def _format_of(text: str, name: str) -> str:
 def _json(text: str) -> Found:
     documents = list(parse_json_lines(text))
     if not documents:
-        raise InputInvalid("it is empty")
+        raise InputInvalid("the document is empty")
     found = known_export([document for _, document in documents])
     if found is not None:
         return found

@@ -41,7 +41,7 @@ def parse_yaml(text: str) -> list[Any]:
     except yaml.YAMLError as error:
         raise InputInvalid(f"not YAML: {error}") from None
     except RecursionError:
-        raise InputInvalid("it is nested too deep") from None
+        raise InputInvalid("the document is nested too deeply") from None
     return [_Reader().value(node) for node in nodes if node is not None]
 
 
