@@ -101,8 +101,8 @@ def depth_first(ground: Frames, account: Account) -> Search:  # one loop, kept f
 class _Preference:
     """A sort key that ranks promising choices lowest. It affects speed, never the result.
 
-    The best choice satisfies the next response that depends on the state. The worst choice does not
-    even settle the current response.
+    The best choice leads to a state in which the next state-dependent operation can return its
+    recorded result. The worst choice does not even linearize the operation of the current response.
     """
 
     def __init__(self, ground: Frames, answer: int, frame: Frame) -> None:

@@ -57,8 +57,9 @@ def may_decide(operations: Operations, table: Table) -> bool:
 class Ranked(NamedTuple):
     """An operation with its rank in the order that the results require.
 
-    ``holds`` is False for an operation that changes nothing at this rank and so may also be
-    linearized later. It must follow its predecessors, but does not constrain its successors.
+    ``holds`` is False for an operation that changes nothing at this rank, and so may also be
+    linearized later. Such an operation must come after those of lower rank, but need not come
+    before those of higher rank.
     """
 
     rank: float
@@ -82,7 +83,7 @@ def spans_of(operations: Operations, table: Table) -> list[Span]:
 def out_of_rank(ranked: Iterable[Ranked]) -> Ranked | None:
     """Return an operation that completed before one of lower rank was invoked, or None."""
     latest: float = -1  # the latest invocation among lower ranks
-    latest_here: float = -1  # the same, including the current rank
+    latest_here: float = -1  # the latest invocation up to and including this rank
     rank: float = -inf
     for each in sorted(ranked):
         if each.rank > rank:
@@ -102,9 +103,9 @@ def ranks_agree(ranked: Iterable[Ranked]) -> bool:
 def decide_list(spans: list[Span]) -> bool | None:
     """Check an append-only list. Returns None if an element was appended twice.
 
-    Every read must be a prefix of the longest read, which fixes the order of its elements. An
-    append that is missing from it must follow all reads, unless its outcome is unknown, in which
-    case it may not have happened.
+    Every read must be a prefix of the longest read, which determines the order of the elements. An
+    append whose element is missing from the longest read must come after all reads. If the outcome
+    of that append is unknown, it may also not have happened at all.
     """
     appends: dict[Hashable, Span] = {}
     reads: list[tuple[Span, list[Hashable]]] = []
@@ -214,7 +215,8 @@ def _gaps_can_be_filled(adds: list[Span], counts: list[int], reads: list[Span]) 
         level = level_of[count]
         first_answer[level] = min(first_answer[level], span.answered)
         last_invoke[level] = max(last_invoke[level], span.invoked)
-    # Make both monotonic: the first response from this level up, the last invocation up to it.
+    # A level is a distinct count that was read. For each level, compute the earliest response of a
+    # read at that level or above, and the latest invocation of a read at that level or below.
     first_answer = list(accumulate(reversed(first_answer), min))[::-1]
     last_invoke = list(accumulate(last_invoke, max))
     jobs = []
@@ -294,13 +296,14 @@ def decide_queue(spans: list[Span]) -> bool | None:
     If values are unique, a history is linearizable unless one of these occurs:
 
     - A value is dequeued twice, or without having been enqueued.
-    - a is enqueued before b, but b is dequeued before a, or b is dequeued and a never is.
+    - Value A is enqueued before value B, but B is dequeued first, or only B is dequeued.
     - A dequeue finds the queue empty, although it must have been non-empty throughout that dequeue.
 
     A dequeue with an unknown outcome may have removed a value that no other dequeue returned.
-    Assuming so can only help, and helps more the earlier the dequeue was invoked. The value whose
-    enqueue completed first benefits most, because it has been in the queue longest and must leave
-    first. The n-th such dequeue is therefore matched with the n-th such value.
+    Assuming that it did never invalidates a history, and the earlier the dequeue was invoked, the
+    more histories the assumption explains. The value whose enqueue completed first has been in the
+    queue longest, and must leave first. These dequeues, in invocation order, are therefore matched
+    with those values, in the order in which their enqueues completed.
     """
     puts = [span for span in spans if span.signature.f == "enqueue"]
     put = {key_of(span.signature.argument): span for span in puts}
@@ -331,7 +334,7 @@ def _first_in_first_out(put: dict[Hashable, Span], taken: dict[Hashable, Span]) 
     """Return whether values were dequeued in an order consistent with their enqueues."""
     by_invoke = sorted(put, key=lambda value: put[value].invoked)
     starts = [put[value].invoked for value in by_invoke]
-    # Suffix minima of the dequeue completion times.
+    # For each index, the earliest dequeue completion among the values from that index on.
     answers = [taken[value].answered if value in taken else inf for value in by_invoke]
     answers = [*list(accumulate(reversed(answers), min))[::-1], inf]
     for value, span in put.items():

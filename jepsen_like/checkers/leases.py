@@ -12,7 +12,10 @@ from jepsen_like.checkers.watches import Judgement
 from jepsen_like.history import Entry, answers
 
 BELIEVED = 0.9
-"""The fraction of a lease's TTL that its holder relies on, from the grant or renewal request."""
+"""The fraction of a lease's TTL during which the holder assumes that the lease is valid.
+
+This time is measured from when the holder sent the grant or renewal request.
+"""
 
 
 def check_leases(history: Sequence[Entry]) -> Judgement:

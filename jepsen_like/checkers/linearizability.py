@@ -48,7 +48,10 @@ MODELS: Mapping[str, Callable[[], Model]] = {
 
 LOCATE_QUANTA = 200
 LOCATE_BYTES = 50_000_000
-"""The search limits for each bisection step when locating a violation found by a fast path."""
+"""The limits of the search that checks one prefix of a history.
+
+When a fast path finds a violation, prefixes are checked by bisection to locate it.
+"""
 
 
 @dataclass(frozen=True, slots=True)

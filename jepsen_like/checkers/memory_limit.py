@@ -21,7 +21,7 @@ class Meter:
 
 
 class Account:
-    """Tracks the share of one search in a ``Meter``, so that it can be released all at once."""
+    """Tracks the bytes that one search adds to a ``Meter``, to release them all at once."""
 
     def __init__(self, meter: Meter) -> None:
         self._meter = meter

@@ -117,7 +117,10 @@ class Recorded:
 
 
 def beginning(operations: Operations, answers: int, table: Table) -> Operations:
-    """Return the prefix with ``answers`` responses. Pending operations get an unknown outcome."""
+    """Return the prefix of a key's history that contains the first ``answers`` responses.
+
+    Operations that are still pending at the end of the prefix get an unknown outcome.
+    """
     end = operations.answered[answers - 1] if answers else -1
     unknown = [each for each in operations.unknown if each[0] < end]
     for number in range(answers, len(operations.answered)):

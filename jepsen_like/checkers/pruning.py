@@ -1,15 +1,19 @@
 """Lookahead pruning: discards states that can never lead to what a later read observed.
 
-Some reads constrain earlier states. Unless the state is overwritten, a list must be a prefix of any
-later read, and a counter that only grows cannot exceed one. The search looks at the next read to
-complete that is not yet linearized. A state that cannot reach that read's value is pruned, unless a
-suitable overwrite could come before the read completes. The check ignores whether that overwrite
-was already used, so it errs on the side of keeping a state.
+Some reads constrain earlier states. Unless the state is overwritten, a list must be a prefix of the
+list that any later read returns. Likewise, a counter that only grows cannot exceed the value that a
+later read returns.
 
-A state that needs such an overwrite is *unseen* if no other read, invoked before that response,
-could observe it or one of its successors first. If all operations other than reads are possible in
-every state, unseen states are equivalent, so they are merged into one. So are all states after the
-last read.
+The search looks ahead to the first read, in completion order, that is not yet linearized: the
+*lookahead read*. A state that cannot reach that read's value is pruned, unless a suitable overwrite
+could come before the read completes. The check ignores whether that overwrite was already used, so
+it errs on the side of keeping a state.
+
+A state that needs such an overwrite is *unseen* if no other read could observe the state, or one of
+its successors, before the overwrite. Only reads that were invoked before the lookahead read
+completes are considered. If all operations other than reads are possible in every state, unseen
+states are equivalent, so they are merged into one. Under the same condition, all states after the
+last read are merged too.
 """
 
 from __future__ import annotations
@@ -47,7 +51,8 @@ class Bounds:
             self._next[number] = number if bounds else self._next[number + 1]
         kinds = table.kinds
         self._overwrites = [n for n in range(count) if kinds[classes[n]] is Kind.OVERWRITE]
-        # Overwrites, last invoked first: (invocation position, response index or count, class).
+        # The overwrites, last invoked first, as (invocation position, response index, class). The
+        # response index is ``count`` if the outcome is unknown.
         coming = [(invoked[n], n, classes[n]) for n in self._overwrites]
         coming += [(at, count, cls) for at, cls in unknown if kinds[cls] is Kind.OVERWRITE]
         coming.sort(reverse=True)
@@ -96,7 +101,10 @@ class Bounds:
         return UNSEEN
 
     def _last_help(self, read: int, answer: int) -> int:
-        """Return the index of the last overwrite, from ``answer`` on, that suits ``read``."""
+        """Return the index of the last overwrite that can lead to the value that ``read`` saw.
+
+        Only overwrites from response index ``answer`` on are considered.
+        """
         found, looked = self._hope.get(read, (-1, read))
         if read not in self._hope and any(map(self._helper(read), self._open[read])):
             found = len(self._operations.answered)

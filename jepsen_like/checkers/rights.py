@@ -91,7 +91,11 @@ class _Given(NamedTuple):
         return False not in self.doubts and False not in self._verbs(slot)
 
     def _verbs(self, slot: int) -> set[bool]:
-        """Return the last changes before the slot and those in it, whose order is unknown."""
+        """Return whether the permission may be granted (True) or revoked (False) in ``slot``.
+
+        The set includes the last changes before the slot and all changes in the slot, because the
+        order within a slot is unknown.
+        """
         before = bisect_left(self.known, (slot, False))
         last = self.known[before - 1][0] if before else 0
         return {verb for at, verb in [(0, False), *self.known] if last <= at <= slot}

@@ -2,25 +2,27 @@
 
 The search advances from response to response in real-time order. At each response it needs only the
 *open* operations: those invoked before that response and not completed before it. This set is a
-*frame*. No frame is built if no other operation is open, which is the common case in a history with
-many keys. An operation is open at its own response.
+*frame*. An operation is open at its own response. No frame is built if no other operation is open,
+which is the common case in a history with many keys.
 
-Each open operation has two bits in an integer, the *marks* of the search:
+The search tracks the open operations in a bit mask, called ``marks`` in the code. Each open
+operation has two bits:
 
 - *taken*: the operation has been linearized.
-- *owed*: it has not, and must be linearized before its response.
+- *owed*: the operation has not been linearized, and must be before its response.
 
 Having neither bit is the most flexible status: the operation may still be linearized, but need not
-be. An operation with an unknown outcome starts in this status.
+be. An operation with an unknown outcome starts in this status. A response is *settled* once its
+operation has been taken or dropped, or is a read that is no longer owed.
 
 The following reductions neither lose a valid order nor admit an invalid one. The tests compare them
 with a brute-force search.
 
 *Just-in-time linearization.* Operations are taken only at a response that is not yet settled, and
-only until it is. An operation that a valid order takes elsewhere can be delayed until the next
-unsettled response. Every operation that completes in between is already linearized, so real time is
-still respected. The response of an operation that is not owed is the last chance to take it, so the
-search tries both taking and dropping it.
+only until that response is settled. An operation that a valid order takes elsewhere can be delayed
+until the next unsettled response. Every operation that completes in between is already linearized,
+so real time is still respected. If an operation is not owed, its response is the last chance to
+take it, so the search tries both taking and dropping it.
 
 *No-ops.* An open operation that is possible and leaves the state unchanged can be linearized now
 with no visible effect, so it is no longer owed. It is not marked as taken, because it may be more
@@ -30,10 +32,11 @@ useful later. All reads are handled this way.
 an overwrite with no visible effect. When an overwrite is taken, all such operations are therefore
 no longer owed. As above, they are not marked as taken.
 
-*Symmetry.* Among open operations with the same class and status, the one that completes first is
-taken first. Suppose that a completes before b, and a valid order takes b now and a later. They can
-be swapped: a is open now, and b is still open at a's position, which precedes both responses. After
-an overwrite neither is owed (see above), so their status does not matter there.
+*Symmetry.* Among open operations with the same class (name, argument and result) and status, the
+one that completes first is taken first. Suppose that A completes before B, and a valid order takes
+B now and A later. They can be swapped: A is open now, and B is still open at A's position, which
+precedes both responses. After an overwrite neither is owed (see above), so their status does not
+matter there.
 
 *Lookahead.* See ``pruning``.
 """
@@ -127,7 +130,10 @@ class Frames:
         self._bounded = self._bounds.exist
 
     def build(self, answer: int) -> Frame:
-        """Build and cache a response's frame. Earlier responses must be built or ``alone``."""
+        """Build and cache the frame of a response.
+
+        Each earlier response must already have a frame, or be flagged in ``alone``.
+        """
         if not self._open:
             self._opened = answer
         fresh = self._open_known(answer)

@@ -19,7 +19,10 @@ TURN_GROWTH = 2
 
 LOCATE_FACTOR = 4
 LOCATE_QUANTA_MIN = 20
-"""The limit for locating a violation: a multiple of the work spent finding it, plus a minimum."""
+"""The work limit for locating a violation.
+
+The limit is a multiple of the work spent finding the violation, plus a fixed minimum.
+"""
 
 
 class Limits:
@@ -101,7 +104,7 @@ class KeySearch:
         return len(self.operations.answered) - 1
 
     def settle(self, quanta: int, limits: Limits) -> Ending | None:
-        """Search until there is a result, about ``quanta`` are spent, or a limit is reached."""
+        """Search until there is a result or a limit is reached, for about ``quanta`` quanta."""
         ending = self.take_turn(limits)
         while ending is None and self._spent < quanta and not limits.is_out:
             ending = self.take_turn(limits)

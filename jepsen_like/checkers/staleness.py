@@ -1,9 +1,10 @@
 """Checkers for bounded staleness, and for the upload of writes accepted by edges.
 
-They check histories of the ``ages`` and ``edges`` workloads; see ``workload.staleness``. A response
-reports its age as of its arrival, but a history records the arrival time only roughly. The checker
-therefore measures from the invocation. On a busy machine it may miss a small violation, but it
-never reports a false one.
+They check histories of the ``ages`` and ``edges`` workloads; see ``workload.staleness``.
+
+A read response reports its *age*: how stale its data can be when the response arrives. A history
+records the arrival time only roughly, so the checker measures the age back from the invocation
+instead. On a busy machine the checker may miss a small violation, but it never reports a false one.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ from jepsen_like.checkers.watches import Judgement
 from jepsen_like.history import NEMESIS, Entry, answers
 
 ARRIVED = "arrived"
-"""The nemesis entry that lists the edge writes in the cluster once no writes are pending."""
+"""The name of the nemesis entry that lists which edge writes reached the cluster.
+
+The entry is recorded once no edge has pending writes.
+"""
 
 
 class Rising:
@@ -36,7 +40,11 @@ class Rising:
 
 
 def check_ages(history: Sequence[Entry]) -> Judgement:
-    """Check that reads return written values, meet their age limit, and are monotonic per edge."""
+    """Check reads with bounded staleness.
+
+    A read must return a value that was written, and be no staler than it requested or reported. The
+    revisions that one edge returns must never decrease.
+    """
     written = {each.value for each in history if (each.type, each.f) == ("invoke", "write")}
     written -= {each.value for each in history if (each.type, each.f) == ("fail", "write")}
     values: dict[int, int | None] = {0: None}

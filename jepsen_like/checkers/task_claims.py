@@ -48,7 +48,10 @@ def dependencies_done(records: Records) -> Wrong | None:
 
 
 def _may_be_done(task: Task, claimed: Claimed) -> bool:
-    """Return whether an accepted or unknown-outcome completion may precede the claim."""
+    """Return whether the task may have been completed before the claim.
+
+    Completions that were accepted or have an unknown outcome are considered.
+    """
     return any(
         told.interval.invoked < claimed.interval.answered
         and (told.revision is None or told.revision < claimed.token)
@@ -60,9 +63,9 @@ def _may_be_done(task: Task, claimed: Claimed) -> bool:
 def leases_last(records: Records) -> Wrong | None:
     """Check that a task is claimed again only after its lease, or its node's lease, has expired.
 
-    The later claim took effect at ``until - lease`` on the replicated clock. A task is released
-    immediately if it fails or is canceled, or if its node leaves or registers again. An extension
-    can also shorten a lease.
+    The later claim took effect at its expiry time minus its lease duration (``until - lease``), on
+    the replicated clock. A task is released immediately if it fails or is canceled, or if its node
+    leaves or registers again. An extension can also shorten a lease.
     """
     for id_, task in records.tasks.items():
         claims = sorted(task.claims, key=lambda each: each.token)

@@ -160,7 +160,7 @@ def _show(state: str | None, token: int, attempt: int, *result: Any) -> Action:
 
     def step(task: Phase) -> Any:
         if token > task.token and attempt > task.attempt and task.name not in (ABSENT, DONE):
-            # Assume a claim with an unknown outcome, made before the task finished.
+            # Assume that a claim with an unknown outcome took the task before it finished.
             held = HELD if task.name in ALIVE else task.name
             task = Phase(held, token, attempt)
         if (token, attempt) != (task.token, task.attempt):

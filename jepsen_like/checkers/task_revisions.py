@@ -120,7 +120,11 @@ def claims_whole(records: Records) -> Wrong | None:
 
 
 def lists_whole(records: Records) -> Wrong | None:
-    """Check that a list has every task acknowledged before it or created up to its revision."""
+    """Check that list queries omit no task.
+
+    A list must include every task that was acknowledged before the query started, or created at or
+    before the revision of the list.
+    """
     known = sorted(
         (change.revision, change.id, change.interval)
         for change in changes(records)

@@ -72,8 +72,8 @@ def _denied(delivery: Delivery, known: Mapping[int, Change]) -> str | None:
 def _impossible(story: Mapping[int, Event]) -> tuple[int, str] | None:
     """Return the first invalid state or token transition in the watch events, or None.
 
-    Revisions that no watch covered may be missing. A gap is not a violation, but it weakens the
-    checks across it.
+    Revisions that no watch covered may be missing. Such a gap is not a violation, but fewer checks
+    apply to a transition that spans a gap.
     """
     last: dict[str, tuple[int, Event, int]] = {}
     stretch = previous = 0  # consecutive revisions share a stretch number

@@ -154,7 +154,10 @@ def _fenced(records: Records) -> Wrong | None:
 
 
 def _by_token(task: Task) -> Iterator[Ranked]:
-    """Rank a task's operations by token; within a token: claim, extensions, then the end."""
+    """Rank a task's operations by token.
+
+    For one token, the claim ranks first, then the extensions, then the completion or failure.
+    """
     for claimed in task.claims:
         yield Ranked(3 * claimed.token, *claimed.interval)
     for told in task.holds:

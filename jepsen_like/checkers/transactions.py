@@ -190,8 +190,8 @@ def _place_seen(
 ) -> tuple[dict[int, Write], list[Write]]:
     """Guess revisions for the remaining unknown-outcome writes that a read observed.
 
-    The guess is the highest unused revision at or below the first such read. It may be wrong, which
-    ``_replay`` allows for.
+    The guess is the highest unused revision at or below the revision of the first read that
+    observed the write. ``_replay`` takes into account that the guess may be wrong.
     """
     guessed = dict(placed)
     unseen = []
@@ -249,7 +249,11 @@ def _replay(placed: Mapping[int, Write], left: Sequence[Write], looks: Sequence[
 
 
 def _differs(look: Look, state: Mapping[str, Any]) -> str | None:
-    """Return a key that contradicts ``state``, or None. For failed guards, any key if all hold."""
+    """Return a key whose observed value contradicts ``state``, or None.
+
+    A transaction whose guards failed contradicts ``state`` if all its guards hold. Any one of its
+    keys is then returned.
+    """
     wrong = [key for key, value in look.values.items() if key_of(state.get(key)) != key_of(value)]
     if look.refused:
         return None if wrong else next(iter(look.values), "")

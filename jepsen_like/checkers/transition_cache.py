@@ -19,7 +19,10 @@ NOWHERE: Final = -1
 """The state number that results from an impossible operation."""
 
 UNSEEN: Final = 1
-"""The number shared by states that are overwritten before any read; see ``pruning``."""
+"""The state number that stands for every state that is overwritten before a read observes it.
+
+Such states are equivalent, so the search merges them; see ``pruning``.
+"""
 
 STEP_BYTES = 100
 """The estimated size of one memoized transition: a dict entry, including spare capacity."""
@@ -34,9 +37,10 @@ class Signature(NamedTuple):
 
 
 def size_of(state: Hashable) -> int:
-    """Return a conservative estimate of a state's size, including any snapshot chunks.
+    """Return a conservative estimate of a state's size in bytes.
 
-    Other elements are not counted, because they are shared with the history.
+    If the state is a tuple, its ``bytes`` elements (snapshot chunks) are included. Elements of
+    other types are not, because the history already holds the same objects.
     """
     size = sys.getsizeof(state)
     if isinstance(state, tuple):
@@ -61,7 +65,11 @@ class Table:
         self.reads: list[bool] = []
         self.blind: list[bool] = []
         self.overwrites: list[bool] = []
-        """Flags by class: is read-only, is possible in every state, and overwrites the state."""
+        """``reads``, ``blind`` and ``overwrites`` are indexed by class number.
+
+        ``reads`` is whether the operations of a class are read-only. ``blind`` is whether they are
+        possible in every state. ``overwrites`` is whether they replace the whole state.
+        """
         self.signatures: list[Signature] = []
         """The signature of each class."""
         self._meter = meter
@@ -123,7 +131,7 @@ class Table:
         return number
 
     def bounds(self, class_: int) -> bool:
-        """Return whether a class is a read that constrains earlier states."""
+        """Return whether ``class_`` is a class of reads that constrain earlier states."""
         return self._actions[class_].within is not None
 
     def within(self, class_: int, state: int) -> bool:

@@ -122,7 +122,7 @@ def answer(request: dict[str, Any]) -> dict[str, Any]:
 
 
 class _Asked:
-    """An adapter that exposes ``query`` as ``apply``, because the suite only runs commands."""
+    """An adapter that exposes ``query`` as ``apply``: the conformance suite only runs commands."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.apply = lambda query, _at: machine.query(query)

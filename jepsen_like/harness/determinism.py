@@ -1,9 +1,10 @@
 """Determinism check: the same command on the same state must have the same effect.
 
-Two new state machines take turns applying each command. The idle one must not change; otherwise the
-two share state. It must then return the same result; otherwise ``apply`` depends on more than its
-arguments. This check runs first, because the other checks assume determinism and would report the
-wrong cause.
+Each command is applied to two new instances of the state machine, one after the other. While the
+first instance applies the command, the second must not change; otherwise the two share state. The
+second instance must then return the same result as the first; otherwise ``apply`` depends on more
+than its arguments. This check runs first, because the other checks assume determinism and would
+report the wrong cause.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ class DeterminismCheck:
     def before(self, run: Callable[[Scenario], Run]) -> Callable[[Scenario], Run]:
         """Wrap ``run`` so that this check runs before it, and again if ``run`` finds a violation.
 
-        The first check may miss intermittent nondeterminism, which can then violate any other
-        property.
+        The first check may miss intermittent nondeterminism, which can then show up as a violation
+        of any other property.
         """
 
         def run_both(scenario: Scenario) -> Run:

@@ -19,7 +19,10 @@ from jepsen_like.harness.scenario import Scenario
 from jepsen_like.history import Entry
 
 BUDGET = Budget(seconds=1.0)
-"""The time limit of the check. Histories are short; if it expires, the log check alone decides."""
+"""The time limit of the history check.
+
+Histories are short, so the limit is rarely reached. If it is, only ``log_check`` decides.
+"""
 
 
 def judge(history: Sequence[Entry], factory: Factory) -> Result:
@@ -38,7 +41,8 @@ def judge(history: Sequence[Entry], factory: Factory) -> Result:
 def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
     """Return whether the log gives the same results and states with a constant ``Stamp``.
 
-    A history does not record stamps, so it can be checked only if they do not matter.
+    A history does not record stamps (the time and slot of each command). It can therefore be
+    checked only if the state machine does not depend on them.
     """
     machine = factory()
     for logged in log:

@@ -248,7 +248,7 @@ class Hosted:
         self._factory = factory
         self._reference = reference
         self._machine = factory()
-        self._past = ""  # notes a restore in failure reports
+        self._past = ""  # text for failure reports that mentions a restore
         self._reading: SlowReading | None = None  # advances one chunk per command
 
     def apply(self, data: bytes, at: Stamp) -> bytes:

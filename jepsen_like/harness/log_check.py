@@ -53,7 +53,10 @@ class Witness:
     def read(
         self, client: str, query: bytes, floor: Slot, slot: Slot, answer: Answer, *, latest: bool
     ) -> None:
-        """Check a read of the state at ``slot``. Its consistency level requires ``floor``."""
+        """Check a read of the state at ``slot``.
+
+        ``floor`` is the lowest slot that the read's consistency level allows.
+        """
         text = "{}'s read of {} reflects slot {}, but it must see slot {}"
         keep(slot >= floor, properties.LINEARIZABLE, text, client, Asked(query), slot, floor)
         right = self._reference.query(query, self._reference.applied(slot))

@@ -40,7 +40,7 @@ def alike(one: str, other: str) -> bool:
     """Return whether two properties are equal, or so related that one bug can violate either.
 
     For example, a node that diverges after a restore may also diverge without one. Shrinking shows
-    which is the case.
+    whether the restore is needed.
     """
     return one == other or (one in _SAME_RUN and other in _SAME_RUN)
 

@@ -394,7 +394,10 @@ class _Runner:
         self._witness.finished()
 
     def _lacking(self) -> str:
-        """Describe the outstanding work, or return "". A watch counts only if it has an event."""
+        """Describe the outstanding work, or return "" if there is none.
+
+        A pending watch is outstanding only if there is an event for it to receive.
+        """
         for operation in self._operations:
             if not operation.ended and not (operation.f == WATCH and self._quiet(operation)):
                 return f"{operation.client} waits for {Asked(operation.text)}"

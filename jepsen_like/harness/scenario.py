@@ -79,7 +79,10 @@ class Read:
 
 @dataclass(frozen=True, slots=True)
 class Watch:
-    """A client starts a watch, which stays pending alongside its other requests until an event."""
+    """A client starts a watch, which stays pending until an event arrives.
+
+    The client can send other requests in the meantime.
+    """
 
     client: int
     query: bytes

@@ -93,7 +93,7 @@ class _Search:
         for stage in self.stages:
             run = stage.try_out(scenario)
             if stage is self.stages[0]:
-                self.tally.add(run.tally)  # count only the scenario as generated
+                self.tally.add(run.tally)  # count the original scenario, not derived ones
             if run.promise:
                 self.found = time.monotonic()
                 self.best, self.stage = self._simplest(run, stage)

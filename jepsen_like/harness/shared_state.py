@@ -16,7 +16,10 @@ from typing import Any, Final
 
 DEPTH_MAX: Final = 4
 ITEMS_MAX: Final = 200
-"""Limits on the depth and number of items compared. A change beyond them is not identified."""
+"""Limits on the depth and number of items that are compared.
+
+A change beyond these limits cannot be named in the failure report.
+"""
 
 _NO_STATE = (type, ModuleType, FunctionType, staticmethod, classmethod, property)
 _IMMUTABLE = (*_NO_STATE, type(None), int, float, str, bytes, tuple, frozenset)

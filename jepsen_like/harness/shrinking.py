@@ -35,7 +35,10 @@ Sources = Mapping[type[Step], st.SearchStrategy[bytes] | None]
 """The strategy that generates the payload of each step type."""
 
 PAIRS_STEPS_MAX = 12
-"""Removal of step pairs is tried only up to this many steps, which takes at most 66 runs."""
+"""The maximum scenario length, in steps, at which removing pairs of steps is tried.
+
+Trying every pair then takes at most 66 runs.
+"""
 TEXT_EXAMPLES = 100
 """The number of alternative payloads tried for the remaining steps."""
 

@@ -67,7 +67,8 @@ _KINDS: tuple[tuple[str, str], ...] = (
 WAITS_MS = (10, 100, 400, 1500)
 JUMPS_S = (1, -1, 3600, -3600, 10**8)
 
-# Steps are generated in rounds, which may be empty. This yields more steps than a single list.
+# Steps are generated in rounds, which may be empty. Hypothesis generates more steps this way than
+# it does for a single list.
 ROUNDS_MIN, ROUNDS_MAX = 3, 9
 ROUND_STEPS_MAX = 10
 

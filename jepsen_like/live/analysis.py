@@ -125,7 +125,7 @@ def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
     impossible += run.findings
     verdict, reason = _verdict(checks, impossible, missing)
     if verdict == "yes" and run.plan.workload.asks != "leader":
-        reason = checks[0].reason  # these reads may be stale, so linearizability is not claimed
+        reason = checks[0].reason  # this workload allows stale reads: do not claim linearizability
     first = evidences[0]
     return Judged(
         verdict=verdict,
@@ -202,7 +202,7 @@ def _check(name: str, model: str, entries: Sequence[Entry], budget: Budget) -> C
 
 
 def _evidence(run: Run, load: Load, entries: Sequence[Entry]) -> Evidence:
-    """Collect one load's coverage data. Faults are attributed to the main load."""
+    """Collect one load's coverage data. Only the main load's data includes the faults."""
     workload = load.plan.workload
     spans = [(each.start_s, each.stop_s) for each in run.phases if each.name in (CALM, CALM_AGAIN)]
     final = next((each.start_s for each in run.phases if each.name == FINAL), None)

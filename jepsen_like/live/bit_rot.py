@@ -39,7 +39,10 @@ Aim = Literal["decided", "snapshot", "anywhere", "end"]
 """
 
 LENGTHS = (4, 64, 512)
-"""Choices for the number of bytes to overwrite. Fewer random bytes might equal the original."""
+"""The possible numbers of bytes to overwrite.
+
+The minimum is 4, because a shorter random sequence might equal the original bytes.
+"""
 
 
 class Place(NamedTuple):
@@ -112,7 +115,7 @@ def find_place(
     batches = list(find_batches(directory))
     if aim == "decided":
         above = latest_snapshot(directory)
-        # The last batch may contain a promise, so only "end" targets it.
+        # The last batch may contain a Paxos promise, so it is corrupted only if ``aim`` is "end".
         return _decided_place(batches[:-1], above, decided_through, rng)
     if aim == "end":
         return _aimed(batches[-1:], decided_through, rng)

@@ -93,7 +93,8 @@ class ClientAsker:
             return await client.submit(machine, request.data, timeout=timeout)
         if request.kind == "query":
             return await client.read(machine, request.data, max_age=max_age, timeout=timeout)
-        # A watch may have no events indefinitely. On timeout it ends as refused.
+        # A watch may wait indefinitely for an event, so it has a timeout. A watch that times out
+        # ends as refused.
         return await client.watch_once(machine, request.data, timeout=WATCH_TIMEOUT_S)
 
 

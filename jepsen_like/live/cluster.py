@@ -52,7 +52,10 @@ Program = Literal["serve", "node"]
 NetworkKind = Literal["proxy", "namespaces", "direct"]
 
 STATUS_TIMEOUT_S = 0.5
-"""Short, because a running node responds within milliseconds and a paused one never does."""
+"""The timeout of a status request.
+
+It is short, because a running node responds within milliseconds and a paused one never does.
+"""
 
 POLL_S = 0.02
 
@@ -62,9 +65,10 @@ SMALL_LIMITS = Limits(
     batch_bytes_max=64 * 1024,
     pending_bytes_max=8 * 1024 * 1024,
 )
-"""Limits for nodes with fault points, whose log segments are small.
+"""Limits for nodes with fault injection points, whose log segments are small.
 
-A node reports a full disk whenever the largest possible write might not fit.
+The limits must be small too, because a node reports a full disk whenever the largest possible write
+might not fit.
 """
 
 SMALL_SERVING = NodeOptions(disk_retry_s=0.2)
@@ -249,7 +253,8 @@ class LiveCluster:
                 rows = [status for status in statuses.values() if status is not None]
                 slots = {row["applied_through"] for row in rows}
                 digests = {row["digest"] for row in rows}
-                # A node reports the digest of a large state only after it has been idle.
+                # If its state is large, a node reports the digest only after the node has been
+                # idle.
                 if len(rows) == len(self.nodes) and len(slots) == 1 and "" not in digests:
                     if len(digests) > 1:
                         break

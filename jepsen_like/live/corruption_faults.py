@@ -2,11 +2,12 @@
 
 The node is killed and restarted so that it reads the corrupt data. It must start, repair the
 affected slots from its peers and vote again without operator help. It may refuse to start only if
-its identity or a promise may be lost. The test then runs exactly the replacement command that the
-node's error message gives.
+its identity or a Paxos promise may have been lost. The test then runs exactly the replacement
+command that the node's error message gives.
 
-Corruption counts only if a scrub finds it before the restart, since compaction may have deleted it.
-Only one node is corrupt at a time: the next fault waits until this node is repaired or replaced.
+A corruption counts as an effect only if a scrub (a verification of the data directory) finds it
+before the restart, because compaction may have deleted the corrupt file. Only one node is corrupt
+at a time: the next corruption fault waits until this node is repaired or replaced.
 """
 
 from __future__ import annotations

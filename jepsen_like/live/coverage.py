@@ -34,7 +34,10 @@ class Demands:
 
 
 DAMAGES = 20
-"""Corruptions required of a run of a minute or more. Shorter runs need proportionally fewer."""
+"""The minimum number of corruptions in a run of a minute or more.
+
+Shorter runs need proportionally fewer.
+"""
 
 DAMAGES_PER_SECOND = 1 / 3
 DECIDED_SHARE_MIN = 0.5
@@ -42,11 +45,11 @@ DECIDED_SHARE_MIN = 0.5
 
 CHURN = ("add", "remove", "replace", "replace-wiped", "of the leader")
 CHURN_ALL_S = 45.0
-"""A run of at least this length must perform every change in ``CHURN``."""
+"""The run duration from which every type of membership change in ``CHURN`` is required."""
 
 USUAL = Demands()
 BESIDE = Demands(done_min=20, done_per_second_min=0.2, observed_min=5)
-"""Requirements for the secondary load, which runs at a fraction of the main rate."""
+"""The requirements for the secondary load (``Workload.beside``), which runs at a lower rate."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,9 @@
 """The interface of live faults, and the state that they share.
 
-A ``Fault`` starts a ``Spell`` (an active fault) on a ``Stage`` (the cluster and target selection).
+A ``Fault`` describes a fault that can be injected. Its ``begin`` method takes a ``Stage``, which
+gives access to the cluster and selects target nodes. The method injects the fault and returns a
+``Spell``, the record of that active fault.
+
 An effect is counted only when the kernel, the network or the node confirms it, so that ineffective
 faults are detected.
 """
@@ -26,31 +29,31 @@ Target = Literal["leader", "any"]
 LOAD_TIMEOUT_S = 0.5
 """Maximum time that a fault waits for an operation to be in flight.
 
-Even under load, there are many moments with none.
+The wait is needed because, even under load, there are many moments when no operation is in flight.
 """
 
 LOAD_POLL_S = 0.001
 HELD_TIMEOUT_S = 3.0
-"""Maximum wait for other faults to release their nodes. Most faults are shorter."""
+"""Maximum wait for other faults to release their nodes. Most faults end within this time."""
 
 HELD_POLL_S = 0.02
 
 
 @dataclass(slots=True)
 class Spell:
-    """An active fault.
+    """The record of one active fault, from the selection of its targets until it ends.
 
     Attributes:
         kind: The fault type.
         target: A description of the target, for reports.
         parties: The target nodes.
-        on_leader: Whether the targets included the leader at the time.
+        on_leader: Whether the targets included the leader when they were selected.
         in_flight: Number of operations in flight when the fault was injected.
         effects: Number of confirmed effects. Final once the fault has ended.
         struck: Whether the fault was injected.
         held: The nodes reserved by this fault, which other faults must not select.
         counts: Additional counters, by name.
-        needs_health: Whether it can end only after the other faults have ended.
+        needs_health: Whether this fault can end only after the other faults have ended.
         during: Work that continues after injection. If it is canceled, ``end`` completes it.
         end: Undoes the fault and finalizes its counters.
     """
@@ -78,7 +81,8 @@ class Stage:
         rng: Selects targets.
         in_flight: Returns the number of operations in flight.
         told: Called when a fault is injected.
-        held: Number of active faults that reserve each node, shared by all stages of a nemesis.
+        held: For each node, the number of active faults that reserve it. A ``Nemesis`` creates
+            several ``Stage`` objects, which all share this counter.
     """
 
     cluster: LiveCluster
@@ -99,7 +103,7 @@ class Stage:
         """Select unreserved nodes, and reserve them until the fault ends.
 
         Returns:
-            A ``Spell`` that is not yet injected, or None if no node is available.
+            The record of the fault, which is not yet injected, or None if no node is available.
         """
         leader = await self.cluster.leader()
         free = [node for node in self.running() if not self.held[node]]

@@ -62,7 +62,10 @@ def _clock_rate(rng: random.Random, nodes: int) -> Fault:
 
 
 def _damage(*aims: Aim) -> Draw:
-    """Return a generator of faults that corrupt ``aims`` and several decided records."""
+    """Return a function that creates a random corruption fault.
+
+    The fault corrupts each target in ``aims``, and also several records of decided slots.
+    """
 
     def draw(rng: random.Random, nodes: int) -> Fault:
         beside: list[Aim] = ["decided"]
@@ -118,7 +121,10 @@ LANES: Mapping[str, Sequence[str]] = {
     "inside": ("disk-full", "slow-sync", "clock-jump", "clock-rate"),
     "years": ("churn", "damage"),
 }
-"""Faults in the same lane run sequentially, and lanes run concurrently."""
+"""The grouping of fault types into lanes.
+
+Faults in the same lane run sequentially, and different lanes run concurrently.
+"""
 
 LENGTHS_S: Mapping[str, tuple[float, float]] = {
     "kill": (0.1, 0.6),
@@ -139,10 +145,10 @@ PERIODS_S: Mapping[str, tuple[float, float]] = {
     "inside": (2.0, 4.0),
     "years": (0.8, 1.6),
 }
-"""(minimum, maximum) time between fault starts in each lane.
+"""(minimum, maximum) time between the starts of two faults in each lane.
 
-Link faults are the least frequent, because a long partition leaves the other lanes without a leader
-to target.
+Link faults are the least frequent. During a long partition there may be no leader, so faults in the
+other lanes cannot target one.
 """
 
 CALM_S = 0.1

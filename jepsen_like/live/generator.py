@@ -17,7 +17,10 @@ from jepsen_like.history import Entry
 from jepsen_like.workload.base import View, Workload
 
 CATCH_UP_S = 0.1
-"""Maximum scheduling delay that is made up for, so that a busy machine keeps the rate."""
+"""The maximum delay that ``Stagger`` makes up for by starting later operations sooner.
+
+Catching up maintains the target rate on a busy machine.
+"""
 
 
 class Op(NamedTuple):
@@ -158,7 +161,7 @@ class Limit:
 
 @dataclass(frozen=True, slots=True)
 class TimeLimit:
-    """The operations of ``of`` for ``seconds`` after the first call."""
+    """Generates operations from the generator ``of`` until ``seconds`` after the first call."""
 
     seconds: float
     of: Generator
@@ -177,9 +180,10 @@ class TimeLimit:
 
 @dataclass(frozen=True, slots=True)
 class Stagger:
-    """A rate limit: the operations of ``of`` at random intervals averaging ``interval_s``.
+    """A rate limit on the generator ``of``.
 
-    At most ``CATCH_UP_S`` of backlog is made up, so a stall is not followed by a long burst.
+    Operations start at random intervals that average ``interval_s``. After a stall, the generator
+    catches up by at most ``CATCH_UP_S``, so no long burst follows.
     """
 
     interval_s: float

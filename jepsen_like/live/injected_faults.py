@@ -16,12 +16,18 @@ from paxos.core.ids import NodeId
 
 ANSWER_TIMEOUT_S = 3.0
 FAILED_SYNC_TIMEOUT_S = 3.0
-"""Maximum wait for the node to exit. An idle node does not fsync, so it may not."""
+"""Maximum wait for a node to exit after its fsyncs start to fail.
+
+An idle node does not fsync, so it may never exit.
+"""
 
 DISK_FULL_TIMEOUT_S = 2.0
 POLL_S = 0.02
 CLOCK_TOLERANCE = 0.1
-"""Tolerance for confirming a clock fault: relative for a rate, in seconds for a jump."""
+"""The tolerance for confirming a clock fault.
+
+It is a fraction for a change of the clock rate, and a number of seconds for a clock jump.
+"""
 
 
 async def make_wish(stage: Stage, node: NodeId, **wish: Any) -> dict[str, Any] | None:
@@ -161,7 +167,7 @@ class ClockRate(OfOneNode):
             if first is not None and last is not None:
                 shown = last["monotonic_s"] - first["monotonic_s"]
                 passed = last["true_s"] - first["true_s"]
-                # If the process restarted, its reading is too low or negative.
+                # If the process restarted, the elapsed time on its clock is too low or negative.
                 wanted = self.rate * passed
                 spell.effects = int(abs(shown - wanted) < CLOCK_TOLERANCE * wanted)
 

@@ -65,7 +65,7 @@ class ClientCut:
         site = stage.rng.choice(cluster.sites)
         lost = stage.rng.sample(nodes, stage.rng.randint(1, len(nodes)))
         if leading is not None and node_party(leading) not in lost:
-            # Most clients use only the leader, so other cuts rarely have an effect.
+            # Most clients use only the leader, so cutting other links rarely has an effect.
             lost[0] = node_party(leading)
         links = between([site], lost)
         leader = None if leading is None else node_party(leading)

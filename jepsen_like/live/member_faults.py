@@ -31,7 +31,10 @@ from paxos.testing.processes import ReplicaProcessFailed, free_base_port
 Step = Literal["add", "remove", "replace", "replace-wiped"]
 
 SPREAD = 2
-"""Maximum growth beyond the bootstrap size. The cluster never shrinks below that size."""
+"""The maximum number of nodes by which the cluster may exceed its size at bootstrap.
+
+The cluster never shrinks below its size at bootstrap.
+"""
 
 REQUEST_TIMEOUT_S = 10.0
 """Timeout of one change request, which limits the wait for a leader that has crashed."""

@@ -209,7 +209,10 @@ class Nemesis:
             self.leader_effects[kind] += min(1, spell.effects)
 
     async def _note_losses(self) -> None:
-        """Record unexpected node exits. Reserved nodes are left to their faults."""
+        """Record unexpected node exits.
+
+        A node that a fault has reserved is skipped, because that fault handles the node's exit.
+        """
         processes = self._cluster.processes
         for node in processes.running:
             status = processes.ended(node)

@@ -25,7 +25,7 @@ CALM_MIN_S = 1.0
 
 IMPATIENT_EVERY = 3
 IMPATIENCE = 0.15
-"""One in ``IMPATIENT_EVERY`` threads uses this fraction of the normal timeout."""
+"""The factor by which one in every ``IMPATIENT_EVERY`` threads shortens its timeout."""
 
 BESIDE_THREADS = 3
 BESIDE_RATE_SHARE = 0.1

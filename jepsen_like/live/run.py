@@ -222,7 +222,8 @@ class Run:
         with self._phase(HEAL):
             await nemesis.heal_all(HEAL_TIMEOUT_S)
             if cluster.edges:
-                with trio.move_on_after(HEAL_TIMEOUT_S):  # a timeout surfaces in the calm phase
+                # on timeout, the next phase reveals the problem
+                with trio.move_on_after(HEAL_TIMEOUT_S):
                     await cluster.edges.wait_level()
 
     def _tell_of_faults(self, there_are: bool) -> None:

@@ -18,10 +18,16 @@ from jepsen_like.report.keys import Key
 from jepsen_like.report.operations import NANOSECONDS, Operation
 
 BEFORE_MAX = 40
-"""The maximum number of operations shown that completed before the impossible one started."""
+"""The maximum number of earlier completed operations to show.
+
+These are the operations that completed before the impossible operation started.
+"""
 OVERLAPPING_MAX = 60
 OPEN_MAX = 12
-"""The maximum number of earlier operations with an unknown outcome shown; the latest are kept."""
+"""The maximum number of earlier operations to show whose outcome is unknown.
+
+The most recent ones are kept.
+"""
 AFTER_MAX = 8
 BANDS_MAX = 60
 """The maximum number of faults shown; those closest to the impossible operation are kept."""

@@ -75,7 +75,10 @@ PARTS = (
     ("operations", "Operations", "kinds"),
     ("keys", "Keys", "keys"),
 )
-"""The sections: anchor, title, and the context variable that must be non-empty to show it."""
+"""The page's sections, as (anchor, title, name of a template variable).
+
+A section is shown only if its variable is non-empty.
+"""
 
 
 def _story(facts: Facts) -> dict[str, Any]:
@@ -89,7 +92,10 @@ def _story(facts: Facts) -> dict[str, Any]:
 
 
 def _findings(facts: Facts, index: Sequence[keys.Key], timed: bool) -> dict[str, Any]:
-    """Return the template variables for impossible operations. Their keys lead ``index``."""
+    """Return the template variables for the operations that cannot be linearized.
+
+    The keys of those operations come first in ``index``.
+    """
     wrong = [key for key in index if key.impossible is not None]
     windows = [
         look(key, facts.explained.get(key.name, ()), facts.bands) for key in wrong[:WINDOWS_MAX]

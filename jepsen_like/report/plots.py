@@ -23,9 +23,12 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 POINTS_MAX = 3_000
-"""Up to this many operations are plotted individually; more become a heat map with percentiles."""
+"""The maximum number of operations that are plotted individually.
+
+A longer history is drawn as a heat map with percentiles.
+"""
 MARKED_MAX = 1_500
-"""In a heat map, failed and unknown operations are each sampled down to this many markers."""
+"""The maximum number of markers on a heat map, for each of the outcomes fail and unknown."""
 BANDS_MAX = 400
 """The maximum number of faults drawn. The page notes how many were omitted."""
 LANES_MAX = 14

@@ -3,9 +3,10 @@
 Trace lines have three forms: ``time who | input``, ``time who . output`` and ``time who event``.
 Other lines are ignored, so the simulator may add new ones.
 
-A node numbers its clients by connection, while a client uses its own number. Messages between the
-two are therefore matched by their text. A node logs only how many submissions arrived together, so
-submissions are matched in the order in which they were sent.
+In a trace, a node identifies a client by its connection number, which differs from the client's own
+number. The send and the delivery of a message between the two are therefore matched by the message
+text. For submissions, a node logs only how many arrived together, so they are matched in the order
+in which they were sent.
 """
 
 from __future__ import annotations

@@ -30,7 +30,10 @@ NODES_MAX = 32
 WALL_TEXT = 330
 """The approximate width of the caption next to the impossible operation's line, in pixels."""
 FAR = 400
-"""An open bar repeats its label if it starts this many pixels before the impossible operation."""
+"""The distance, in pixels, at which the bar of an unknown-outcome operation repeats its label.
+
+The label is repeated if the bar starts this far to the left of the impossible operation.
+"""
 STRIP = 17
 """The height of a fault row below a timeline, in pixels."""
 
