@@ -25,9 +25,10 @@ _CLOCKS = _sleep_clocks()
 def read_slept_us() -> int:
     """Return the time that this machine has spent suspended, in microseconds, plus a constant.
 
-    Trio's clock stops during suspend, so timeouts do not expire then, but staleness must keep
-    growing. On platforms without both clocks, trio's clock is assumed to keep running, and this
-    returns 0.
+    Trio's clock stops during suspend, which keeps timeouts from expiring. The staleness of a
+    replica's state must keep growing during suspend, so it needs this value too. On platforms that
+    lack a pair of clocks from ``_COUNTING_SLEEP``, trio's clock is assumed to keep running, and
+    this function returns 0.
     """
     if _CLOCKS is None:
         return 0

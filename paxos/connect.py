@@ -1,4 +1,4 @@
-"""Opening a client from a cluster file or from URLs, and single administrative requests."""
+"""Functions that open a client from a cluster file or URLs, or send one administrative request."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from paxos.core.ids import Slot
 from paxos.core.state_machine import CommandFailed
 
 RESULT_TOO_LARGE = "result too large to send: "
-"""Starts the error that a replica sends in place of an oversized result. Clients match on it."""
+"""The prefix of the error that a replica sends for an oversized result. Clients match on it."""
 
 
 class RequestFailed(CommandFailed):
@@ -38,7 +38,8 @@ class RequestForbidden(RequestFailed):
 class ResultTooLarge(RequestFailed):
     """The request succeeded, but its result does not fit a frame (8 MiB) and was not sent.
 
-    A command **was applied**, at ``slot``: do not repeat it. A read or watch changed nothing.
+    If the request was a command, it **was applied** at ``slot``: do not repeat it. If it was a read
+    or a watch, nothing was changed.
     """
 
 

@@ -78,7 +78,10 @@ __all__ = [
 
 
 GC_THRESHOLDS = (50_000, 20, 100)
-"""Garbage collector thresholds for ``serve``. Reference counting frees almost all its garbage."""
+"""Garbage collector thresholds for ``serve``.
+
+They are high because reference counting frees almost all of a node's garbage.
+"""
 
 
 # --- nodes --------------------------------------------------------------------------------------
@@ -111,9 +114,9 @@ async def open_node(
         transport_for: Returns the transport for a URL.
         rng: The only source of randomness. None uses a generator seeded by the operating system.
         wall_clock_us: Returns the Unix time in microseconds. None uses the system clock.
-        url: Overrides the listen address. This is useful because the address of an initial member
-            never changes in the cluster file. In a secure cluster, ``tcp://`` and ``ws://`` also
-            use TLS.
+        url: Overrides the listen address. Use it after an initial member has moved, because the
+            cluster file keeps that member's original address. In a secure cluster, ``tcp://`` and
+            ``ws://`` also use TLS.
         prepare: Called with the node before it starts listening.
 
     Raises:
@@ -219,8 +222,8 @@ async def serve(
     """
     gc.collect()
     async with open_node(cluster, node, url=url) as running:
-        # Objects created during startup are long-lived, so exclude them from collections.
-        # Collecting them now would stall the other nodes.
+        # Objects created during startup are long-lived, so exclude them from garbage collection.
+        # Running a collection now would pause this node while the other nodes wait for it.
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLDS)
         running.has_process()

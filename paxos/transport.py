@@ -45,8 +45,9 @@ class Unproven(ChannelClosed):
 class Channel(Protocol):
     """One connection. Only the task that waits on its poller may use it.
 
-    The poller returns a channel when frames arrive or it closes, but need not return it again for
-    frames that were left unread. Call ``receive_nowait`` on every channel that it returns.
+    The poller returns a channel when frames arrive or the channel closes. It may not return the
+    channel again for frames that were left unread, so call ``receive_nowait`` on every channel that
+    the poller returns.
     """
 
     @property
@@ -80,9 +81,9 @@ class Channel(Protocol):
     def close(self) -> None:
         """Close the channel without blocking. Idempotent.
 
-        The remote side receives the frames that were already sent, then ``ChannelClosed``. Frames
-        that are still buffered may be lost, but only whole frames at the end. This does not wake
-        the local poller.
+        The remote side receives the frames that were already sent, then ``ChannelClosed``. The last
+        frames in the send buffer may be lost, but no frame is delivered in part. Closing does not
+        wake the local poller.
         """
 
 
@@ -90,8 +91,8 @@ class Channel(Protocol):
 class Gathering(Protocol):
     """An optional interface for channels that buffer partially received frames.
 
-    The node uses it to limit the memory of all clients together. The poller also returns such a
-    channel when only part of a frame has arrived.
+    The node uses this interface to limit the total memory that its clients' partial frames occupy.
+    The poller also returns such a channel when only part of a frame has arrived.
     """
 
     @property
@@ -130,9 +131,9 @@ class Transport(Protocol):
         """Listen on ``url`` within the context, and call ``accept`` for each new channel.
 
         The context yields the URL with the port that was actually bound; port 0 selects a free one.
-        ``accept`` may be called from inside ``doorbell.wait`` or from another task. The transport
-        does not wake the poller for a new channel, so call ``doorbell.ring(channel)`` if ``wait``
-        should return it.
+        ``doorbell`` is the poller. ``accept`` may be called from inside ``doorbell.wait`` or from
+        another task. The transport does not wake the poller for a new channel, so call
+        ``doorbell.ring(channel)`` if ``wait`` should return that channel.
 
         Raises:
             TransportError: The address is invalid or in use.

@@ -23,7 +23,8 @@ _PROBES = (
     ("TCP_KEEPINTVL", 10),
     ("TCP_KEEPCNT", 3),
     # Keepalive does not probe while data is unacknowledged, and retransmission can last for 20
-    # minutes. This timeout, in milliseconds, covers that case and a peer that never reads.
+    # minutes. This timeout, in milliseconds, closes such a connection sooner. It also closes the
+    # connection to a peer that never reads.
     ("TCP_USER_TIMEOUT", 60_000),
 )
 _OPTIONS = (
@@ -99,7 +100,7 @@ Dial = Callable[[str, Address, float], Awaitable[trio.SocketStream]]
 
 
 async def dial(url: str, where: Address, timeout_s: float) -> trio.SocketStream:
-    """Connect to the first address of ``where`` that accepts the connection.
+    """Connect to the host and port in ``where``, using the first IP address that accepts.
 
     Raises:
         TransportError: All attempts failed or timed out.

@@ -1,7 +1,7 @@
 """Resolution of a client's address from ``X-Forwarded-For``, using only trusted proxies.
 
-Any client can send the header. It is therefore used only on connections from a trusted proxy, and
-only the entries that trusted proxies appended are used.
+Any client can send the header. The header is therefore used only on connections from a trusted
+proxy, and only the entries that trusted proxies appended are used.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ class Forwarders:
         if last is None:
             return remote
         for text in reversed([each for header in forwarded for each in header.split(",")]):
-            # Each proxy appends its peer, so an entry is reliable only if the next hop is trusted.
+            # Each proxy appends the address that connected to it, so an entry is reliable only if
+            # the proxy that appended it is trusted.
             before = _parse(text.strip())
             if before is None or not any(last in each for each in self._networks):
                 break

@@ -1,8 +1,9 @@
 """Framing for byte streams: each frame is one msgpack ``bin`` object.
 
-For any input, in pieces of any size, ``FrameCutter`` either returns complete frames or sets
-``fault``. It buffers at most one maximum-size frame plus one read, whatever length a header
-declares. It reports the memory that a large frame took, and frees it once shorter frames follow.
+The stream is passed to ``FrameCutter`` in *pieces* of any size, such as the data of one socket
+read. For any input, the cutter either returns complete frames or sets ``fault``. It buffers at most
+one maximum-size frame plus one read, whatever length a header declares. A large frame enlarges the
+buffer. The cutter reports that memory in ``held_bytes``, and frees it once shorter frames follow.
 
 The parsing is done by msgpack's ``Unpacker`` with all other types disabled, because its C code is
 faster than slicing by a length prefix in Python.
@@ -28,9 +29,10 @@ BUFFER_BYTES_FIRST = 16 * 1024
 """The initial size of a ``FrameCutter`` buffer."""
 
 PLAIN_BYTES_MAX = 1024
-"""Pieces up to this size are parsed in Python, for as long as they contain only whole frames.
+"""The maximum size of a piece of input that is parsed in Python, without an ``Unpacker``.
 
-This saves quiet connections the fixed memory cost of an ``Unpacker``, about 40 KB.
+A connection switches to an ``Unpacker`` at the first piece that is larger, or that contains
+anything but whole frames. Quiet connections thus avoid its fixed memory cost, about 40 KB.
 """
 
 SHORT_BYTES_MAX = 0xFFFF
@@ -95,7 +97,8 @@ class FrameCutter:
         self.held_bytes = 0
         """Bytes buffered for a partial frame.
 
-        After a large frame, it stays until short ones follow.
+        After a large frame, the value stays high until a short frame follows and the buffer is
+        freed.
         """
         self.is_amid_frame = False
         """Whether a frame is partially received."""
@@ -110,8 +113,8 @@ class FrameCutter:
         self._fed = 0
         self._header = b""  # the bytes just before the buffered payload
         self._unpacker = msgpack.Unpacker(
-            # This is allocated up front, and grows only as data arrives. The default would cost a
-            # megabyte per idle client.
+            # This many bytes are allocated up front, and the buffer grows only as data arrives. The
+            # default would cost a megabyte per idle client.
             read_size=min(BUFFER_BYTES_FIRST, self._buffer_bytes_max),
             max_buffer_size=self._buffer_bytes_max,
             max_bin_len=self._frame_bytes_max,
@@ -124,7 +127,7 @@ class FrameCutter:
     def cut(self, piece: bytes | bytearray | memoryview) -> list[bytes]:
         """Feed ``piece``, and return the frames that it completes, in order.
 
-        If invalid data follows them, ``fault`` is set and later calls return nothing.
+        If invalid data follows those frames, ``fault`` is set and later calls return nothing.
         """
         if self._is_plain:
             whole = _whole_frames(bytes(piece)) if len(piece) <= PLAIN_BYTES_MAX else None
@@ -173,9 +176,9 @@ class FrameCutter:
     def _check_length(self, piece: bytes | bytearray | memoryview) -> None:
         """Reject a frame early if its header declares a length over the limit.
 
-        msgpack checks the length only after the whole frame has arrived. It has consumed the header
-        by now. If more than ``SHORT_BYTES_MAX`` bytes are buffered, that header must be the five
-        bytes before them.
+        msgpack checks the length only after the whole frame has arrived, and has already consumed
+        the header when this method runs. If more than ``SHORT_BYTES_MAX`` bytes are buffered, the
+        frame must have a five-byte header, which immediately precedes the buffered bytes.
         """
         waiting = self._fed - self._unpacker.tell()
         start = len(piece) - waiting

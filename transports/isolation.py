@@ -35,7 +35,7 @@ def isolated(remote: str) -> Iterator[None]:
 async def serve_isolated(
     sock: socket.socket, handle: Callable[[trio.SocketStream], Awaitable[None]]
 ) -> NoReturn:
-    """Run ``handle`` for each connection to a listening socket until canceled, then close it."""
+    """Run ``handle`` for each connection to a listening socket. Close ``sock`` when canceled."""
 
     async def serve(stream: trio.SocketStream) -> None:
         with stream.socket, isolated(remote_of(stream.socket)):

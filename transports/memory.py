@@ -52,7 +52,7 @@ class MemoryNetwork:
         self._unnamed = 0
 
     def transport(self, name: str, frame_bytes_max: int = FRAME_BYTES_MAX) -> MemoryTransport:
-        """Return a transport that dials from ``name``, so that ``cut`` can refer to it."""
+        """Return a transport whose connections come from ``name``, for use with ``cut``."""
         return MemoryTransport(self, name, frame_bytes_max)
 
     def cut(self, one: str, other: str) -> None:

@@ -238,8 +238,9 @@ class TcpTransport:
 class Accepting:
     """Accepts connections from a listening socket, and survives running out of file descriptors.
 
-    It keeps a spare descriptor. On EMFILE or ENFILE, it releases the spare in order to accept and
-    close a connection, which would otherwise keep the socket readable forever.
+    It keeps a spare descriptor. On EMFILE or ENFILE, it releases the spare, accepts one pending
+    connection and closes it. Otherwise that connection would keep the listening socket readable
+    forever.
     """
 
     def __init__(self, listener: socket.socket, take: Callable[[socket.socket], None]) -> None:

@@ -1,8 +1,8 @@
 """Downgrade protection: ``tcp://`` is used as ``tls://``, and ``ws://`` as ``wss://``.
 
-Plaintext URLs reach a secure process from several places: options, the member list in the log of a
-cluster that got its certificates later, and redirects. They are all upgraded here, where a URL
-becomes a connection.
+A process that requires TLS can still get plaintext URLs: from options, from redirects, and from the
+member list of a cluster that enabled TLS after bootstrap. All these URLs are upgraded here, at the
+point where a URL is used to connect or listen.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def tls_only(transport_for: Callable[..., Transport]) -> Callable[..., Transport
 
 
 def _normalized(scheme: str) -> str:
-    """Return a scheme as ``urlsplit`` reads it: ``TCP`` and `` tcp`` select TCP too."""
+    """Normalize a scheme as ``urlsplit`` does: drop spaces and control characters, lowercase it."""
     return "".join(each for each in scheme if each > " ").lower()
 
 

@@ -1,10 +1,12 @@
 """The WebSocket transport, for networks that allow only HTTP.
 
 Each binary message carries one or more whole frames, with the same framing as TCP. trio-websocket
-has no non-blocking API, so each connection needs a sender and a receiver task. That costs much more
-than TCP: use it for edges and clients, not between the replicas of one data center.
+has no non-blocking API, so each connection needs a sender and a receiver task. This transport
+therefore costs much more than TCP: use it for edges and clients, not between the replicas of one
+data center.
 
-An exception that malformed input causes in the library closes only that connection.
+If malformed input makes trio-websocket ("the library" below) raise an exception, only that
+connection is closed.
 """
 
 from __future__ import annotations
@@ -210,13 +212,17 @@ class WebSocketChannel:
     async def _receive(
         self, connection: trio_websocket.WebSocketConnection, both: trio.CancelScope
     ) -> None:
-        """Receive messages as fast as their frames are consumed. Cancel both tasks at the end."""
+        """Receive messages as fast as their frames are consumed.
+
+        When the connection ends, cancel ``both``, the scope of the sender and receiver tasks.
+        """
         while not self._invalid:
             try:
                 message = await connection.get_message()
             except trio_websocket.ConnectionClosed as error:
-                # The library reports code 1009 on both sides. It closes its own end of the queue
-                # only on the side that received the oversized message.
+                # trio-websocket reports close code 1009 (message too big) on both sides of the
+                # connection. Only the side that received the oversized message closes its own
+                # message queue, so ClosedResourceError identifies that side.
                 ours = isinstance(error.__context__, trio.ClosedResourceError)
                 reason = error.reason
                 self._invalid = ours and reason is not None and reason.code == _TOO_BIG
@@ -365,7 +371,8 @@ class WebSocketTransport:
             stream = plain if session is None else TlsStream(plain, session)
             async with trio.open_nursery() as nursery:
                 channel = self._channel(plain, doorbell, session)
-                # The library keeps waiting for the request of a client that has disconnected.
+                # Cancel the upgrade at EOF. Otherwise trio-websocket would keep waiting for the
+                # HTTP request of a client that has disconnected.
                 upgrading = trio.CancelScope()
                 counted = _Counted(stream, channel.gather, upgrading.cancel)
                 upgrade = partial(self._accept_upgrade, channel)
@@ -442,7 +449,10 @@ async def _carry(
     *,
     task_status: trio.TaskStatus[str],
 ) -> None:
-    """Upgrade a connection, run its channel, and close it. Starts with the upgrade error or ""."""
+    """Upgrade a connection to WebSocket, run its channel, and close the connection.
+
+    The value passed to ``task_status.started`` is the upgrade error, or "" on success.
+    """
     faults: list[str] = []
     try:
         async with trio.open_nursery() as nursery:
@@ -464,10 +474,11 @@ async def _carry(
 async def _contain(
     faults: list[str], upgrading: trio.CancelScope, *, task_status: trio.TaskStatus[trio.Nursery]
 ) -> None:
-    """Provide a nursery that contains any exception from the library's reader task.
+    """Provide a nursery that catches any exception from trio-websocket's reader task.
 
-    Malformed input must close only its own connection. A pending upgrade is canceled, since it
-    would never finish. An established channel sees its queue close.
+    Malformed input must close only its own connection. After such an exception, a pending upgrade
+    is canceled, since it would never finish. An established channel ends because its message queue
+    closes.
     """
     try:
         async with trio.open_nursery() as nursery:

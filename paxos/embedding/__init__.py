@@ -62,8 +62,8 @@ async def open_node(
         transport_for: Returns the transport for a URL.
         rng: The only source of randomness. None uses a generator seeded by the operating system.
         wall_clock_us: Returns the Unix time in microseconds. None uses the system clock.
-        url: Overrides the listen address. This is useful because the address of an initial member
-            never changes in the cluster file.
+        url: Overrides the listen address. Use it after an initial member has moved, because the
+            cluster file keeps that member's original address.
 
     Raises:
         ConfigurationInvalid: The cluster file or a state machine is invalid.
@@ -93,7 +93,7 @@ async def open_node(
 
         service.for_threads(cluster)
         async with node_thread.beside_asyncio(opening) as beside:
-            # It has the public methods of Node, with the same signatures. A test checks this.
+            # The facade has the public methods and signatures of Node. A test checks this.
             yield cast(Node, beside)
 
 

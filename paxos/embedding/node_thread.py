@@ -53,8 +53,8 @@ class _Opening:
 
     @asynccontextmanager
     async def __call__(self) -> AsyncIterator[Client]:
-        # This sets the token and then reads the flag. ``abandon`` sets the flag and then reads the
-        # token, so at least one side sees the other.
+        # This method sets the token and then reads ``_is_abandoned``. ``abandon`` sets that flag
+        # and then reads the token, so at least one of the two threads sees the other's write.
         self.token = trio.lowlevel.current_trio_token()
         if not self._is_abandoned:
             with self._scope:
@@ -65,7 +65,7 @@ class _Opening:
         raise RequestRefused("opening the node was cancelled")
 
     def abandon(self) -> None:
-        """Stop the node, even during startup, because its opener has left. This is thread-safe."""
+        """Stop the node, even during startup, after the caller gave up opening it. Thread-safe."""
         self._is_abandoned = True
         if self.token is not None:
             with suppress(trio.RunFinishedError):
@@ -166,7 +166,7 @@ class AsyncioNode(_NodeFacade):
         return await self._in_thread(self._node.wait_leader)
 
     async def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
-        """Wait until ``condition``, which runs in the node's thread, is true; see ``Node``."""
+        """Wait until ``condition`` returns true. It runs in the node's thread; see ``Node``."""
         await self._in_thread(lambda: self._node.wait_status(condition))
 
     async def released(self) -> Removal:
@@ -258,7 +258,7 @@ class BlockingNode(_NodeFacade):
         return self._in_thread(self._node.wait_leader)
 
     def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
-        """Block until ``condition``, which runs in the node's thread, is true; see ``Node``."""
+        """Block until ``condition`` returns true. It runs in the node's thread; see ``Node``."""
         self._in_thread(lambda: self._node.wait_status(condition))
 
     def released(self) -> Removal:
@@ -274,7 +274,7 @@ class BlockingNode(_NodeFacade):
             raise
         finally:
             if not future.done():
-                self._thread.give_up(call)  # interrupted
+                self._thread.give_up(call)  # the wait was interrupted
 
     def close(self) -> None:
         """Stop the node. This is idempotent.

@@ -33,21 +33,24 @@ if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
 
 PENDING_MAX = 256
-"""Maximum number of pending handshakes. Above it, the busiest address loses its oldest one."""
+"""Maximum number of pending handshakes.
+
+Above this limit, the oldest handshake of the address with the most pending handshakes is closed.
+"""
 
 FAILURES_MAX = 1_000
 """Maximum number of recent handshake failures per address.
 
-At the limit, new connections from the address are closed immediately until the count decays. It is
-high enough for all clients of one address to fail at once.
+At the limit, new connections from the address are closed immediately until the count decays. The
+limit is high enough that all clients of one address can fail at once without reaching it.
 """
 
 FAILURE_DECAY_PER_S = 20.0
 DECAY_SLOWDOWN = 10
-"""The failure count decays this many times slower within 10% of the limit.
+"""The factor by which a failure count decays more slowly when within 10% of ``FAILURES_MAX``.
 
-An address that stays at the limit gets one handshake per decayed failure. At the full rate, those
-handshakes would increase the latency of other clients.
+An address that stays at the limit may start one handshake each time its count drops by one. At the
+normal decay rate, those handshakes would increase the latency of other clients.
 """
 
 CROWDED_PAUSE_S = 0.02
@@ -137,7 +140,9 @@ class AcceptQueue:
             note_refusal(remote, "evicted: too many pending handshakes")
 
     async def _greet(self, stream: trio.SocketStream, remote: str) -> Session | None:
-        """Run the TLS handshake with any identity. Return None for an allowed plaintext client.
+        """Run the TLS handshake and return its session, or None for an allowed plaintext client.
+
+        The client's identity is not checked here.
 
         Raises:
             Unproven: The client was refused, timed out or disconnected.
@@ -215,8 +220,9 @@ class _Failures:
     def are_too_many(self, host: str, waiting: int) -> bool:
         """Return whether new connections from ``host`` should be closed immediately.
 
-        Its ``waiting`` handshakes are counted too. They can take seconds to fail, so otherwise each
-        decayed failure would let hundreds of connections in.
+        ``waiting`` is the number of the host's pending handshakes, which count as failures here. A
+        handshake can take seconds to fail. If pending ones were not counted, hundreds of
+        connections would get in each time the failure count dropped below the limit.
         """
         return host in self._noted and self._count(host) + waiting >= FAILURES_MAX
 

@@ -1,7 +1,7 @@
 """TLS over a trio stream: the client handshake, certificate monitoring and the encrypted stream.
 
-``trio.SSLStream`` is not used, because it does not send the alert that explains a failed handshake
-to the peer.
+``trio.SSLStream`` is not used, because after a failed handshake it does not send the peer the TLS
+alert that gives the reason.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ async def client_handshake(url: str, stream: trio.SocketStream, session: Session
 
 
 async def watch_certificates(credentials: Credentials, url: str) -> None:
-    """Close connections with revoked certificates, and warn before the local one expires.
+    """Close connections with revoked certificates, and warn before the local certificate expires.
 
     This runs for as long as a node listens on ``url``.
     """

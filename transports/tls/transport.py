@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
 
 READ_BYTES = 64 * 1024
-"""The size of one socket read. A connection's TLS buffer can grow to this and never shrinks."""
+"""The size of one socket read. A connection's TLS buffer can reach this size and never shrinks."""
 
 
 class TlsChannel(TcpChannel):
