@@ -35,15 +35,18 @@ VARIABLE = "PAXOS_LOCK_TOKEN"
 GRACE = 0.05
 """Time from SIGTERM to SIGKILL after the lock is lost, as a fraction of the lease.
 
-The holder treats the lease as expired a tenth of its length before the cluster does, and the
-program must exit within that margin.
+The lock holder treats the lease as expired after 90% of its duration. The program must exit within
+the remaining 10%, before the cluster expires the lease.
 """
 
 SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
-"""Forwarded to the program."""
+"""Signals that are forwarded to the program."""
 
 SIGNALS_UNLESS_IGNORED = (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
-"""Forwarded too, unless the caller ignores them: the program then inherits that."""
+"""Signals that are forwarded to the program, unless they were set to be ignored at startup.
+
+The program inherits the ignored setting.
+"""
 
 
 class Wanted(NamedTuple):

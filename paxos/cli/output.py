@@ -106,7 +106,7 @@ def is_text(value: bytes) -> bool:
 
 
 def value_fields(value: bytes | None) -> dict[str, str | None]:
-    """Return ``value`` as text if it is UTF-8, else ``value_base64``; None stays None."""
+    """Return the JSON field for a value: "value" for UTF-8 or None, otherwise "value_base64"."""
     if value is None:
         return {"value": None}
     try:

@@ -79,7 +79,7 @@ class Program(LazyGroup):
             return super().make_context(*args, **kwargs)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run a command, escaping its usage errors in the same way."""
+        """Run a command, escaping control characters in usage errors printed to a terminal."""
         with _escaped_usage_errors():
             return super().invoke(ctx)
 

@@ -50,9 +50,10 @@ class Output(io.FileIO):
 
 @contextmanager
 def standard_streams() -> Iterator[None]:
-    """Install the streams for one command. Lost output turns status 0 into ``Exit.UNHEARD``.
+    """Replace standard output and standard error with non-raising streams for one command.
 
-    If a program that embeds the CLI has already replaced a stream, the streams are left alone.
+    If the command succeeds but its output was lost, the exit status becomes ``Exit.UNHEARD``. If a
+    program that embeds the CLI has already replaced a stream, the streams are left alone.
     """
     if sys.stdout is not sys.__stdout__ or sys.stderr is not sys.__stderr__:
         yield
@@ -86,7 +87,7 @@ def standard_streams() -> Iterator[None]:
 def stdout_ok() -> bool:
     """Return whether all writes to standard output have succeeded so far.
 
-    A read-only command can stop early if they have not.
+    A read-only command can stop early once a write has failed.
     """
     return _failure() is None
 
@@ -100,8 +101,8 @@ def _failure() -> OSError | None:
 def text_stream(raw: io.RawIOBase, before: TextIO | None) -> TextIO:
     """Wrap ``raw`` in a text stream that can encode any string.
 
-    A terminal keeps the encoding of ``before``, and unsupported characters are escaped. Files and
-    pipes always get UTF-8, regardless of the locale.
+    A terminal keeps the encoding of the original stream, ``before``, and unsupported characters are
+    escaped. Files and pipes always get UTF-8, regardless of the locale.
     """
     terminal = raw.isatty()
     return io.TextIOWrapper(

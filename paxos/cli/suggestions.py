@@ -56,7 +56,10 @@ SYNONYMS: Final = {
     "verify": ("scrub",),
     "write": ("put",),
 }
-"""Other tools' command names, and their equivalents here. The first that exists is suggested."""
+"""Maps other tools' command names to their equivalents in this CLI.
+
+The first equivalent that exists in the current command group is suggested.
+"""
 
 
 def meant(name: str, names: Sequence[str], ctx: click.Context) -> list[str]:

@@ -17,7 +17,7 @@ from paxos.cli import watchdog
 from paxos.exception_groups import plain_errors
 
 EXTEND_S_MIN, EXTEND_S_MAX = 0.005, 1.0
-"""Limits of the interval at which the watchdog is sent the current deadline."""
+"""Minimum and maximum interval between deadline updates to the watchdog, in seconds."""
 
 
 class StartFailed(Exception):
@@ -47,12 +47,12 @@ class Supervised:
         self._sending = trio.Lock()
 
     async def wait(self) -> int:
-        """Wait for the command; return its exit status, or minus the signal that killed it."""
+        """Wait for the command and return its exit status, which is -N if signal N killed it."""
         await self._exited.wait()
         return -signal.SIGKILL if self._status is None else self._status
 
     async def send_signal(self, number: int) -> None:
-        """Send a signal to the command's process group, or to the command if it has none."""
+        """Send a signal to the command, or to its process group if it has its own."""
         await self._send(f"signal {number:d}")
 
     async def _send(self, message: str) -> None:
@@ -62,7 +62,8 @@ class Supervised:
 
     async def _extend(self, seconds_left: Callable[[], float]) -> None:
         while True:
-            # The clock is read first, so that a pause between the two shortens the deadline.
+            # Read the clock before the remaining time. If this process pauses between the two
+            # calls, the deadline then becomes earlier, never later.
             now, left = watchdog.now(), seconds_left()
             await self._send(f"deadline {now + left}")
             await trio.sleep(min(max(left / 10, EXTEND_S_MIN), EXTEND_S_MAX))
@@ -107,15 +108,16 @@ async def supervised(
     grouped: bool = True,
     piped: bool = False,
 ) -> AsyncIterator[Supervised]:
-    """Run a command for a block. The block is left only after its processes have ended.
+    """Run a command for the duration of the context. Exiting waits for its processes to end.
 
     Args:
         command: The program and its arguments.
-        environment: Its whole environment.
-        seconds_left: How much longer it may run if this process is stopped now. Polled.
+        environment: The command's complete environment.
+        seconds_left: Called periodically. Returns how much longer the command may run if this
+            process is suspended now.
         grace_s: Time from SIGTERM to SIGKILL.
-        grouped: Give it its own process group. It cannot read from the terminal then.
-        piped: Connect its standard streams to pipes. Otherwise it inherits them.
+        grouped: Run the command in its own process group. It then cannot read from the terminal.
+        piped: Connect the command's standard streams to pipes. Otherwise they are inherited.
 
     Raises:
         StartFailed: The command could not be started.

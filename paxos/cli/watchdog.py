@@ -1,18 +1,21 @@
 """The watchdog: a parent process that ends a command, and its descendants, before a lease expires.
 
-``paxos lock`` and ``paxos worker`` cannot do that themselves once they are killed or stopped, so
-they start each command through this script (see ``paxos.cli.supervised``). It runs outside their
-process group, and ends the command when their socket closes or when they stop extending a deadline.
+``paxos lock`` and ``paxos worker`` hold leases, but cannot end their commands if they are killed or
+suspended themselves. These lease holders therefore start each command through this script (see
+``paxos.cli.supervised``). The watchdog runs outside the holder's process group. It ends the command
+when the socket to the holder closes, or when the holder stops extending the deadline.
 
-Messages are lines of a word and a number:
+Each message on the socket is one line with a word and a number:
 
-- to the watchdog: ``deadline SECONDS`` (on the clock of ``now``) and ``signal NUMBER``;
+- to the watchdog: ``deadline SECONDS`` (on the clock of ``now()``) and ``signal NUMBER``;
 - from the watchdog: ``started PID``, ``error ERRNO``, ``exited STATUS`` and ``expired 0``.
 
-It exits after the last process that it has to end. On Linux it is a subreaper, so it finds every
-descendant. Elsewhere it misses those that have left both their parent and the process group.
+The watchdog exits once all the processes that it must end have exited. On Linux it is a subreaper,
+so it finds every descendant. On other systems, it misses a descendant that has been orphaned and
+has also left the command's process group.
 
-It starts once per task, so it imports as little as it can, and nothing from this project.
+A watchdog is started for every task, so this module imports as little as possible, and nothing from
+this project.
 """
 
 from __future__ import annotations
@@ -28,10 +31,13 @@ POLL_S = 0.01
 """Interval at which the watchdog checks whether processes have exited."""
 
 WAKE_S = 0.25
-"""Longest sleep. Timers pause while the machine is suspended, but the lease runs on."""
+"""Maximum sleep. Timers pause while the machine is suspended, but the lease keeps expiring."""
 
 LINGER_GRACES = 2
-"""Grace periods that descendants get after the command exits, for example to flush a pipe."""
+"""How long descendants may run after the command exits, as a multiple of the grace period.
+
+They may need this time, for example to flush a pipe.
+"""
 
 _LINUX = sys.platform == "linux"
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
@@ -72,7 +78,7 @@ class Watchdog:
 
     def run(self, command: list[str]) -> None:
         """Run ``command``, and return when it and its descendants have ended."""
-        while self._poller.poll(0):  # the start of this interpreter may have taken a while
+        while self._poller.poll(0):  # the holder may have sent messages during startup
             if not self._receive():
                 return
         if now() >= self._deadline:
@@ -111,7 +117,7 @@ class Watchdog:
             finally:
                 os._exit(127)
         if not self._grouped:
-            os.setsid()  # out of reach of Ctrl-Z, and of signals to the job
+            os.setsid()  # so that Ctrl-Z and signals to the shell job miss the watchdog
         signal.set_wakeup_fd(notify, warn_on_full_buffer=False)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
         os.close(report)
@@ -125,7 +131,7 @@ class Watchdog:
         return wakeup
 
     def _prepare_child(self, watchdog: int, tripwire: int) -> None:
-        """Restore the signals that Python changed, and tie this process to the watchdog's life."""
+        """Restore the signals that Python changed, and make the child die if the watchdog dies."""
         for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
@@ -133,8 +139,9 @@ class Watchdog:
         if self._grouped:
             os.setpgid(0, 0)
         if self._grouped and sys.platform == "linux":
-            # The kernel kills the group when the pipe's only writer, the watchdog, is gone. That
-            # covers `pkill -9 -f paxos`, which leaves no process of ours to do it.
+            # The watchdog is the only writer of this pipe. When the watchdog dies, the pipe closes
+            # and the kernel sends SIGKILL to the command's process group. This works even after
+            # `pkill -9 -f paxos`, which kills both the holder and the watchdog.
             fcntl.fcntl(tripwire, fcntl.F_SETOWN, -os.getpid())
             fcntl.fcntl(tripwire, fcntl.F_SETSIG, signal.SIGKILL)
             fcntl.fcntl(tripwire, fcntl.F_SETFL, os.O_ASYNC)
@@ -223,7 +230,10 @@ class Watchdog:
                 self._send("exited", self._status)
 
     def _remaining(self, spare_daemons: bool) -> set[int]:
-        """Return the running processes of the command. A daemon is one in another session."""
+        """Return the command's running processes.
+
+        With ``spare_daemons``, omit daemons, which are the processes in another session.
+        """
         if not self._reap() and _LINUX:
             return set()
         table = process_table()
@@ -240,7 +250,7 @@ class Watchdog:
                 pending += children.get(pid, ())
         running = {pid for pid in self._known - self._unkillable if table[pid][2]}
         if self._status is None and self._pid not in self._unkillable:
-            running.add(self._pid)  # even if the table hides it
+            running.add(self._pid)  # even if the process table does not list it
         return {pid for pid in running if not spare_daemons or _session(pid) == self._session}
 
     def _kill(self, pid: int, number: int) -> None:

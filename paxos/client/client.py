@@ -102,7 +102,7 @@ responses arrive sooner.
 """
 
 FLUSH_COUNT = 256
-"""Queued requests are flushed at this count, so that replicas can start on a large burst early."""
+"""The queue length that triggers a flush, so that replicas can start on a large burst early."""
 
 _NO_MACHINE = ""  # not a valid state machine name
 
@@ -199,7 +199,7 @@ class Client(OffersRecipes, Administers):
         self._connection: _Connection | None = None
         self._learned: tuple[str, ...] = ()  # the most recently reported member URLs
         self._proxied: dict[NodeId, str] = {}
-        """By node: a configured URL that reaches it but is not its advertised URL (a proxy)."""
+        """Proxy URLs by node ID: configured URLs that reach a node but are not advertised."""
         self._errors: dict[str, str] = {}  # the last connection error, by endpoint
         self._nursery: trio.Nursery | None = None
         self._background: trio.Nursery | None = None  # for background tasks, while ``run`` runs
@@ -207,7 +207,7 @@ class Client(OffersRecipes, Administers):
         self._reader: Client | None = None  # a second client for follower reads and watches
         self._own_node: OwnNode | None = None
         self._reads_anywhere = False  # any replica may serve linearizable reads
-        self._measures_staleness = False  # staleness is in use, so suspend time must be measured
+        self._measures_staleness = False  # reads use max_age, so measure system suspend time
 
     @property
     def cluster(self) -> str:
@@ -469,7 +469,7 @@ class Client(OffersRecipes, Administers):
     # --- requests from other threads -----------------------------------------
 
     def serve(self, threads: Threads) -> None:
-        """Collect requests from ``threads`` in every loop iteration. ``ring`` triggers one."""
+        """Collect requests from ``threads`` in every loop iteration. ``ring`` wakes the loop."""
         self._threads = threads
 
     @property
@@ -628,7 +628,7 @@ class Client(OffersRecipes, Administers):
     def _call(
         self, machine: str, item: bytes, timeout: float | None, wanted: Freshness | None
     ) -> AwaitedCall:
-        """Queue a command, or a query if ``wanted`` is set. The task must then wait on it."""
+        """Queue a command, or a query if ``wanted`` is not None. The caller must then wait."""
         # Requests from one loop iteration go to the core as one batch, which is cheaper.
         if self._calls and type(item) is bytes and self._calls_to == (machine, timeout, wanted):
             self._owning_run.check()
@@ -913,7 +913,7 @@ class Client(OffersRecipes, Administers):
         self._core.learn(self._learned)
 
     def _answered(self, connection: _Connection, messages: Sequence[ClientAnswer]) -> None:
-        """Handle consecutive responses, of which either all or none are read responses."""
+        """Handle consecutive responses. Either all of them are read responses, or none is."""
         if _answers_read(messages[0]) and connection is self._connection:
             self._handle(ReadsAnswered(cast("Sequence[ReadAnswer]", messages)))
             return

@@ -53,7 +53,7 @@ async def running_near(
                 try:
                     yield client
                 finally:
-                    await client.end_leases()  # an undo needs the reader, which closes first
+                    await client.end_leases()  # pending undos need the reader, which closes first
                 nursery.cancel_scope.cancel()
 
 
@@ -69,6 +69,6 @@ async def _return(
             status = await node_status(near, transport_for, cluster=cluster, timeout_s=RETURN_S)
         except NoReplicaReachable:
             continue
-        # Without a leader or the required feature level, it would redirect the reads again.
+        # A replica with no leader, or below the required feature level, would redirect the reads.
         if status["leader"] and status["configuration"]["feature"] >= FEATURE_AGES:
             reader.move(near)

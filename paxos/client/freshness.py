@@ -53,8 +53,8 @@ class Answer(_SlotAndData):
 
     Attributes:
         age: For a read with ``max_age``, an upper bound on the staleness, in seconds. The result
-            includes every command acknowledged more than ``age`` seconds before it arrived. None
-            for other reads.
+            includes every command that was acknowledged more than ``age`` seconds before the result
+            arrived. None for other reads.
     """
 
     age: float | None = None

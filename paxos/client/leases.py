@@ -32,7 +32,7 @@ RENEWALS = 3
 """The number of renewals per lease duration."""
 
 TRUSTED_FRACTION = 0.9
-"""The fraction of the duration that the holder trusts. It allows for 10% of clock drift."""
+"""The fraction of a lease's duration that its holder relies on, allowing for 10% clock drift."""
 
 RETRY_S = 0.2
 """The delay before a failed request is retried."""
@@ -44,10 +44,13 @@ CLOSE_TIMEOUT_S = 1.0
 """How long a closing client waits to revoke its leases. Any that remain expire on their own."""
 
 UNDO_CLOSE_TIMEOUT_S = 4.0
-"""How long a closing client waits for an undo. It covers a failover, because data is at stake."""
+"""How long a closing client waits for pending undos of cancelled calls.
+
+This is long enough for a failover, because an undo that does not complete can lose data.
+"""
 
 UNDO_PAUSE_S_MAX = 2.0
-"""Upper limit of the backoff between two attempts of an undo."""
+"""The maximum backoff between two attempts to undo a cancelled call."""
 
 
 class KeptLease:
@@ -128,7 +131,7 @@ class KeptLease:
 
     def _trusted_until(self) -> float:
         if self._renewed is not None:
-            return math.inf  # after an expiry, its keys are rewritten under a new lease
+            return math.inf  # an expired lease is replaced, so it is never lost
         return self._sent + TRUSTED_FRACTION * self._seconds
 
     # --- in the client's event loop -----------------------------------------------------------
@@ -277,7 +280,10 @@ class Leases:
         return finished
 
     async def end_all(self) -> None:
-        """Finish pending undos and revoke all leases, so that others need not wait for expiry."""
+        """Finish undoing cancelled calls, and revoke all leases.
+
+        Other clients then do not have to wait for the leases to expire.
+        """
         if self._undoing:
             with trio.move_on_after(UNDO_CLOSE_TIMEOUT_S):
                 for finished in self._undoing.copy():

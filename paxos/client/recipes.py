@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from statemachines.recipes.semaphore import Semaphore
 
     class BarrierClient(RecipeClient, Protocol):
-        """A client that supports both forms of ``barrier``."""
+        """A client that supports both the barrier recipe and ``read_barrier``."""
 
         async def read_barrier(self, *, timeout: float | None = None) -> Slot:
             """See ``Client.read_barrier``."""
@@ -185,7 +185,7 @@ class OffersRecipes:
         seconds: float = SECONDS,
         wait: float | None = None,
     ) -> None:
-        """Call ``barrier(name, size)`` under its former name.
+        """The former name of ``barrier(name, size)``, kept for backward compatibility.
 
         :meta private:
         """
@@ -220,10 +220,12 @@ async def call_barrier(
     wait: float | None,
     timeout: float | None,
 ) -> Slot | None:
-    """Run the barrier recipe or, without a name, ``read_barrier``, which used to be ``barrier``.
+    """Run the barrier recipe, or a read barrier if no name is given.
+
+    ``read_barrier`` used to be called ``barrier``, so a call without a name is still supported.
 
     Raises:
-        TypeError: The arguments mix the two forms.
+        TypeError: The call mixes arguments of the barrier recipe and of the read barrier.
     """
     if name is None and count is None and seconds == SECONDS and wait is None:
         return await client.read_barrier(timeout=timeout)

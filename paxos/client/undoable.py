@@ -2,7 +2,7 @@
 
 Only the response identifies the acquired resource. When the caller is cancelled, the client
 therefore waits briefly for the response and then releases the resource. If no response arrives, the
-lease expires.
+resource is released when its lease expires.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ async def execute_or_undo(
 
 
 class _Request:
-    """An undoable command. Its methods run in the client's event loop, in either order."""
+    """An undoable command. ``send`` and ``abandon`` run in the client's loop, in either order."""
 
     def __init__(self, machine: str, command: bytes, undo: Undo) -> None:
         self._machine = machine

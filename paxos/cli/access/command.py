@@ -117,9 +117,9 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
     permission: read, write, lease, submit, claim or administer. PATH is a key, a key prefix made of
     whole segments, or a task kind. Without PATH, the grant applies everywhere.
 
-    The first grant must give administer to yourself. It also grants all other permissions to
-    everyone, so that running clients keep working. Revoke those once you have granted what each
-    client needs.
+    Your first grant must make you an administrator. That first command also grants all other
+    permissions to everyone, so that running clients keep working. Revoke those once you have
+    granted what each client needs.
     """
     grants = _meant(who, rights, path, machine)
     _refuse_slips(target, who, path, machine)

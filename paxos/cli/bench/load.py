@@ -1,8 +1,8 @@
 """Closed-loop load generator that records the outcome and latency of each operation.
 
 The generator must not be the bottleneck, so a write-only or read-only load is submitted in batches,
-without a task per operation. A mixed load, or ``awaiting``, uses one task per in-flight operation,
-which matches the overhead of a program that awaits each call.
+without a task per operation. With a mixed load or the ``--awaiting`` option, each in-flight
+operation has its own task, which matches the overhead of a program that awaits each call.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ class Load:
 
 @dataclass(slots=True)
 class Tally:
-    """Outcomes within the window. ``latencies`` has the seconds of each successful operation."""
+    """Outcomes in the measurement window. ``latencies`` are in seconds, for successes only."""
 
     errors: int = 0
     unknown: int = 0
@@ -85,7 +85,7 @@ def report(load: Load, tally: Tally, window: Window) -> dict[str, Any]:
 
 
 def percentile(ordered: Sequence[float], share: float) -> float | None:
-    """Return the smallest value that at least ``share`` of ``ordered`` does not exceed."""
+    """Return a nearest-rank percentile of sorted values. ``share`` is a fraction, such as 0.99."""
     if not ordered:
         return None
     return ordered[max(math.ceil(len(ordered) * share), 1) - 1]

@@ -79,8 +79,8 @@ EXAMPLES = [
     default=site.LISTEN,
     show_default=True,
     metavar="URL",
-    help="Client address: tcp://, ws://, or unix:///path/to/socket. It has no TLS and no "
-    "authentication, even if the cluster uses them.",
+    help="Client address: tcp://, ws://, or unix:///path/to/socket. This listener has no TLS "
+    "and no authentication, even if the cluster uses them.",
 )
 @click.option(
     "--pass-on",
@@ -101,7 +101,7 @@ EXAMPLES = [
     default="256KiB",
     show_default=True,
     metavar="SIZE",
-    help="Download rate limit, per second.",
+    help="Download rate limit, in bytes per second.",
 )
 @click.option(
     "--rule",
@@ -178,7 +178,7 @@ def _named(rules: tuple[str, ...]) -> dict[str, str]:
 
 
 def _warn_of_open_ports(listen: str, pass_on: str) -> None:
-    """An edge has no TLS listener, even if its cluster is secure."""
+    """Warn about ports that other machines can reach, because an edge's listeners have no TLS."""
     for url, may in (
         (listen, "read and write with this edge's permissions"),
         (pass_on, "read this edge's copy"),

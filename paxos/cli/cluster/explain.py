@@ -32,10 +32,10 @@ def explain(target: Target, request: str | None) -> None:
 
     A write completes when a quorum of voters has it on disk. This command shows the undecided slot,
     which voters have accepted it, and how long the others have been silent. If the leader has
-    nothing pending, the write has not reached it; run `paxos status` to find out why.
+    nothing pending, the write has not reached the leader; run `paxos status` to find out why.
 
-    REQUEST is a request ID from an error message. With it, the command shows that request's
-    progress or outcome, and exits with status 3 if no replica knows it.
+    REQUEST is a request ID from an error message. If you give one, the command shows that request's
+    progress or outcome, and exits with status 3 if no replica knows the request.
     """
     if request is not None:
         _explain_one(target, request)

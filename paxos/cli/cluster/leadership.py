@@ -27,7 +27,7 @@ EXAMPLES = [
     "--to",
     type=click.IntRange(min=1),
     metavar="N",
-    help="The new leader. Default: the best-placed voter.",
+    help="The new leader. Default: the up-to-date voter with the highest priority.",
 )
 @client_options
 def transfer_leader(target: Target, to: int | None) -> None:

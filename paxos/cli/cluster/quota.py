@@ -36,9 +36,11 @@ EXAMPLES = [
 def quota(target: Target, *, machine: str, state: int | None, history: int | None) -> None:
     """Show or set the storage quota of a state machine.
 
-    The state is the current keys and values, or the unfinished tasks. At its limit, commands that
-    add data are refused; reads and deletes still work. History is overwritten and deleted values,
-    or finished tasks. Above its limit, the oldest entries are discarded. Every replica keeps both
+    The state is the current keys and values, or the unfinished tasks. When the state reaches its
+    limit, commands that add data are refused; reads and deletes still work.
+
+    The history is the overwritten and deleted values, or the finished tasks. When the history
+    exceeds its limit, the oldest entries are discarded. Every replica keeps both state and history
     in memory.
     """
     if 0 in (state, history):

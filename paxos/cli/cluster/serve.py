@@ -97,15 +97,15 @@ def serve(
     fields "event" ("ready"), "node", "listen" (its URL) and "applied_through" (a slot). Logs go to
     standard error. On SIGTERM or SIGINT, it exits with status 0 within 5 seconds.
 
-    A node that was removed from the cluster exits with status 0 once a leader confirms that it is
-    no longer needed, and does so again if restarted. It first prints a line with "event"
-    ("removed"), "node", "configuration" (the membership version without it) and "text". Its data
-    directory can then be deleted.
+    A node that was removed from the cluster exits with status 0 once a leader confirms that the
+    node is no longer needed. It exits again if restarted. Before exiting, it prints a line with
+    "event" ("removed"), "node", "configuration" (the version of the membership that excludes the
+    node) and "text". Its data directory can then be deleted.
 
     Killing the process never loses an acknowledged write. If a disk write or fsync fails, the node
-    exits with status 1; fix the disk and restart it. If corruption may have destroyed a promise,
-    the node refuses to start, with status 5. With any other corruption, it starts and repairs its
-    log from its peers.
+    exits with status 1; fix the disk and restart the node. If corruption may have destroyed the
+    record of a Paxos promise, the node refuses to start, with status 5. With any other corruption,
+    it starts and repairs its log from its peers.
     """
     cluster = read_cluster(config_file)
     serve_streams(

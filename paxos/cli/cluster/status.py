@@ -60,10 +60,10 @@ EXAMPLES = [
 def status(target: Target, check: bool) -> None:
     """Show each replica's role, lag, digest and disk usage.
 
-    "lag" is the replication lag: the number of slots that a replica has yet to apply, out of those
-    that the responding replicas know to be decided. "snapshot" is the slot of its latest snapshot.
-    Replicas with the same "applied" slot must have the same digest. Members that joined after the
-    cluster file was written are included.
+    "lag" is the replication lag: the number of decided slots that a replica has yet to apply. A
+    slot counts as decided if any responding replica reports it so. "snapshot" is the slot of the
+    replica's latest snapshot. Replicas with the same "applied" slot must have the same digest (a
+    hash of the state). Members that joined after the cluster file was written are included.
 
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
     Exits with status 7 if replica states have diverged.

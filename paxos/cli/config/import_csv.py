@@ -1,7 +1,7 @@
 """CSV and TSV import: tables of keys and values, as spreadsheets save them and people type them.
 
-Titles, headers and comments do not become keys, and no part of a value is dropped. A table that
-can be read in two ways is refused with the line and the fix.
+Titles, headers and comments do not become keys, and no part of a value is dropped. An ambiguous
+table is refused, with an error that gives the line number and the fix.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ class Row(NamedTuple):
 
     @property
     def shown(self) -> str:
-        """The start of its text, for a message."""
+        """The start of the row's text, for an error message."""
         return repr(self.text.strip()[:60])
 
     def has_unquoted(self, start: str) -> bool:
-        """Whether it begins with ``start`` outside of quotes."""
+        """Whether the row begins with the unquoted string ``start``."""
         return self.text.lstrip().startswith(start)
 
 
@@ -88,7 +88,7 @@ class _Table:
         def lines() -> Iterator[str]:
             is_first = True
             for number, line in enumerate(io.StringIO(self._text), 1):
-                # Only between rows: a quoted value may have a line that starts with "#".
+                # Comments occur only between rows: a line in a quoted value may start with "#".
                 is_comment = not source and _COMMENT.match(line)
                 if is_comment and not (is_first and self._is_header(line)):
                     self.comments.append(number)
@@ -125,7 +125,8 @@ class _Table:
 
 
 def _header(text: str, delimiter: str) -> Row | None:
-    # Quotes that fit another delimiter are an error here; the real one reports its own.
+    # With the wrong delimiter, valid quoting can fail to parse, so errors are ignored here. Real
+    # errors are reported later, when the table is parsed with the chosen delimiter.
     for model in ("", f"{delimiter} "):
         with suppress(InputInvalid):
             for row in islice(_Table(text, delimiter, model), TITLE_ROWS_MAX):
@@ -142,7 +143,7 @@ def _with_header(table: _Table, header_line: int) -> Found:
     titles = [row for row in rows if row.line < header_line]
     header, *body = rows[len(titles) :]
     if header.has_unquoted("# ") and body and headers.named_columns(body[0].cells) is not None:
-        header, *body = body  # the first was a comment that describes the columns
+        header, *body = body  # the first row was a comment that describes the columns
     columns = headers.named_columns(header.cells)
     assert columns is not None
     for row in titles:
@@ -229,19 +230,20 @@ def _delimiter(text: str, delimiters: str) -> str:
     """Return the delimiter that gives two columns in every row.
 
     Raises:
-        InputInvalid: Several do, and none is clearly the right one.
+        InputInvalid: Several delimiters give two columns, and none is clearly the right one.
     """
     fitting: dict[str, list[Row]] = {}
     for delimiter in delimiters:
-        with suppress(InputInvalid):  # quotes that fit another delimiter
+        with suppress(InputInvalid):  # the quoting may be valid for another delimiter
             rows = list(_Table(text, delimiter))
             if rows and all(map(_is_pair, rows)):
                 fitting[delimiter] = rows
-    if not fitting:  # any choice ends in an error; the first one in the text gives the clearest
+    if not fitting:  # any delimiter will fail; the first one in the text gives the clearest error
         lines = (line for line in io.StringIO(text) if not _COMMENT.match(line))
         used = (each for line in lines for each in line if each in delimiters)
         return next(used, delimiters[0])
-    # The first one in the row: the others are then part of the value, not of the key.
+    # Prefer the delimiter that comes first in the row, so that the other candidates become part of
+    # the value, not of the key.
     first, *others = sorted(fitting, key=lambda each: len(fitting[each][0].cells[0]))
     rows = fitting[first]
     if first == "\t" or not others:
@@ -254,7 +256,7 @@ def _delimiter(text: str, delimiters: str) -> str:
 
 
 def _check_keys(rows: Sequence[Row], delimiter: str) -> None:
-    """Refuse keys that suggest another delimiter, as ``gain;1`` from ``gain;1,5;dB`` does."""
+    """Refuse keys that suggest a wrong delimiter, such as ``gain;1`` in ``gain;1,5;dB``."""
     for other in ";|".replace(delimiter, ""):
         found = [row for row in rows if other in row.cells[0] and not row.has_unquoted('"')]
         if found and (other == ";" or len(found) == len(rows)):

@@ -54,7 +54,7 @@ def _only(names: Sequence[str], preferred: str, known: frozenset[str]) -> int | 
 
 
 def holds_text(column: str) -> bool:
-    """Whether a bare number would be out of place in the column with this name."""
+    """Whether a column with this name normally holds text, such as a unit or a comment."""
     return _normalized(column) in _NOTE_NAMES
 
 

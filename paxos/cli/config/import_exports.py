@@ -116,7 +116,7 @@ def _consul(rows: Sequence[dict[str, Any]]) -> Found:
 def _without_slash(found: Found) -> Found:
     """Strip the conventional leading slash of etcd and Consul keys, which is invalid here."""
     begun = [entry for entry in found.entries if entry.key.startswith("/")]
-    # If only some keys have it, stripping could make two keys collide.
+    # If only some keys have a leading slash, stripping it could make two keys collide.
     if not begun or len(begun) < len(found.entries):
         return found
     entries = [replace(entry, key=entry.key[1:]) for entry in begun]

@@ -1,8 +1,9 @@
 """Format selection and parsers for ``paxos config import``.
 
-The format comes from ``--format``, then from the file extension, and defaults to JSON. Exports from
-other tools are recognized by their structure (see ``import_exports``). The format of ambiguous text
-is never guessed.
+The ``--format`` option selects the format. Without it, the file extension does. If the extension is
+unknown, text that starts with ``{`` or ``[`` is parsed as JSON, and any other text is refused with
+a request for ``--format``. Exports from other tools are recognized by their structure (see
+``import_exports``).
 """
 
 from __future__ import annotations

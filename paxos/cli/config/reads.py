@@ -175,7 +175,7 @@ def list_(
 async def _pages(
     page: Callable[..., Any], prefix: str, start: str, level: Level, asked: dict[str, Any]
 ) -> AsyncIterator[tuple[KeyValue | KeySummary, dict[str, int | float]]]:
-    """Yield each item with its read position. The first page fixes the revision for all pages."""
+    """Yield each item with the slot and revision of the read. All pages use the same revision."""
     left = asked["limit"]
     while True:
         answer = await page(prefix, start=start, level=level, **asked)
@@ -283,7 +283,7 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
     type=click.IntRange(min=1),
     metavar="N",
     help="Exit after N changes, not counting those from --present. The changes of one revision "
-    "are never split.",
+    "are always printed together, even if that exceeds N.",
 )
 @silence_option
 @store_options

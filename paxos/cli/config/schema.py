@@ -101,7 +101,9 @@ def set_(target: Target, *, machine: str, prefix: str, file: BinaryIO, dry_run: 
     ],
 )
 @click.argument("prefix", required=False)
-@click.option("--misfits", is_flag=True, help="List the values that violate the schema instead.")
+@click.option(
+    "--misfits", is_flag=True, help="Instead of the schema, list the values that violate it."
+)
 @store_options
 def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> None:
     """Print a schema, or list the prefixes that have one.

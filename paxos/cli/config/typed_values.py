@@ -25,7 +25,7 @@ SHOWN_MAX = 80
 
 
 def is_as_typed(item: KeyValue, typed: bytes) -> bool:
-    """Whether ``typed`` equals the item's value, byte for byte or as equivalent JSON."""
+    """Whether the user's input equals the item's value, byte for byte or as equivalent JSON."""
     if item.value == typed:
         return True
     if item.content_type != JSON:

@@ -59,9 +59,9 @@ def backup(asked: UnresolvedOptions, *, file: Path, verify: bool, node: int | No
     """Back up the replicated state to a file.
 
     The cluster keeps serving during the backup. FILE contains the state at one slot, including
-    every write acknowledged before the command started. It appears only after it has been verified
-    and fsynced, and it never overwrites an existing file. With --config, the backup also includes
-    cluster.toml, so `paxos restore` needs no other input.
+    every write acknowledged before the command started. FILE is created only after the backup has
+    been verified and fsynced. An existing file is never overwritten. With --config, the backup also
+    includes cluster.toml, so `paxos restore` needs no other input.
 
     --verify needs no cluster. It exits with status 5 if FILE is corrupt or truncated.
     """
@@ -152,8 +152,8 @@ def bar(label: str, as_json: bool) -> Iterator[Callable[[int, int], None]]:
 def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> None:
     """Bootstrap a new cluster from a backup.
 
-    Creates the cluster in DIR from the backup FILE. It has a new cluster ID and new data
-    directories, so nodes and clients of the old cluster are rejected.
+    Creates the cluster in DIR from the backup FILE. The new cluster has its own ID and data
+    directories, so it rejects nodes and clients of the old cluster.
 
     Revisions, timestamps and slots continue from the backup. Writes acknowledged after the backup
     are lost. Requests still in flight to the old cluster end with an unknown outcome.

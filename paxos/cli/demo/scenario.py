@@ -354,7 +354,7 @@ async def _progress(stage: Stage) -> dict[int, tuple[int, int]]:
 
 
 def _resumed(stage: Stage) -> bool:
-    """Whether a write was acknowledged too long after the kill to have been in flight then."""
+    """Whether writes have resumed. Ignores responses that may have been in flight at the kill."""
     return bool(stage.acknowledged_at) and stage.acknowledged_at[-1] > stage.killed_at + SLICE_S
 
 

@@ -45,9 +45,9 @@ FASTER: Final = "paxos rollout start faster cam-3/fps=30 --canary site-7"
 def rollout() -> None:
     """Roll out settings in stages, with health checks.
 
-    A rollout's state is stored in the cluster, but it advances only while a `start`, `resume` or
-    `rollback` command is running. If that command is interrupted, `resume` continues the rollout.
-    It is safe to run several at once.
+    A rollout's state is stored in the cluster, but the rollout advances only while a `start`,
+    `resume` or `rollback` command is running. If that command is interrupted, `resume` continues
+    the rollout. Several of these commands can safely advance the same rollout at the same time.
 
     A rollout stops if a site reports bad health (`paxos report`) after receiving the change.
     """
@@ -55,7 +55,7 @@ def rollout() -> None:
 
 def _shares(_ctx: click.Context, _param: click.Parameter, text: str) -> list[float]:
     split = re.search(r"(?<![\d.])(\d+),(\d+)\s*%", text)
-    # In 1,10,50% the single sign applies to every number.
+    # In "1,10,50%", the single percent sign applies to every number.
     if split and (text.count("%") > 1 or text.count(",") == 1):
         raise click.BadParameter(
             f"is {split[0]!r} one percentage or two? Write {split[1]}.{split[2]}% or "
@@ -127,7 +127,7 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
     default="0%",
     show_default=True,
     metavar="SHARE",
-    help="Percentage of sites that may be unhealthy or may not have applied the change.",
+    help="Percentage of sites that are allowed to be unhealthy or to lack the change.",
 )
 @store_options
 def start(
@@ -269,8 +269,8 @@ def resume(target: Target, *, machine: str, name: str, skip: bool) -> None:
 def rollback(target: Target, *, machine: str, name: str) -> None:
     """Restore the keys that the rollout NAME changed.
 
-    Keys that did not exist before the rollout are deleted. Keys that another client has modified
-    since are listed and left unchanged.
+    Keys that did not exist before the rollout are deleted. If another client modified a key after
+    the rollout wrote it, that key is listed and left unchanged.
     """
 
     async def act(rollouts: Rollouts) -> tuple[Rollout, Sequence[Kept]]:

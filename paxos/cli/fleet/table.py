@@ -68,8 +68,8 @@ def fleet(
 ) -> None:
     """Show the health and sync status of every site.
 
-    A site appears after its `paxos edge` or a `paxos report` has reported. PREFIX filters sites by
-    path. Sites with problems are listed first. The states are:
+    A site appears after its first report, from `paxos edge` or `paxos report`. PREFIX filters sites
+    by path. Sites with problems are listed first. The states are:
 
     \b
       bad       a program at the site reports bad health

@@ -123,10 +123,10 @@ def add(
     node. Move DIR to the new machine and start the node there. Alternatively, run `paxos member
     add` on that machine, with a copy of any member's cluster.toml.
 
-    The command returns when the node has caught up and is a voter, or with --as learner, when it
-    has joined. A witness stores no state and cannot be promoted.
+    The command returns when the node has caught up and is a voter. With --as learner, it returns as
+    soon as the node has joined. A witness stores no state and cannot be promoted.
 
-    If the command is interrupted, run it again to resume with the same DIR.
+    If the command is interrupted, run it again with the same DIR to resume.
     """
     file = the_file(target)
     joinings = [
@@ -192,8 +192,8 @@ def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> 
     """Remove members from the cluster.
 
     The nodes are first demoted to learners, then removed. If one is the leader, it transfers
-    leadership. They do not need to be running, as long as the rest of the cluster is. Their data
-    can be deleted when the command returns.
+    leadership. The nodes to remove can be down, as long as the rest of the cluster is running.
+    Their data can be deleted when the command returns.
     """
     change(
         target,
@@ -233,7 +233,7 @@ def replace(
 
     Works like `paxos member add`, but each new node inherits the old node's role, priority and
     place in the quorums. The old node is removed by the same command, and the number of voters
-    never drops. Its data can be deleted when the command returns.
+    never drops. The old node's data can be deleted when the command returns.
 
     Use this for a node that has lost its data. The new node can reuse the URL, but never the old
     node ID.

@@ -152,7 +152,7 @@ def the_file(target: Target) -> ClusterFile:
 
 
 def member_urls(target: Target, urls: Sequence[str]) -> list[str]:
-    """Return the URLs to store for members: with TLS, if the cluster file requires it.
+    """Return the members' URLs, converted to TLS URLs if the cluster file requires TLS.
 
     Raises:
         CommandError: TLS is required, and a URL cannot use it.
@@ -169,7 +169,7 @@ def pairs(urls: Sequence[str], directories: Sequence[Path]) -> list[tuple[str, P
     """Return each new node's URL with its directory.
 
     Raises:
-        CommandError: There is not one URL for each directory, or two nodes would share one.
+        CommandError: The numbers of URLs and directories differ, or a URL or directory is repeated.
     """
     if len(urls) != len(directories):
         raise CommandError(

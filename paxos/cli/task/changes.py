@@ -75,7 +75,7 @@ TWO_TASKS = (
     "--batch",
     type=click.File("rb"),
     metavar="FILE",
-    help="Submit all tasks in a JSON file instead (- for standard input).",
+    help="Instead of one task, submit all tasks in a JSON file (- for standard input).",
 )
 @click.option(
     "--priority",
@@ -122,7 +122,7 @@ TWO_TASKS = (
     type=click.Choice(list(NODE_KINDS.values())),
     default="any",
     show_default=True,
-    help="The kind of node that may run it.",
+    help="The kind of node that may run the task.",
 )
 @click.option(
     "--label",
@@ -188,7 +188,8 @@ def submit(
 
     ID is an idempotency key: submitting the same task again has no effect, so it is safe to retry
     after an unknown outcome. Reusing an ID with different content is refused. A relative time such
-    as +5m is measured from the first submission, and does not depend on this machine's clock.
+    as +5m starts when the task is first submitted; a retry does not restart it. It does not depend
+    on this machine's clock.
 
     --batch reads a JSON list of objects, or one object per line. "id" and "kind" are required. The
     optional fields are "payload" (text or any JSON) or "payload_base64", "priority", "not_before",
@@ -196,7 +197,7 @@ def submit(
     "size", "data_on", "data_size" and "policy". List each task after its dependencies. Tasks are
     submitted in order, in atomic groups of 64.
 
-    With --wait, the exit status is 1 unless every task succeeds.
+    With --wait, the exit status is 0 if every task succeeds, and 1 otherwise.
     """
     if batch is not None:
         if task_id is not None or kind is not None or file is not None:
@@ -312,9 +313,9 @@ def _report_finished(target: Target, task: Task, alone: bool) -> None:
 def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     """Cancel unfinished tasks.
 
-    A worker that is running the task loses its claim, and dependent tasks become dead. A finished
-    task is left unchanged, and the exit status is 1. Pass - to read IDs from standard input, one
-    per line.
+    A worker that is running the task loses its claim, and dependent tasks become dead. If a task
+    has already finished, it is left unchanged and the exit status is 1. Pass - to read IDs from
+    standard input, one per line.
     """
 
     async def change(log: TaskLogClient, name: str) -> Changed:
@@ -338,8 +339,8 @@ def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
 def retry(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     """Retry dead or cancelled tasks.
 
-    The attempt count is reset. A task in any other state is left unchanged, and the exit status is
-    1. Pass - to read IDs from standard input, one per line.
+    The attempt count is reset. If a task is neither dead nor cancelled, it is left unchanged and
+    the exit status is 1. Pass - to read IDs from standard input, one per line.
     """
 
     async def change(log: TaskLogClient, name: str) -> Changed:

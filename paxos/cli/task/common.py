@@ -16,7 +16,7 @@ from statemachines.task_log.format import DONE, Task
 from statemachines.task_log.responses import ChangesCompacted, TaskUnknown
 
 REDRAW_S: Final = 1.0
-"""Maximum wait for a change before a live table is refreshed to update its ages."""
+"""Maximum interval between refreshes of a live table, so that its times stay current."""
 
 SETTLE_S: Final = 0.2
 """Minimum delay between refreshes of a live table, to coalesce bursts of changes."""

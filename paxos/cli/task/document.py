@@ -86,7 +86,10 @@ def read_task(entry: Mapping[str, Any]) -> TaskSpec:
 
 
 def with_durations(fields: dict[str, Any]) -> dict[str, Any]:
-    """Convert relative times, which ``parse_moment`` makes negative, to ``*_in`` arguments."""
+    """Move relative times to the ``not_before_in`` and ``deadline_in`` arguments.
+
+    ``parse_moment`` returns a relative time such as +5m as a negative number.
+    """
     for name in ("not_before", "deadline"):
         if fields.get(name, 0) < 0:
             fields[f"{name}_in"] = -fields.pop(name)

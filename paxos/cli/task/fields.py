@@ -92,7 +92,7 @@ def summary_fields(task: Task) -> dict[str, Any]:
 
 
 def length(data: bytes | int) -> int:
-    """Return the length of a payload or result, which a page may give as just a number."""
+    """Return the length of a payload or result. In a task listing, ``data`` may be the length."""
     return data if isinstance(data, int) else len(data)
 
 

@@ -50,8 +50,11 @@ from statemachines.worker.outbox import FileOutbox, OutboxDamaged, OutboxFailed
 from statemachines.worker.worker import ANY_KIND, TaskWorker, WorkerBroken, WorkerReplaced
 
 UNATTENDED = 0.6
-"""How long programs run on while the worker is stopped, as a fraction of the lease. Claims are
-extended after each third of it, so at least two thirds are left when the worker stops."""
+"""How long programs may keep running while the worker is suspended, as a fraction of the lease.
+
+The worker renews its claims every third of the lease duration, so at least two thirds of the lease
+remain at the moment of suspension.
+"""
 
 EXAMPLES = [
     (
@@ -122,7 +125,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     "--outbox",
     type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Store results here until they are uploaded. Default: in memory.",
+    help="Directory that stores results until the cluster has them. Default: keep them in memory.",
 )
 @click.option(
     "--kind",
@@ -185,7 +188,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="125MB",
     show_default=True,
     metavar="SIZE",
-    help="Network bandwidth, per second.",
+    help="Network bandwidth, in bytes per second.",
 )
 @click.option(
     "--lease",
@@ -193,7 +196,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="15s",
     show_default=True,
     metavar="DURATION",
-    help="Lease duration: how long after a crash this worker's tasks are reassigned.",
+    help="Lease duration: if this worker crashes, its tasks are reassigned after this time.",
 )
 @log_options
 def worker(

@@ -140,7 +140,7 @@ class _Running:
             del self._errors[:-ERROR_TAIL_BYTES]
 
     async def terminate(self) -> None:
-        """Give a program that still runs GRACE_S to exit. The watchdog then kills what is left."""
+        """Send SIGTERM and wait up to GRACE_S. The watchdog then kills any remaining process."""
         if self._status is None:
             with trio.move_on_after(GRACE_S, shield=True):
                 await self._program.send_signal(signal.SIGTERM)

@@ -34,7 +34,7 @@ async def progress_pipe(
         tell: Called with one line at a time, without the newline.
     """
     os.mkfifo(path, 0o600)
-    # O_RDWR means that a writer never blocks on open, and closing it does not cause EOF.
+    # With O_RDWR, a writer never blocks on open, and this reader sees no EOF when a writer closes.
     async with trio.lowlevel.FdStream(os.open(path, os.O_RDWR | os.O_NONBLOCK)) as pipe:
         latest = _Latest()
         async with trio.open_nursery() as nursery:

@@ -1,7 +1,8 @@
 """The consistency guarantee of backups.
 
 A backup contains every command that was acknowledged to any client before the backup began. This
-module finds the slot that this requires, and waits for a snapshot that includes it.
+module finds a slot at or above all those commands, and waits for a snapshot that includes that
+slot.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ async def acknowledged_through(
 ) -> Slot:
     """Return the highest slot that a backup must include.
 
-    A backup matters most when the quorum is lost, so it is allowed without one if the caller names
-    a node. It then includes every slot that a reachable node knows to be decided.
+    A backup matters most when the quorum is lost, so no quorum is required if the caller selects
+    the source node. The backup then includes every slot that a reachable node knows to be decided.
 
     Args:
         known: The highest slot through which a reachable node knows all slots to be decided.
@@ -32,7 +33,7 @@ async def acknowledged_through(
         is_node_named: Whether the caller selected the source node.
 
     Raises:
-        RequestRefused: The read barrier failed, and no node was named.
+        RequestRefused: The read barrier failed, and the caller did not select a source node.
     """
     try:
         return max(known, await barrier())

@@ -65,7 +65,7 @@ class Survey:
 
     @property
     def decided_through(self) -> Slot:
-        """The highest slot through which any node knows all slots to be decided."""
+        """The end of the longest gap-free prefix of decided slots that any node reports."""
         return decided_through(self.documents.values())
 
     @property
@@ -226,6 +226,6 @@ def latest_configuration(told: Iterable[Told]) -> Governing | None:
 
 
 def decided_through(told: Iterable[Told]) -> Slot:
-    """Return the highest slot through which any node knows all slots to be decided."""
+    """Return the end of the longest gap-free prefix of decided slots that any node reports."""
     documents = (each for each in told if not isinstance(each, str))
     return max((document["decided_through"] for document in documents), default=0)

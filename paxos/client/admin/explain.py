@@ -1,7 +1,7 @@
 """Request diagnosis: the outcome of a command, or the reason that it is still pending.
 
-This module combines the responses of the replicas and does no I/O. A replica that has applied the
-command takes precedence, followed by the leader.
+This module combines the responses of the replicas and does no I/O. It prefers the response of a
+replica that has applied the command. If there is none, it prefers the leader's response.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ class Explanation:
         request: The request ID, or None if the client has not sent the request yet.
         state: ``"done"`` (applied), ``"failed"`` (rejected by the state machine), ``"waiting"``, or
             ``"unknown"`` (no reachable replica knows).
-        slot: The slot in which it was applied or proposed. None if it has no slot, or the slot is
-            no longer known.
-        waiting: The voting state of its slot or, if it has none, of the lowest undecided slot. The
-            keys are ``slot``, ``for_s`` (seconds pending), ``voted`` (node IDs), and ``silent``
-            (seconds since each other node last responded).
+        slot: The slot in which the request was applied or proposed. None if the request has no
+            slot, or the slot is no longer known.
+        waiting: The voting state of the request's slot. If the request has no slot yet, this
+            describes the lowest undecided slot. The keys are ``slot``, ``for_s`` (seconds pending),
+            ``voted`` (node IDs), and ``silent`` (seconds since each other node last responded).
         lines: A human-readable description. ``str()`` joins the lines.
     """
 
@@ -46,7 +46,8 @@ def explanation_of(request: str, told: Mapping[str, Told]) -> Explanation:
 
     Args:
         request: The request ID.
-        told: By URL, the replica's status with the lookup result in ``request``, or an error text.
+        told: Maps each replica's URL to its status document, or to an error message. The document's
+            ``request`` field holds the result of the lookup.
     """
     documents = [each for each in told.values() if not isinstance(each, str)]
     found = {each["node"]: each["request"] for each in documents if each.get("request")}

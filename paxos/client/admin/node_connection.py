@@ -77,7 +77,8 @@ class NodeConnection:
 
     async def greet(self, cluster: str) -> None:
         """Perform the handshake."""
-        # This feature level marks an operator's connection, for which nodes reserve capacity.
+        # Nodes recognize an administrative connection by this feature level, and reserve capacity
+        # for such connections.
         self._send(handshake.encode(Hello(cluster, Kind.CLIENT, feature=FEATURE_MEMBERSHIP)))
         self._poller.ring(self._channel)
         try:

@@ -39,8 +39,8 @@ TransportFor = Callable[[str], Transport]
 ATTEMPT_S = 10.0
 """The timeout of one attempt, after which the request is retried on a new connection.
 
-The node may be suspended or partitioned. This must exceed the time that a leader can take to refuse
-a change.
+Without it, a suspended or partitioned node would block the request. The timeout must exceed the
+time that a leader can take to refuse a change.
 """
 
 PAUSE_S = 0.1

@@ -159,7 +159,11 @@ class AsyncioClient(ClientFacade, OffersRecipes):
     async def _outcome(
         self, to: Commands | Queries, item: bytes, instead: Instead | None = None
     ) -> Any:
-        """Queue a command or query, or the request that ``instead`` builds. Await the result."""
+        """Queue a request and await its result.
+
+        The request is the command or query ``item``. If the ``instead`` factory is given, the
+        request that it builds is queued in place of ``item``.
+        """
         future: asyncio.Future[Any] = self._loop.create_future()
         awaited = _Awaited(to, item, future, self._note)
         request = awaited if instead is None else instead(awaited.tell)
@@ -217,7 +221,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
 
 
 class _Awaited(Single):
-    """A request that an asyncio task awaits. Calling it in the loop wakes the task."""
+    """A request that an asyncio task awaits. Calling this object in the loop wakes the task."""
 
     __slots__ = ("_future", "_note")
 
@@ -254,7 +258,7 @@ async def opened(opening: Opening, *, alone: bool = False) -> AsyncIterator[Clie
     thread = ClientThread(opening, alone=alone)
     try:
         await asyncio.wrap_future(thread.started)
-        # It has the public methods of Client, with the same signatures. A test checks this.
+        # AsyncioClient has the same public methods and signatures as Client. A test checks this.
         yield cast(Client, AsyncioClient(thread))
     finally:
         thread.stop()

@@ -16,7 +16,8 @@ class IdleLock(trio.abc.Instrument):
 
     Attributes:
         lock: Must be held while reading the run's state.
-        is_idle: If this is true while ``lock`` is held, the run stays paused until the release.
+        is_idle: Whether the run is waiting for I/O. If a reader sees True while holding ``lock``,
+            the run stays paused until the reader releases the lock.
     """
 
     def __init__(self) -> None:

@@ -90,7 +90,10 @@ class CallbackRequest(Single):
 
 
 NOWHERE = Commands("", None)
-"""The destination of a ``Single`` that is never queued, but waits for a ``Many`` or ``Call``."""
+"""A placeholder destination for a ``Single`` that is never queued.
+
+Such a ``Single`` is used only to wait for the result of a ``Many`` or a ``Call``.
+"""
 
 
 class Many:
@@ -120,7 +123,7 @@ class Many:
 
 
 class Call:
-    """Any other client call. It runs as a separate task in the client thread."""
+    """A client call other than a ``Single`` or ``Many``. It runs as a task in the client thread."""
 
     __slots__ = ("_ask", "_scope", "tell")
 
@@ -137,7 +140,8 @@ class Call:
             try:
                 answer = await self._ask(client)
             except trio.Cancelled:
-                # A caller that cancelled ignores this. Any other caller would otherwise hang.
+                # Report an error so that the caller does not hang. If the caller itself cancelled
+                # the call, it ignores the error.
                 self.tell(None, OutcomeUnknown("the client was closed before the response arrived"))
                 raise
             except Exception as error:  # noqa: BLE001 - re-raised in the caller
@@ -153,7 +157,7 @@ class Call:
 Request = Single | Many | Call
 
 Instead = Callable[[ResultCallback], Many | Call]
-"""Builds, from the result callback, a request to queue in place of a ``Single``."""
+"""A factory that takes the result callback and builds the ``Many`` or ``Call`` to queue."""
 
 
 def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> None:

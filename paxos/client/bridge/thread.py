@@ -50,8 +50,8 @@ EXIT_S = 5.0
 BATCH_SIZE = 32
 """The number of queued requests that triggers a flush while callers are still being woken.
 
-Otherwise the flush waits for the last caller. A lower value uses more slots, and a higher value
-leaves the replicas idle.
+With fewer requests, the flush waits until the last caller has woken. A lower value makes smaller
+batches, which use more log slots. A higher value leaves the replicas idle while the batch fills.
 """
 
 
@@ -112,7 +112,10 @@ class ClientThread:
         self._asked.append(request)
 
     def outcome(self, to: Commands | Queries, item: bytes, instead: Instead | None = None) -> Any:
-        """Queue a command or query, or the request that ``instead`` builds. Block for the result.
+        """Queue a request and block until its result arrives.
+
+        The request is the command or query ``item``. If the ``instead`` factory is given, the
+        request that it builds is queued in place of ``item``.
 
         Raises:
             RuntimeError: The caller is a callback in the client thread.
@@ -134,7 +137,7 @@ class ClientThread:
         wait_queue.coming.discard(waiter.lock)
         wait_queue.wake_next()
         if asked and not wait_queue.coming:
-            self.wake()  # callers woken earlier left the flush to the last one
+            self.wake()  # this is the last caller to wake, so it flushes for the others
         if waiter.error is None:
             return waiter.value
         if self.ended.done() and self.ended.exception() is not None:
@@ -310,8 +313,9 @@ class ClientThread:
                     # GIL so that it joins this batch instead of needing a separate slot.
                     time.sleep(0)
             wait_queue.wake_all()
-        # Read cancellations first. A request is queued before it is cancelled, so each of these is
-        # started below. A request that is started and cancelled in one iteration is never sent.
+        # Read the cancellations before the requests. A request is queued before it is cancelled, so
+        # every cancelled request has been started by the time it is cancelled below. A request that
+        # is started and cancelled in one iteration is never sent.
         given_up = [self._given_up.popleft() for _ in range(len(self._given_up))]
         # Take only the current requests: a caller served by the embedded node may queue more.
         taken = [asked.popleft() for _ in range(len(asked))]
@@ -323,7 +327,7 @@ class ClientThread:
                 if isinstance(call, Many):
                     call.begin(client)
                     continue
-                self._calls += 1  # counted early, so that the client does not block its start
+                self._calls += 1  # counted now, so that the client yields and the task can start
                 self._nursery.start_soon(self._run_call, call, client)
         for request in given_up:
             request.give_up(client)

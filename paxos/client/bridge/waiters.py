@@ -23,13 +23,15 @@ class WaitQueue:
 
     Attributes:
         asleep: The locks that those threads are blocked on, in order.
-        coming: The same locks, plus those of woken threads that have not resumed yet. Each thread
-            removes its lock. New requests are held until this is empty, to form one batch.
-        is_open: True while the client is in an iteration and will call ``close``. Otherwise threads
-            are woken directly.
-        told: The number of results in this iteration. The first thread is woken directly.
-        length: The number of results in the iteration that started the chain, until all those
-            threads are awake.
+        coming: The locks in ``asleep``, plus those of woken threads that have not resumed yet. Each
+            thread removes its lock. New requests are held back until this set is empty, so that
+            they form one batch.
+        is_open: True while the client is in an event loop iteration and will call ``close``. While
+            it is False, threads are woken directly instead of being queued.
+        told: The number of results delivered in this iteration. The thread that gets the first
+            result is woken directly.
+        length: The number of results in the iteration that queued the threads. It is reset to 0 by
+            ``wake_all``.
         late_at: When to call ``wake_all``. Infinite if no thread was queued since the last call.
     """
 
@@ -42,7 +44,11 @@ class WaitQueue:
         self.length = 0
 
     def close(self, now: float) -> None:
-        """End an iteration. Start a second chain, so that one thread wakes while another runs."""
+        """End an event loop iteration, and wake the first queued thread.
+
+        The thread that got the first result was woken directly. This call starts a second chain of
+        wake-ups, so that one thread can wake while another runs.
+        """
         if self.told > 1:
             self.late_at, self.length = now + LATE_S, self.told
             self.wake_next()

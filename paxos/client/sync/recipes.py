@@ -127,7 +127,7 @@ class Counter(SyncWrapper[counter.Counter]):
 
 
 class Taken(Fenced[queue.Taken]):
-    """A claim on a queue item, which is removed if the ``with`` block ends without an error."""
+    """A claim on a queue item. The item is removed if the ``with`` block ends without an error."""
 
     @property
     def value(self) -> Any:
