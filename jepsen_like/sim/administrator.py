@@ -37,7 +37,7 @@ Ask = Maker | TransferLeader | TakeSnapshot
 """A request: a message, or a function that derives a change from the latest configuration."""
 
 Task = Generator[Ask, bool, None]
-"""A generator that yields requests and is sent whether each one succeeded."""
+"""A generator that yields requests. Each ``yield`` returns whether its request succeeded."""
 
 TASKS_MAX = 6
 """Maximum number of queued tasks. Further tasks are dropped."""
@@ -46,10 +46,13 @@ REFUSALS_MAX = 2
 """Number of refusals after which a request is abandoned."""
 
 PATIENCE_TIMEOUTS = 15.0
-"""Response timeout, in election timeouts. A leader refuses an infeasible change after ten."""
+"""Response timeout, in election timeouts.
+
+It must exceed the ten election timeouts after which a leader refuses an infeasible change.
+"""
 
 OUTSIDE_SHARE = 0.5
-"""Probability of following a leader hint even if the leader is outside the healed nodes."""
+"""Probability of following a redirect even if it names a node whose faults were not healed."""
 
 PAUSE_S = 0.05
 """Maximum delay before the next connection attempt."""
@@ -119,10 +122,10 @@ class Administrator:
         return True
 
     def finish(self, reachable: Sequence[SimNode]) -> None:
-        """Start no new requests, and complete the one in flight through the ``reachable`` nodes.
+        """Start no new requests. Complete the in-flight one using the ``reachable`` nodes.
 
-        Unsent requests are dropped, because a new change might depend on nodes that were not
-        healed.
+        Unsent requests are dropped, because a new change might depend on nodes that are still
+        faulty.
         """
         self._ending = True
         self._reachable = reachable
@@ -190,7 +193,7 @@ class Administrator:
         nodes = self.cluster.nodes if self._reachable is None else list(self._reachable)
         members = {m.node for m in self.cluster.invariants.timeline.latest.members}
         known = [n for n in nodes if n.voter.node in members and not n.retired] or list(nodes)
-        # The leader may be outside the healed nodes, so it may never respond.
+        # The leader may be a node that is still faulty, so it may never respond.
         outside = self._hint and self._rng.random() < OUTSIDE_SHARE
         hinted = [
             node

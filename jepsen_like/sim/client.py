@@ -1,7 +1,8 @@
 """The simulated client of the register workload.
 
 The client generates operations, sends them through a ``Caller`` and reports their outcomes to the
-checkers. Each turn uses a separate random stream, derived from its number.
+checkers. It works in turns, each of which is one read or one burst of commands. Each turn has a
+separate random stream, derived from the turn's number.
 """
 
 from __future__ import annotations
@@ -47,16 +48,17 @@ class Turn:
     def __init__(self, number: int, rng: random.Random) -> None:
         self.number = number
         self.rng = rng
-        self.position = 0  # of the last generated command
-        self.last = True  # the worker continues when this operation completes
+        self.position = 0  # number of commands generated in this turn
+        self.last = True  # whether the current operation is the last of this turn
 
 
 @dataclass(slots=True)
 class Operation:
     """A pending client operation.
 
-    The result must reflect at least slot ``floor``. A ``final`` operation must complete before the
-    run ends. If ``turn`` is set, its worker continues when this operation ends.
+    The result must reflect at least slot ``floor``. If ``final`` is set, the operation must
+    complete before the run ends. If ``turn`` is set, this operation is the last of that turn, and
+    the next turn is scheduled when it ends.
     """
 
     words: bytes
@@ -128,7 +130,7 @@ class SimClient(Pacer):
             self._burst(turn, rng.randint(1, self._plan.burst), patience)
 
     def _burst(self, turn: Turn, count: int, patience: float) -> None:
-        """Submit commands together, or spaced out so that they fill the leader's window."""
+        """Submit commands at once, or at intervals so that many slots are in flight."""
         spaced = self._plan.spacing_s > 0.0
         now = range(1 if spaced else count)
         rest = count - len(now)

@@ -67,7 +67,7 @@ class ClientLink:
         self._caller = caller
         self._number = 0  # the client ID that the node assigned
         self._frozen: list[tuple[Callable[[Any], None], Any]] | None = None
-        self._frost: Episode | None = None  # counts the delayed messages
+        self._frost: Episode | None = None  # the fault that is delaying the messages
         self._to_node_at = 0.0
         self._to_client_at = 0.0
 

@@ -18,7 +18,8 @@ class Clock:
     """Converts between simulation time and one node's clocks.
 
     Attributes:
-        wall_error_us: How far the wall clock is ahead.
+        wall_error_us: The injected wall clock error. A positive value means that the clock is
+            ahead.
         slept_us: Total suspend time, which the monotonic clock did not count.
         touched_at: Simulation time of the last clock adjustment.
         shown: The last reading.

@@ -47,7 +47,7 @@ class Cluster:
     def __init__(self, world: World, factory: ReplicaFactory, machines: Machines) -> None:
         plan = world.plan
         self.world = world
-        # Each data directory gets a random incarnation, which distinguishes equal node IDs.
+        # A random incarnation number distinguishes data directories that have the same node ID.
         rng = stream(world.seed, "incarnations")
         voters = [Voter(n, rng.getrandbits(60)) for n in range(1, plan.nodes + 1)]
         quorums = Quorums(frozenset(voters), plan.phase1, plan.phase2)
@@ -104,7 +104,8 @@ class Cluster:
         if set(versions) != {latest.version}:
             return f"the latest configurations are {versions}, not {latest.version}"
         leaders = [str(node.voter) for node in healed if node.leading]
-        # An unhealed node may be the leader. If it is partitioned off, its belief is harmless.
+        # The leader may be a node that is still faulty. If such a node is partitioned off, it does
+        # no harm by still considering itself the leader.
         outside = any(node.leading for node in self.nodes if node not in healed)
         if len(leaders) > 1 or not (leaders or outside):
             return f"leaders are {leaders}"

@@ -20,7 +20,8 @@ class Mark:
         name: A short, stable description of the state.
         why: The rule that the state exercises.
         waits_for: The unimplemented feature that the state requires, or "".
-        example: For a state too rare to require of a sweep, the test that reaches it; otherwise "".
+        example: The name of a test that reaches the state, if random seeds reach it too rarely.
+            Otherwise "".
     """
 
     name: str
@@ -240,7 +241,7 @@ AWAITED = tuple(mark.name for mark in MARKS if not mark.waits_for)
 """Names of the reachable marks."""
 
 EXPECTED = tuple(mark.name for mark in MARKS if not mark.waits_for and not mark.example)
-"""Names of the marks that a long sweep must reach."""
+"""Names of the marks that a long sweep (a run of many seeds) must reach."""
 
 
 class Marks:

@@ -1,9 +1,9 @@
 """The disk interface of a simulated node, and a fast in-memory implementation.
 
-A record is first staged, then in flight, then durable. ``SimDisk`` follows the storage contract: at
-most one write is in flight, it contains every record staged before it started (group commit), and a
-crash preserves a prefix of it. ``SimDisk`` cannot be corrupted; ``log_disk`` runs the production
-write-ahead log (WAL) on a disk that can.
+A record is first staged, then in flight, then durable. ``SimDisk`` follows the storage contract. At
+most one write is in flight, and that write contains every record staged before it started (group
+commit). A crash preserves a prefix of the write. ``SimDisk`` cannot be corrupted. To test
+corruption, ``log_disk`` runs the production write-ahead log (WAL) on a simulated file system.
 """
 
 from __future__ import annotations
@@ -69,7 +69,10 @@ class NodeDisk(Protocol):
         """
 
     def fail(self, nth: int = 1) -> None:
-        """Make the ``nth`` next fsync fail, or none if 0. One ``complete`` may fsync repeatedly."""
+        """Make the ``nth`` upcoming fsync fail. 0 cancels a pending failure.
+
+        One call of ``complete`` may perform several fsyncs.
+        """
 
     def fill(self, full: bool) -> None:
         """Make the disk full except for reserved space, or remove the limit."""
@@ -102,13 +105,13 @@ class NodeDisk(Protocol):
         """The last durable batch."""
 
     def lacks(self, end: LogEnd) -> bool:
-        """Return whether the log is missing the once-durable batch ``end``."""
+        """Return whether the log is missing the batch at ``end``, which was once durable."""
 
     def copy(self) -> NodeDisk:
         """Return a copy of the data directory that can be restored later."""
 
     def tell(self, end: LogEnd) -> None:
-        """Record a log position reported by a peer. ``load`` rejects a log that lacks it."""
+        """Record how far a peer saw this log reach. ``load`` rejects a log that lacks ``end``."""
 
     # --- snapshots ---
 
@@ -186,7 +189,7 @@ class SimDisk:
         return records
 
     def fail(self, nth: int = 1) -> None:
-        """Make the next ``complete`` fail, since each one is a single fsync."""
+        """Make the next ``complete`` fail, unless ``nth`` is 0. Each call is a single fsync."""
         self._fails = nth > 0
 
     def fill(self, full: bool) -> None:
@@ -222,11 +225,11 @@ class SimDisk:
 
     @property
     def log_end(self) -> LogEnd:
-        """The last durable batch, and the run that wrote it."""
+        """The last durable batch, and the process run that wrote it."""
         return self._past.end(self._batches)
 
     def lacks(self, end: LogEnd) -> bool:
-        """Return whether the log is missing the once-durable batch ``end``."""
+        """Return whether the log is missing the batch at ``end``, which was once durable."""
         return self._past.lacks(end)
 
     def copy(self) -> SimDisk:
@@ -240,7 +243,7 @@ class SimDisk:
         self._told = end
 
     def become_a_copy(self) -> None:
-        """Discard volatile state, and use location IDs that differ from the original's."""
+        """Discard volatile state, and make later log positions differ from the original's."""
         self._staged, self._in_flight, self._released = [], [], []
         self._fails = False
         self._compacting = self._compacted_through

@@ -22,7 +22,7 @@ FRAME_MAX = 15
 """Maximum number of steps about faults, restarts and elections."""
 
 FIRST_LIFE = "starts life 1 with 0 records"
-"""A node's first start, which is omitted because every trace contains it."""
+"""The trace text of a node's first start. Reports omit it because every trace contains it."""
 
 _SLOT = re.compile(r"\bslots? (?:through )?(\d+)|\b\d+\.\d+ (\d+)=|\bAccept(?:ed)?\(\d+\.\d+ (\d+)")
 _BALLOT = re.compile(r"(?<![\d.'\"])\b(\d+\.\d+)\b(?![\d.'\"])")
@@ -43,7 +43,7 @@ _WATERMARK = re.compile(r"\bdecided=(\d+)")
 
 
 def tell(trace: Sequence[str]) -> list[Step]:
-    """Return the steps that led to the violation at the end of a trace, including it."""
+    """Return the steps that led to the violation at the end of a trace, then the violation."""
     if not trace:
         return []
     everything = read(trace, last=len(trace), heartbeats=False)

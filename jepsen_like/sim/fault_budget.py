@@ -1,8 +1,8 @@
 """The fault budget, which limits the voters that may lose durable state.
 
 The budget keeps a run recoverable: the intact nodes form phase 1 and phase 2 quorums in every
-relevant configuration. Some plans exceed it deliberately, to test that clients report an unknown
-outcome. A node counts as intact again once it is repaired.
+configuration that may still be needed. Some plans exceed the budget deliberately, to test that
+clients report an unknown outcome. A node counts as intact again once it is repaired.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class FaultBudget:
         self._nodes = nodes
         self._at_stake = at_stake
         self._beyond = beyond
-        self._spent: dict[int, int] = {}  # by node: the value of ``life`` when it lost data
+        self._spent: dict[int, int] = {}  # each node's start count when it lost data
 
     @property
     def sound(self) -> list[SimNode]:
@@ -49,7 +49,10 @@ class FaultBudget:
         return node.life > self._spent[node.voter.node] and node.up and node.repaired
 
     def holds(self, nodes: Collection[SimNode], more: Sequence[Configuration] = ()) -> bool:
-        """Return whether ``nodes`` form quorums in the relevant configurations and ``more``."""
+        """Return whether ``nodes`` form quorums in every configuration still needed.
+
+        The configurations in ``more`` are checked too.
+        """
         voters = frozenset(node.voter for node in nodes)
         return all(
             each.quorums.is_phase1(voters) and each.quorums.is_phase2(voters & each.full_voters)

@@ -27,7 +27,7 @@ Event = Mapping[str, Any]
 """An event log entry: ``at`` (Unix time in seconds), ``event`` and event-specific fields."""
 
 QUIET_TIMEOUTS = 6.0
-"""Idle periods between fault transitions are capped at this many election timeouts."""
+"""Maximum idle time, in election timeouts, between one fault's start or end and the next."""
 
 TRIES = 2000
 """Maximum number of seeds to try. Most are rejected at their first election."""
@@ -165,7 +165,11 @@ def _pauses(nodes: Mapping[int, Sequence[Event]]) -> Iterator[Fault]:
 
 
 def _downs(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]:
-    """Yield outages, each from the first disconnect (or the node's last event) to its restart."""
+    """Yield the periods during which a node was down.
+
+    A period starts when a peer first logs a disconnect, or else at the node's last event. It ends
+    when the node restarts, or at the end of the logs.
+    """
     for node, events in nodes.items():
         lost = [
             event["at"]
@@ -207,9 +211,9 @@ def _unheard(
 ) -> Iterator[Fault]:
     """Yield partitions inferred from followers that lost contact with their leader.
 
-    A partition ends when the old leader learns of a new one. A follower may also switch directly to
-    the next leader. That implies a partition only if the old leader learns of the change more than
-    a timeout later; otherwise it was a leadership transfer.
+    A partition ends when the old leader learns of a new leader. A follower may also switch directly
+    to the next leader. Such a switch implies a partition only if the old leader learns of the
+    change more than an election timeout later. Otherwise the switch was a leadership transfer.
     """
     for node, events in nodes.items():
         leader = 0
@@ -232,7 +236,11 @@ def _unheard(
 
 
 def _joined(cuts: Iterable[Fault]) -> list[Fault]:
-    """Merge overlapping partitions, since both nodes can report each one in two ways."""
+    """Merge overlapping partitions between the same nodes.
+
+    One partition can be inferred several times: from either node's log, and from both a disconnect
+    and a lost leader.
+    """
     joined: list[Fault] = []
     for cut in sorted(cuts, key=lambda cut: (cut.nodes, cut.began)):
         if joined and joined[-1].nodes == cut.nodes and cut.began <= joined[-1].ended:

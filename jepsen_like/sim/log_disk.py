@@ -39,7 +39,10 @@ if TYPE_CHECKING:
     from paxos.storage.base import Storage
 
 SEGMENT_BYTES_MIN = 16 * BLOCK
-"""Small, so that a run uses many segments. A segment holds at least twice the required reserve."""
+"""Minimum segment size. It is small, so that a run uses many segments.
+
+A segment is made larger if needed, to hold twice the free space that the node must reserve.
+"""
 
 CRASH_STEPS = (0, 1, 1, 1, 2, 4)
 """Choices for the I/O step at which a write crashes, usually between the write and its fsync."""
@@ -56,7 +59,7 @@ LATEST_SHARE = 0.5
 LATEST_BYTES = 1_500
 """Bit rot targets a file's last ``LATEST_BYTES`` with probability ``LATEST_SHARE``.
 
-That range holds the last few batches, so undecided slots are lost.
+That range holds the last few batches, so the corruption tends to hit undecided slots.
 """
 
 ROTTING = ("segment-", "snapshot-")
@@ -174,8 +177,8 @@ class LogDisk:
     ) -> None:
         """Check that a corrupt log preserves every slot that it does not report as unknown.
 
-        Slots rewritten by ``survived`` records are exempt: those follow the corruption and repair
-        it.
+        A slot is exempt if a record in ``survived`` rewrote it. Such a record was written after the
+        corruption, so it repairs the slot.
         """
         before, after = replay(self._durable).held, replay(kept).held
         repaired = replay(survived).held
@@ -190,7 +193,10 @@ class LogDisk:
             require(same, 10, text, self._identity.node, held.value, slot)
 
     def _survived(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return the longest suffix of ``records`` that is a prefix of the in-doubt records."""
+        """Return the records that were unsynced at the last crash but survived it.
+
+        They are the longest suffix of ``records`` that is a prefix of ``_in_doubt``.
+        """
         for count in range(min(len(self._in_doubt), len(records)), 0, -1):
             if list(records[-count:]) == self._in_doubt[:count]:
                 return records[-count:]
@@ -261,7 +267,7 @@ class LogDisk:
         return self._open_storage().log_end
 
     def lacks(self, end: LogEnd) -> bool:
-        """Return whether the log is missing the once-durable batch ``end``."""
+        """Return whether the log is missing the batch at ``end``, which was once durable."""
         return self._open_storage().lacks(end)
 
     def copy(self) -> LogDisk:
@@ -307,7 +313,7 @@ class LogDisk:
     # --- fault injection ---
 
     def fail(self, nth: int = 1) -> None:
-        """Make the ``nth`` next fsync of a file or directory fail, or none if 0."""
+        """Make the ``nth`` upcoming file or directory fsync fail. 0 cancels the failure."""
         self._disk.fail_sync(nth or NEVER)
 
     def fill(self, full: bool) -> None:
@@ -407,5 +413,5 @@ class _Sync:
 
 
 def _says(record: Record, above: Slot) -> bool:
-    """Return whether a record holds the value of a slot above ``above``."""
+    """Return whether a record holds the value of a slot higher than ``above``."""
     return isinstance(record, AcceptedRecord | DecidedRecord) and record.slot > above

@@ -40,7 +40,7 @@ def following(
 
 
 def draw_quorums(voters: Collection[Voter], rng: random.Random) -> QuorumSystem:
-    """Return a random quorum system: usually a majority, otherwise sizes or explicit sets."""
+    """Return a random quorum system: usually majorities, else other sizes or explicit sets."""
     ordered, chance = sorted(voters), rng.random()
     count = len(ordered)
     if chance < 0.6 or count < 2:
@@ -52,7 +52,10 @@ def draw_quorums(voters: Collection[Voter], rng: random.Random) -> QuorumSystem:
 
 
 def _draw_sets(voters: list[Voter], rng: random.Random) -> QuorumSets:
-    """Return random phase 2 sets and, for phase 1, all minimal sets that intersect them all."""
+    """Return random phase 2 quorums, and the phase 1 quorums that they require.
+
+    The phase 1 quorums are all minimal sets that intersect every phase 2 quorum.
+    """
     size = rng.randint(1, len(voters))
     phase2 = {frozenset(rng.sample(voters, size)) for _ in range(rng.randint(1, 4))}
     phase1 = [

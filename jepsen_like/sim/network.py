@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.node import SimNode
 
 Link = tuple[int, int]
-"""(from, to)."""
+"""A directed link, as (sender's node ID, receiver's node ID)."""
 
 DETECT_S = 0.05
 """Maximum time for a peer to detect a closed connection."""
@@ -117,7 +117,7 @@ class Network:
         self._plan = world.plan
         self._garbler = garbler
         self._nodes: dict[int, SimNode] = {}
-        self._pairs: dict[Link, _Pair] = {}  # by (lower, higher)
+        self._pairs: dict[Link, _Pair] = {}  # by (lower node ID, higher node ID)
         self._links: dict[Link, _DirectedLink] = {}
 
     def add(self, node: SimNode) -> None:
@@ -282,7 +282,7 @@ class Network:
             self._world.after(pair.rng.random() * RETRY_S, self._connect, pair)
 
     def leave(self, number: int, silent: bool) -> None:
-        """Disconnect a stopped node. Peers detect it one second later if ``silent`` is set."""
+        """Disconnect a stopped node. If ``silent`` is set, peers notice one second later."""
         for pair in self._pairs_of(number):
             if pair.up:
                 self._close(pair)
@@ -316,7 +316,7 @@ class Network:
             way.held_bytes = 0
 
     def _notice(self, pair: _Pair, gone: int, node: int, epoch: int) -> None:
-        """Notify ``node`` that its connection to ``gone`` closed, unless they have reconnected."""
+        """Notify ``node`` that the peer with ID ``gone`` disconnected, unless it reconnected."""
         if self._nodes[node].up and pair.epoch == epoch:
             self._nodes[node].peer_disconnected(self._nodes[gone].voter)
 

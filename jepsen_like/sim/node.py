@@ -1,7 +1,7 @@
 """A simulated node: the production replica on a simulated disk and network.
 
-The node shares its event loop iteration code with the production runtime and contains no protocol
-logic. It reports every record, message and command to the invariant checkers.
+The node runs each iteration of its event loop with the same code as the production runtime, and
+contains no protocol logic. It reports every record, message and command to the invariant checkers.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class SimNode(Machine):
         self._network = network
         self._setup = setup
         self.witness = witness
-        self.configurations = setup.configurations()  # its view; reset at each start
+        self.configurations = setup.configurations()  # membership history; rebuilt at each start
         self._replica: Replica | None = None
         self._desk: SnapshotDesk | None = None
         self._roles = frozenset({Role.ACCEPTOR}) if witness else ALL_ROLES
@@ -235,8 +235,9 @@ class SimNode(Machine):
     def wipe(self, incarnation: int) -> None:
         """Recreate a stopped node's data directory, which makes the node a different voter.
 
-        Real peers would reject its handshake, but the simulator lets it connect. It loses the
-        proposer role, because it could otherwise reuse a ballot of its previous incarnation.
+        Real peers would reject the node's handshake, but the simulator lets the node connect. The
+        node loses the proposer role, because it could otherwise reuse a ballot that it issued
+        before the wipe.
         """
         self.lose()
         self.voter = self._me = Voter(self.voter.node, incarnation)
@@ -316,9 +317,10 @@ class SimNode(Machine):
         self._pass()
 
     def hear_of_itself(self, peer: SimNode) -> None:
-        """Simulate the handshake in which a peer reports this node's last known log position.
+        """Simulate the handshake in which a peer reports how far it saw this node's log reach.
 
-        Rollback detection must have no false positives: an intact log must contain that position.
+        Rollback detection must have no false positives: an intact log must contain the reported
+        position.
         """
         told = peer.replica.peer_logs.of(self.voter)
         text = "{} has an intact log, but {} triggers rollback detection with log position {}"

@@ -1,8 +1,9 @@
 """The base class of simulated clients: a closed-loop workload with random think times.
 
-A client has several workers, each of which takes one turn at a time. Each turn has a number and a
-separate random stream, so skipping one does not affect the others. Subclasses define the requests
-of a turn.
+A client has several workers. Each worker repeatedly waits for a think time and then takes a turn,
+in which it sends requests and waits for their outcomes. Subclasses define the requests of a turn.
+Each turn has a number and a separate random stream, so skipping one turn does not affect the
+others.
 """
 
 from __future__ import annotations

@@ -59,16 +59,19 @@ SOUGHT = (
 ROT = ("bit rot",)
 
 BESIDE_ROT = ("partition", "disconnect", "kill", "dying leader", "pause", "time jump")
-"""Faults that force elections, so that a new leader needs promises from corrupted nodes."""
+"""Faults combined with bit rot to force elections, which need promises from corrupted nodes."""
 
 COPIES = ("older copy",)
-"""Faults that are generated separately from the others."""
+"""Data directory rollbacks, which are selected and scheduled separately from other faults."""
 
 COPIES_SHARE = 0.3
 """Fraction of eligible seeds that roll data directories back to older copies."""
 
 READER_SHARE = 0.4
-"""Fraction of seeds with an extra read-only client that uses any replica. Generated separately."""
+"""Fraction of seeds that add a read-only client, which reads from any replica.
+
+This choice does not use the random stream that generates the main plan.
+"""
 
 REAL_LOG_ONLY = (*ROT, "second process")
 """Faults that require the production log, since ``SimDisk`` has no bit rot or directory lock."""
@@ -98,9 +101,10 @@ REAL_LOG_SHARE = 0.2
 """Fraction of seeds that use the production log, which is slower but has more failure modes."""
 
 LATENCY_MAX = 0.05
-"""Maximum mean of the random extra latency, in election timeouts.
+"""Upper limit for the mean of the random extra latency, in election timeouts.
 
-Unless the timeout is well above the slowest round trip, leaders change even without faults.
+The election timeout must be well above the slowest round trip, or leaders would change even without
+faults.
 """
 
 RECORDED_SHARE = 0.1
@@ -210,7 +214,7 @@ def draw_plan_of(profile: str, seed: int) -> Plan:
     """Generate the plan for a seed in one of ``PROFILES``."""
     plan = draw_plan(seed)
     if profile == "tasks":
-        # A run that exceeds the session or storage limits with tasks tests little.
+        # A task log run would test little if it exceeded the session or storage limits.
         return replace(
             plan, task_log=True, beyond=False, edge_config=False, watchers=0, reader=False
         )
@@ -258,7 +262,7 @@ def draw_plan(seed: int) -> Plan:
 
 
 def _rotting(plan: Plan) -> Plan:
-    """Make faults more frequent and keep more slots in flight, so bit rot hits undecided slots."""
+    """Adjust a plan so that bit rot hits undecided slots: more faults, more slots in flight."""
     return replace(plan, alpha=max(plan.alpha, 4), calm_s=plan.calm_s * 0.4, deliveries=1_800)
 
 
@@ -338,7 +342,7 @@ def _draw_quorums(rng: random.Random, nodes: int) -> tuple[int, int]:
 
 
 def _draw_timing(rng: random.Random, nodes: int) -> Timing:
-    """Generate timing. Large clusters get longer intervals so that heartbeats do not dominate."""
+    """Generate timing. Large clusters get longer intervals, to limit heartbeat traffic."""
     election = rng.choice((0.3, 0.5, 1.0) if nodes < 5 else (0.7, 1.2))
     return Timing(
         heartbeat_interval_s=election / rng.choice((2.5, 4)),
@@ -396,7 +400,7 @@ def _draw_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
     if chance < 0.02:
         return ()
     if chance < 0.3:
-        rotting = ROT * 48 if real_log else ()  # weighted up because few seeds are eligible
+        rotting = ROT * 48 if real_log else ()  # weighted up: few seeds use the production log
         one = rng.choice((*spells, *SOUGHT * 2, *rotting))
         background = tuple(name for name in BACKGROUND if rng.random() < 0.3)
         if (one,) == ROT:

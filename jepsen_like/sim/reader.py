@@ -1,7 +1,8 @@
 """A simulated read-only client that tests follower reads.
 
 The client issues linearizable and bounded staleness reads to whichever replica it is connected to,
-and reports the results to the checkers. It never writes, so only failures move it to the leader.
+and reports the results to the checkers. It never writes, so it switches to the leader only after a
+failure.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Recording of the register workload's history for the linearizability checker.
 
-``invariants.histories`` checks responses against the replicated log. This check is independent of
-it and uses only what clients observed. Weaker reads and the configuration store have separate
-checkers.
+``invariants.histories`` checks responses against the replicated log. The check in this module
+ignores the log and uses only what clients observed. Reads at weaker consistency levels and the
+configuration store have separate checkers.
 """
 
 from __future__ import annotations

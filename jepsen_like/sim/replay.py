@@ -1,7 +1,7 @@
 """The JSON file format of a saved run: seed, plan and schedule.
 
-A seed alone reproduces a run only as long as the generators do not change, and no seed generates a
-shrunk run. A saved run has neither limitation.
+A seed alone reproduces a run only as long as the plan and schedule generators do not change. A seed
+also cannot describe a run that was minimized by ``shrink``. A saved run has neither limitation.
 """
 
 from __future__ import annotations

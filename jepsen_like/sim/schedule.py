@@ -14,13 +14,19 @@ from jepsen_like.sim.plan import COPIES, DRAW_OFTEN, SPELLS, Plan
 from jepsen_like.sim.rng import stream
 
 COPIES_FROM = 901
-"""Number of the first data directory rollback, fixed so that other faults do not renumber it."""
+"""Fault number of the first data directory rollback.
+
+It is fixed, so that adding or removing other faults does not renumber the rollbacks.
+"""
 
 COPIES_MAX = 4
 """Maximum number of data directory rollbacks in one run."""
 
 TASKS_FROM = 1001
-"""Number of the first administrative task, fixed so that other faults do not renumber it."""
+"""Fault number of the first administrative task.
+
+It is fixed, so that adding or removing other faults does not renumber the tasks.
+"""
 
 
 @dataclass(frozen=True, slots=True)

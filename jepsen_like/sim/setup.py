@@ -125,7 +125,7 @@ class Observed:
         return self._machine.snapshot()
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Restore a snapshot and report it, so that the checkers expect skipped commands."""
+        """Restore a snapshot, and tell the checkers to skip the commands that it covers."""
         self._machine.restore(chunks)
         self._runs_of.restored(self._facts)
 

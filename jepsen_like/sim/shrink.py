@@ -36,7 +36,7 @@ OVERTIME = 1.3
 BOUNDS = (0, 1, 2, 4, 8, 16)
 """Per-client operation limits to try.
 
-Each limit gives a different run, so failure is not monotonic in the limit.
+Each limit gives a different run, so a low limit may reproduce a failure that a higher one does not.
 """
 
 RATES = {
@@ -238,7 +238,11 @@ class _Search:
 
 
 def minimize(left: Callable[[], Sequence[_T]], keep: Callable[[Sequence[_T]], bool]) -> None:
-    """Remove as many items as ``keep`` accepts: first all, then ever smaller chunks."""
+    """Remove as many items as possible: try all at once, then ever smaller chunks.
+
+    ``left`` returns the current items. ``keep`` is called with the items that would remain, and
+    returns whether it accepted the removal.
+    """
     if not left() or keep(()):
         return
     size = len(left())

@@ -45,17 +45,18 @@ LOOK_S = 0.05
 """Interval between checks for the end of a phase."""
 
 PROGRESS_TIMEOUTS = 20
-"""A healed cluster is stuck after ``PROGRESS_S`` plus this many election timeouts without progress.
+"""The time that a healed cluster may go without progress, in election timeouts.
 
-An election takes a few timeouts, and clients may need as long again to find the leader.
+``PROGRESS_S`` seconds are added to it. An election takes a few timeouts, and clients may need as
+long again to find the leader.
 """
 PROGRESS_S = 5.0
 
 FETCH_TIMEOUTS = 40
-"""Extra election timeouts allowed during a snapshot transfer.
+"""Extra election timeouts without progress that are allowed during a snapshot transfer.
 
-A lost chunk is requested again after ten timeouts on a possibly slow clock, and a slow link may
-lose it again.
+A lost chunk is requested again after ten timeouts, measured on a clock that may run slow. A slow
+link may then drop the chunk again.
 """
 
 OPERATIONS_PER_COMMAND = 6
@@ -349,7 +350,11 @@ class Simulation:
         return any(node.up and node.facts.decided_through < gone for node in self._healed)
 
     def _progress(self) -> tuple[int, int]:
-        """Measure progress. Slots count only when no client waits, since retries also use slots."""
+        """Measure progress as (number of responses, total applied slots).
+
+        Applied slots are counted only while no client is waiting, because retries use slots even
+        when they make no progress.
+        """
         answered = self._admin.steps + sum(client.answered for client in self._clients)
         if any(client.waiting for client in self._clients):
             return answered, 0

@@ -23,7 +23,7 @@ PRODUCTION = "paxos.core.replica:Replica"
 """The default replica class under test."""
 
 CHUNK = 5
-"""Seeds per work item. Small, for frequent progress updates and even load at the end."""
+"""Seeds per work item. Small items give frequent progress updates and balance the load."""
 
 DELIVERIES_MIN = 3000
 COMMANDS_MIN = 200
@@ -31,7 +31,10 @@ LEADER_CHANGES_MIN = 1
 FAULTS_MIN = 3
 
 LONG_SEEDS = 2_000
-"""Sweep size from which every fault must have an effect and every expected mark must be hit."""
+"""The number of seeds from which a sweep counts as long.
+
+In a long sweep, every fault must have an effect and every expected coverage point must be hit.
+"""
 
 
 @dataclass(slots=True)

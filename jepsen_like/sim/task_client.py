@@ -28,13 +28,14 @@ from paxos.core.ids import Slot
 from paxos.core.messages import Level
 
 WORKLOAD = replace(TASKS, closing=closing(impatient_rounds=12))
-"""The live workload, with earlier cancellation of waiting tasks at the end.
+"""The task workload of the live tests, but it cancels waiting tasks sooner at the end of a run.
 
-A simulated clock jump can stall the replicated clock for hours.
+A simulated clock jump can stall the replicated clock for hours, so delayed tasks might never become
+due.
 """
 
 CLOSING_MAX = 2_500
-"""Maximum total number of operations in the closing phase."""
+"""Maximum total number of operations in the closing phase, which finishes all remaining tasks."""
 
 BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
 

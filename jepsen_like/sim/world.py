@@ -19,7 +19,10 @@ from jepsen_like.sim.plan import Plan
 Sink = Callable[[str], None]
 
 STEPS_AT_ONE_INSTANT_MAX = 20_000
-"""More events at one instant indicate a livelock, such as a deadline stuck in the past."""
+"""The limit on events at one simulated instant.
+
+Exceeding it indicates a livelock, such as a deadline stuck in the past.
+"""
 
 
 class World:

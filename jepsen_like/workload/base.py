@@ -124,5 +124,5 @@ class Workload:
 
 
 def was_done(entry: Entry) -> bool:
-    """Return whether an operation succeeded. Most workloads use this as ``settled``."""
+    """Return whether an operation succeeded. This is the usual ``Workload.settled``."""
     return entry.type == "ok"

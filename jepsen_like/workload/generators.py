@@ -15,7 +15,7 @@ GUESS_SHARE = 0.2
 """The fraction of compare-and-sets that expect an outdated value, to test the failure path."""
 
 LOCK_BREAK_SHARE = 0.1
-"""The fraction of a non-holder's operations that try to release the mutex with a guessed token."""
+"""The probability of trying to release the mutex with a guessed token instead of acquiring it."""
 
 
 def _process(rng: Random, view: View) -> int:
@@ -76,9 +76,10 @@ def queue(rng: Random, view: View) -> Draw:
 
 
 def mutex(rng: Random, view: View) -> Draw:
-    """Release the mutex if an idle process holds it; otherwise acquire it or guess its token.
+    """Release the mutex if an idle process holds it. Otherwise, usually try to acquire it.
 
-    Without the guesses, an acquire with an unknown outcome could leave the mutex locked forever.
+    Sometimes a process instead tries to release the mutex with a guessed token. Without these
+    guesses, an acquire with an unknown outcome could leave the mutex locked forever.
     """
     for process in view.free:
         entry = view.last.get(process)

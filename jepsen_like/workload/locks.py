@@ -38,7 +38,7 @@ LEASES_S = (0.2, 0.5, 2.0)
 """Lease durations, short enough that many leases expire in a run of a few seconds."""
 
 STALE_SHARE = 0.2
-"""The fraction of writes that use a random one of the holder's recent tokens."""
+"""The fraction of writes that use a token chosen at random from the holder's recent tokens."""
 
 TOKENS_MAX = 10
 """The number of tokens remembered per holder."""

@@ -1,9 +1,10 @@
 """The ``ages`` and ``edges`` workloads: bounded-staleness reads from replicas or from edges.
 
-The history has no keys. ``write`` sets one key in the cluster to a unique number, and returns the
-revision. ``read`` reads that key with a ``max_age``, and returns the value, revision and age.
-``offer`` writes a unique key at an edge. Some offers also write a key that other edges write, which
-causes write conflicts. ``checkers.staleness`` checks the history.
+The history is not split by key. ``write`` sets one key in the cluster to a unique number, and
+returns the revision. ``read`` reads that key with a staleness limit (``max_age``), and returns the
+value, the revision and the data's age. ``offer`` writes a unique key at an edge. Some offers also
+write a contested key, which other edges write too, to cause write conflicts. ``checkers.staleness``
+checks the history.
 """
 
 from __future__ import annotations
@@ -25,10 +26,13 @@ AGES_S = (0.0, 0.05, 0.3, 5.0)
 """The ``max_age`` values, both shorter and longer than a typical fault."""
 
 EDGE_AGES_S = (None, 3600.0)
-"""With no ``max_age``, an edge always responds. With a large one, it reports its copy's age."""
+"""The ``max_age`` values for reads at an edge.
+
+With None, the edge always responds. With a large value, it also reports the age of its data.
+"""
 
 CONTEST = 200
-"""The contested key changes after this many operations."""
+"""The number of operations after which edges switch to a new key for their conflicting writes."""
 
 
 def _draw(rng: Random, view: View) -> Draw:

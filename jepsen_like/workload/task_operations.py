@@ -18,7 +18,7 @@ NODES = {"n1": "cloud", "n2": "edge", "n3": "edge"}
 """The worker nodes and their kinds."""
 
 CAPACITY = 500 * MICRO
-"""The capacity of each node. It is never reached, so only queue order determines claim order."""
+"""The capacity of each node. No node ever fills up, so tasks are claimed in queue order."""
 
 # --- requests ------------------------------------------------------------------------------------
 

@@ -204,8 +204,8 @@ DRAIN_OPERATIONS = 30
 IMPATIENT_ROUNDS = 200
 """After this many final list queries, all unfinished tasks are canceled.
 
-If a node's clock was hours ahead, the replicated clock may then stall for hours, and delayed tasks
-would not become due.
+If a node's clock was hours ahead, the replicated clock may later stall for hours.
+Delayed tasks would not become due during the run.
 """
 
 
@@ -238,7 +238,11 @@ def _close(impatient_rounds: int, rng: Random, view: View) -> Draw:
 
 
 def _settled(entry: Any) -> bool:
-    """Return whether the last page has no unfinished task. Paging stops at any earlier one."""
+    """Return whether a listing reached its last page and found no unfinished task there.
+
+    Earlier pages need no check, because a listing stops at the first page that has an unfinished
+    task.
+    """
     return (
         entry.type == "ok"
         and entry.f == "list"
@@ -303,7 +307,7 @@ def _learn_refused(known: Known, f: str, argument: Any) -> Known:
         return _without_node(known, node) if same else known
     if f in ("complete", "fail"):
         return _let_go(known, [argument["id"]], argument["token"])
-    if f == "cancel":  # presumably finished; if not, a later list restores it
+    if f == "cancel":  # the task has presumably finished; if not, a later list re-adds it
         return _close_task(known, argument["id"])
     return known
 

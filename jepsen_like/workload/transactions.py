@@ -30,7 +30,10 @@ NAMES = ("a", "b", "c", "d", "e", "f")
 
 DELETE_SHARE = 0.2
 STALE_SHARE = 0.2
-"""The probability that a guard expects a value never written, or a watch restarts from 0."""
+"""The probability that a guard expects a value that was never written.
+
+It is also the probability that a watch restarts from revision 0.
+"""
 
 NEVER = 0
 """A value that is never written, because no operation has this number."""
@@ -56,7 +59,10 @@ def _draw(rng: Random, view: View) -> Draw:
 
 
 def _transaction(rng: Random, number: int, values: dict[str, int | None]) -> dict[str, Any]:
-    """Write one to three keys, at least one with a value, guarded by up to two keys."""
+    """Generate a transaction with up to two guards that writes one to three keys.
+
+    At least one key gets a value. The others may be deleted instead.
+    """
     first, *others = rng.sample(NAMES, rng.randint(1, 3))
     puts: dict[str, int | None] = {first: number}
     for name in others:

@@ -111,7 +111,7 @@ class _Machine:
         self.capacity = capacity
         self.copies_on_write = False
         self.steps = 0
-        self.life = 0  # process generation; files and locks of earlier ones are invalid
+        self.life = 0  # incremented by each kill, which invalidates open files and locks
         self.crash_at: int | None = None
         self.dead = False
         self.syncs_to_fail: int | None = None
@@ -225,12 +225,15 @@ class ModelDisk:
         self._machine.crash_at = step
 
     def fail_sync(self, nth: int = 1, error: int = errno.EIO) -> None:
-        """Make the ``nth`` next fsync of a file or directory fail. Later ones succeed."""
+        """Make the ``nth`` upcoming fsync of a file or directory fail. Later ones succeed."""
         self._machine.syncs_to_fail = nth
         self._machine.sync_error = error
 
     def script_writes(self, taken: Iterable[int]) -> None:
-        """Limit the next writes to the given byte counts. A negative value raises that errno."""
+        """Limit the next writes to the given byte counts, one count per write.
+
+        A negative count makes that write fail: ``-errno.EIO``, for example, raises EIO.
+        """
         self._machine.scripted = deque(taken)
 
     def kill(self) -> None:

@@ -27,7 +27,7 @@ LINE_BYTES_MAX = 64 * 1024
 LOG_LINES_SHOWN = 5
 
 PORTS = range(20_000, 30_000)
-"""Below the ephemeral port range, so that no outgoing connection takes a free port."""
+"""The ports for test nodes. They are below the ephemeral range, which outgoing connections use."""
 
 CommandFor = Callable[[int], Sequence[str]]
 """Returns the command line that runs the node with a given ID."""

@@ -1,8 +1,8 @@
 """The snapshot and compaction checks of the storage conformance suite (``storage_suite``).
 
-They verify that a snapshot is published atomically, that compaction never drops a promise or a
-record that no snapshot covers, and that a corrupt snapshot is reported. The state may be reported
-as lost only if the log cannot rebuild it.
+They verify that a snapshot is published atomically and that a corrupt snapshot is reported.
+Compaction must keep the promised ballot and every record that is not covered by a snapshot. A back
+end may report the state as lost only if the log cannot rebuild the state.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ def check_snapshot_is_read_as_it_was_written(make: Callable[[], Bench]) -> None:
 
 
 def check_latest_two_snapshots_are_kept(make: Callable[[], Bench]) -> None:
-    """The two snapshots with the highest slots are kept, regardless of order or repetition."""
+    """The two snapshots with the highest slots are kept, even if saved out of order or twice."""
     bench = make()
     storage = bench.open()
     storage.load()
@@ -314,10 +314,10 @@ def check_new_directory_can_begin_with_a_snapshot(make: Callable[[], Bench]) -> 
 
 
 def check_crash_anywhere_around_a_snapshot_loses_nothing(make: Callable[[], Bench]) -> None:
-    """After a crash at any step of a write, snapshot or compaction, no gap is left.
+    """A crash at any step of a write, snapshot or compaction leaves no gap in the data.
 
-    The snapshot must be complete and the log must continue from it. Everything that recovery
-    returns must be durable from then on.
+    The recovered snapshot must be complete, and the log must continue from it. Everything that
+    recovery returns must be durable from then on.
     """
     life = _History(Random(42))
     acts: list[Act] = []
@@ -381,8 +381,8 @@ def _fits(loaded: Loaded, written: Sequence[Record]) -> bool:
 def check_spoilt_snapshot_is_told_and_replaced(make: Callable[[], Bench]) -> None:
     """A corrupt snapshot is reported, and a new snapshot replaces it.
 
-    Recovery falls back to the older snapshot if the log reaches back to it. Otherwise the state is
-    lost, but the votes are not.
+    Recovery falls back to the older snapshot if the log still has all records after that snapshot.
+    Otherwise the state machines' state is lost, but the node's votes are kept.
     """
     for size in (0, 3000, 3 * PAYLOAD_BYTES):
         bench = make()
@@ -440,7 +440,7 @@ def _expect_reported(loaded: Loaded, when: str) -> None:
 
 
 def check_full_disk_while_saving_harms_nothing(make: Callable[[], Bench]) -> None:
-    """On a full disk a snapshot raises ``StorageFull``, and reserved space stays usable."""
+    """Saving a snapshot to a full disk raises ``StorageFull``. Reserved space stays usable."""
     bench = make()
     storage = bench.open()
     storage.load()

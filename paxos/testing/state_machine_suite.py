@@ -102,7 +102,7 @@ def load_factory(name: str) -> Factory:
 
 
 def stamps() -> Iterator[Stamp]:
-    """Yield realistic stamps: several commands per slot, and time that never decreases."""
+    """Yield realistic ``Stamp`` values: several commands per slot, at non-decreasing times."""
     slot, time = 1, 1_700_000_000_000_000
     while True:
         for position in range(slot % 4 + 1):
@@ -311,7 +311,10 @@ def _next_chunk(chunks: Iterator[bytes]) -> bytes | None:
 
 
 def check_arguments_untouched(factory: Factory, commands: Sequence[bytes]) -> None:
-    """``apply`` and ``restore`` do not modify their arguments or retain the chunk list."""
+    """``apply`` and ``restore`` do not modify their arguments.
+
+    ``restore`` also must not keep a reference to the list of chunks.
+    """
     machine, copy = factory(), factory()
     at = stamps()
     for number, command in enumerate(commands):

@@ -217,7 +217,7 @@ class Stepped:
         return [answer for _, _, answer in self.replies if isinstance(answer, AdminAnswer)]
 
     def handle(self, node: NodeId, event: Event) -> None:
-        """Run one event loop iteration for an event, then handle resulting snapshot events."""
+        """Run one event loop iteration for an event, then handle any snapshot completions."""
         self._nodes[node].take(event)
         while self._later:
             of, later = self._later.pop(0)
@@ -227,8 +227,8 @@ class Stepped:
     def react(self, node: NodeId, event: Event) -> list[Effect]:
         """Pass one event to a replica and return its effects.
 
-        This also sees the messages that a replica sends to itself. Override it to observe events or
-        effects.
+        This method is also called for the messages that a replica sends to itself. Override it to
+        observe events or effects.
         """
         return self.replicas[node].handle(event, self.now)
 
@@ -258,7 +258,10 @@ class Stepped:
         self.held_writes.add(node)
 
     def sync(self, node: NodeId) -> None:
-        """Make the node's writes durable, stop holding them, and send dependent messages."""
+        """Make the node's writes durable, and send the messages that were waiting for them.
+
+        This also cancels ``hold_writes``.
+        """
         self.held_writes.discard(node)
         self._nodes[node].let_all_leave()
 
@@ -360,12 +363,12 @@ class Stepped:
         self._later.append((node, SnapshotFetched(chunk.name, _snapshot(data))))
 
     def durable(self, node: NodeId, persist: Persist) -> None:
-        """Add records to a node's durable log. Called before dependent messages are sent."""
+        """Add records to a node's durable log, before the messages that await them are sent."""
         self.log[node].extend(persist.records)
 
 
 class _Node(StepOrder):
-    """One run of a node, with one iteration of the production event loop per event."""
+    """A node from one start to its stop. Each event gets one production event loop iteration."""
 
     def __init__(self, cluster: Stepped, node: NodeId) -> None:
         super().__init__(cluster.identity[node], cluster.now)

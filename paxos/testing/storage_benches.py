@@ -34,12 +34,12 @@ IDENTITY = Identity("c0ffee00c0ffee00c0ffee00c0ffee00", 3, 1234567890123)
 """The identity of the directories that these benches create."""
 
 SUBSETS_OF = 7
-"""Up to this many unsynced changes, every subset is tested. Above it, subsets are sampled."""
+"""The largest number of unsynced changes for which every subset is tested, not just a sample."""
 
 _T = TypeVar("_T")
 
 Act = Callable[[Storage], None]
-"""An operation on a log."""
+"""An operation on a log. The docstrings in this module call it an "act"."""
 
 
 class Bench(Protocol):
@@ -61,12 +61,12 @@ class Bench(Protocol):
         """Simulate power loss, which discards all unsynced data."""
 
     def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
-        """Open and load the log, run ``acts`` in order, and crash at every possible point.
+        """Open and load the log, run the operations in ``acts``, and crash at every point.
 
         Yields:
-            A bench in each possible post-crash state, and the number of acts that had completed.
-                The states cover SIGKILL between any two writes, and power loss there with any
-                subset of the unsynced data.
+            A bench in each possible post-crash state, and the number of operations that had
+                completed. The crash is a SIGKILL or a power loss between any two writes. After a
+                power loss, any subset of the unsynced data may survive.
         """
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
@@ -227,7 +227,7 @@ class MemoryBench:
         self._storage.power_cut()
 
     def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
-        """Crash between any two acts, and before, during and after each act's first sync."""
+        """Crash between operations, and before, during and after each one's first sync."""
         for done in range(len(acts) + 1):
             for moment in _MOMENTS:
                 for end in (MemoryStorage.kill, MemoryStorage.power_cut):
@@ -261,7 +261,7 @@ _MOMENTS = ("before", "unsynced", "synced")
 
 
 def _cut_short(storage: MemoryStorage, acts: Sequence[Act], moment: str) -> None:
-    """Run an act and crash at the given moment of its first sync."""
+    """Run an operation, and crash at the given moment of its first sync."""
 
     def sync() -> None:
         if moment == "unsynced":
@@ -331,13 +331,14 @@ class SqliteBench:
         self._crash(_image(self.data))
 
     def power_cut(self) -> None:
-        """Continue with a copy of the files as of the last call that made them durable."""
+        """Continue with a copy of the files as they were when last made durable."""
         self._crash(_image(self.data) if self._storage is None else self._storage.durable)
 
     def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
-        """For each act, mix the database's sectors from before and after it.
+        """Simulate a crash in each operation by mixing old and new database sectors.
 
-        Other files are either complete or absent, because they are renamed only when complete.
+        Files other than the database are either complete or absent, because they get their final
+        names only when complete.
         """
         rng = Random(4)
         storage = self.open()
@@ -425,7 +426,7 @@ def _image(directory: Path) -> dict[str, bytes]:
 
 
 class _WatchedSqlite:
-    """A wrapper that records the files at each durable point, and can make a sync fail."""
+    """A log wrapper that copies the files whenever they become durable, and can fail a sync."""
 
     def __init__(self, inner: sqlite.SqliteStorage, directory: Path) -> None:
         self.identity = inner.identity

@@ -102,7 +102,11 @@ def check_synced_records_are_found_again(make: Callable[[], Bench]) -> None:
 
 
 def check_records_of_every_size_are_kept(make: Callable[[], Bench]) -> None:
-    """Records of any size survive: around sector and block sizes, all zeros, and multi-batch."""
+    """Records of any size survive a power cut.
+
+    The check covers sizes near the sector and block sizes, very large records, and records that
+    contain only zeros.
+    """
     bench = make()
     storage = bench.open()
     storage.load()
@@ -140,9 +144,10 @@ def check_unsynced_records_are_gone(make: Callable[[], Bench]) -> None:
 
 
 def check_crash_anywhere_loses_nothing_synced(make: Callable[[], Bench]) -> None:
-    """After a crash at any point, recovery returns a prefix with every synced record.
+    """After a crash at any point, recovery returns a prefix of the written records.
 
-    Any unsynced sector may be lost. Everything that recovery returns must be durable from then on.
+    The prefix must include every synced record, although any unsynced sector may be lost.
+    Everything that recovery returns must be durable from then on.
     """
     rng = Random(3)
     batches = record_batches(rng, 5, 1200)
@@ -189,7 +194,7 @@ def check_failed_sync_is_final(make: Callable[[], Bench]) -> None:
 
 
 def check_full_disk_is_seen_before_a_write(make: Callable[[], Bench]) -> None:
-    """``reserve`` detects a full disk, nothing is lost, and the log resumes once it can."""
+    """``reserve`` detects a full disk. No data is lost, and writes resume once space is freed."""
     bench = make()
     storage = bench.open()
     storage.load()

@@ -34,7 +34,7 @@ from paxos.transport import (
 )
 
 TEST_TIMEOUT_S = 30.0
-"""The timeout of each test. A lost wake-up appears as this timeout."""
+"""The timeout of each test. A transport that loses a wake-up fails with this timeout."""
 
 _Suite = TypeVar("_Suite", bound="TransportSuite")
 
@@ -52,7 +52,7 @@ def _in_trio(test: Callable[[_Suite], Awaitable[None]]) -> Callable[[_Suite], No
 
 
 def expect(holds: object, text: str) -> None:
-    """Fail the test unless ``holds``; a bare assert would vanish under ``python -O``."""
+    """Fail the test if ``holds`` is false. Unlike ``assert``, this works under ``python -O``."""
     if not holds:
         raise AssertionError(text)
 
@@ -116,7 +116,7 @@ class TransportSuite:
     """The base class. Name the subclass ``Test...``, set ``url`` and implement ``make``."""
 
     url: str
-    """The URL to listen on. It must request any free port or name."""
+    """The URL to listen on. It must let the transport pick a free address, as port 0 does."""
 
     def make(self, frame_bytes_max: int) -> Transport:
         """Return a transport that sends and receives frames of up to ``frame_bytes_max``."""
@@ -146,7 +146,7 @@ class TransportSuite:
             ):
 
                 async def dial() -> tuple[End, End]:
-                    # Connections are accepted by running the poller, so it must run during connect.
+                    # The listener accepts only while its poller runs, so run it during connect.
                     async with trio.open_nursery() as dialling:
                         dialling.start_soon(_answer_until, far_bell, accepted)
                         channel = await near_transport.connect(url, near_bell, nursery)

@@ -12,9 +12,11 @@ AHEAD_US = (MINUTE_US, 60 * MINUTE_US, YEAR_US)
 
 
 def clock_jump(strike: Strike) -> Undo | None:
-    """Skew one wall clock by a millisecond to hours, or all of them by a minute to a year.
+    """Skew one node's wall clock, or set all wall clocks ahead by the same amount.
 
-    The skew is undone after the fault's full duration, even if the cluster is healed earlier.
+    A single clock is skewed by between a millisecond and a few hours. All clocks are set ahead by a
+    minute, an hour or a year. The skew is undone after the fault's full duration, even if the
+    cluster is healed earlier.
     """
     node = strike.rng.choice(strike.site.nodes)
     jump = strike.rng.choice((-1, 1)) * int(10 ** strike.rng.uniform(3, 10))

@@ -13,10 +13,13 @@ TOGETHER_SHARE = 0.5
 """Probability that bit rot coincides with a cluster-wide power failure."""
 
 COPY_TIMEOUTS = 12
-"""Maximum age of a copy when it is restored, in election timeouts."""
+"""Maximum time between copying a data directory and restoring the copy, in election timeouts."""
 
 UNHEARD_TIMEOUTS = 0.5
-"""Maximum time, in election timeouts, that votes are dropped before that power failure."""
+"""Maximum time, in election timeouts, for which votes to the leader are dropped.
+
+Votes are dropped just before bit rot that is combined with a cluster-wide power failure.
+"""
 
 
 def failed_sync(strike: Strike) -> Undo | None:
@@ -77,14 +80,15 @@ def bit_rot(strike: Strike) -> Undo | None:
 
 def _rot(strike: Strike, node: SimNode, disk: LogDisk) -> None:
     strike.effect("bit rot", disk.rot(strike.rng))
-    node.facts.peer_logs.clear()  # its records of peer log positions may be lost
+    node.facts.peer_logs.clear()  # bit rot may have destroyed its records of peer log positions
 
 
 def _rot_in_a_power_cut(strike: Strike) -> Undo | None:
     """Briefly drop votes to the leader, then cut power to all nodes and corrupt one disk.
 
-    The affected slots stay undecided, so the next leader must recover them although one node does
-    not know what it accepted.
+    Without the votes, the latest slots stay undecided, so the next leader must recover them. It
+    must succeed even though the corrupted node may have lost the values that it accepted in those
+    slots.
     """
     site, rng = strike.site, strike.rng
     leader = strike.leader_or_any().voter.node
@@ -129,9 +133,9 @@ def wiped_disk(strike: Strike) -> Undo | None:
 def older_copy(strike: Strike) -> Undo | None:
     """Copy a node's data directory now, and roll the node back to the copy later.
 
-    The rollback happens only if a running peer knows a later log position, because otherwise it is
-    undetectable (``docs/guarantees.md``). The peer reports that position first, and the node must
-    stop before it sends anything.
+    The rollback happens only if a running peer has seen the node's log reach a position beyond the
+    copy. Otherwise the rollback would be undetectable (``docs/guarantees.md``). The node is given
+    that position at startup, and must stop before it sends anything.
     """
     site = strike.site
     node = strike.rng.choice(site.nodes)

@@ -1,8 +1,8 @@
 """Targeted faults that produce rare states during leader failover.
 
-For example, a leader crashes after only its last messages were delivered, a candidate crashes after
-persisting its ballot, or a deposed leader keeps running. Untargeted faults rarely reach these
-states.
+For example, a leader's earlier messages are lost, its last ones are delivered, and then it crashes.
+Or a candidate crashes after persisting its ballot, or a deposed leader keeps running. Untargeted
+faults rarely reach these states.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def sleeping_leader(strike: Strike) -> Undo | None:
 
 
 def stale_leader(strike: Strike) -> Undo | None:
-    """Hold all messages between a leader and its peers, which consider it disconnected.
+    """Hold all messages between a leader and its peers, and tell the peers it disconnected.
 
     The peers elect a new leader while clients still read from the old one. When the messages are
     released, both sides receive stale requests and responses.
@@ -72,9 +72,9 @@ def stale_leader(strike: Strike) -> Undo | None:
 
 
 def dying_leader(strike: Strike) -> Undo | None:
-    """Drop most of a leader's messages briefly, deliver the next ones, then crash it.
+    """Briefly drop most of a leader's messages, deliver its next messages, then crash it.
 
-    The next leader finds holes below the delivered slots.
+    The next leader finds empty slots (holes) below the slots whose proposals were delivered.
     """
     leaders = strike.site.leaders()
     if not leaders:
@@ -84,7 +84,10 @@ def dying_leader(strike: Strike) -> Undo | None:
 
 
 def dying_leaders(strike: Strike) -> Undo | None:
-    """Apply ``dying_leader`` to two successive leaders, so that one hole gets two ballots."""
+    """Apply ``dying_leader`` to two successive leaders.
+
+    A slot that the first leader left incomplete can then get proposals at two ballots.
+    """
     site, rng = strike.site, strike.rng
     leaders = site.leaders()
     if not leaders:
@@ -127,9 +130,10 @@ def _die(strike: Strike, node: SimNode) -> None:
 
 
 def dying_candidate(strike: Strike) -> Undo | None:
-    """Drop most messages of the next node that persists a ballot; crash it at its next write.
+    """Target the next node that persists a new ballot, and crash it at its next write.
 
-    The node must never issue that ballot again.
+    Until the crash, most of the node's messages are dropped. The node must never issue that ballot
+    again.
     """
     site, rng = strike.site, strike.rng
 

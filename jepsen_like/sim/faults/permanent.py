@@ -1,4 +1,4 @@
-"""Permanent faults for the nodes outside the healed quorum."""
+"""Permanent faults for the nodes that are not healed at the end of the fault phase."""
 
 from __future__ import annotations
 

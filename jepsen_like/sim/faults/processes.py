@@ -14,7 +14,7 @@ def kill(strike: Strike) -> Undo | None:
 
 
 def power_cut(strike: Strike) -> Undo | None:
-    """Cut the power to between one node and half of the nodes."""
+    """Cut the power to a random set of nodes: at least one, and at most half of them."""
     nodes = strike.site.nodes
     count = strike.rng.randint(1, max(1, len(nodes) // 2))
     return _down(strike, strike.rng.sample(nodes, count), power_cut=True)

@@ -65,7 +65,7 @@ class Site:
         return [node for node in self.nodes if node.leading]
 
     def restart(self, node: SimNode, life: int) -> None:
-        """Restart a node, unless it has restarted since ``life`` or the fault phase is over."""
+        """Restart a node if its start count is still ``life`` and the fault phase is running."""
         if self.active and not node.up and node.life == life:
             node.start()
 

@@ -238,7 +238,11 @@ class Invariants:
     def found(
         self, facts: NodeFacts, survived: Sequence[Record], torn: bool, kept: Recovered
     ) -> None:
-        """Called after a node reads its disk. ``survived`` are the in-doubt records it found."""
+        """Called after a node reads its disk.
+
+        ``survived`` are the records that it found although they were not yet known to be durable
+        when it crashed.
+        """
         self.durable(facts, survived)
         name = None if kept.snapshot is None else kept.snapshot[0]
         facts.restoring = facts.snapshot_through = 0 if name is None else name.through
@@ -479,7 +483,7 @@ class Invariants:
         facts.repairs((record.slot,), "its decided value", self.marks)
 
     def recoverable(self) -> None:
-        """Check invariant 10: every phase 1 quorum of disks can recover every chosen value."""
+        """Check invariant 10: the disks of any phase 1 quorum can recover every chosen value."""
         self._recovery.recoverable()
 
     def at_stake(self) -> list[Configuration]:

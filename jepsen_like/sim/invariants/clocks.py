@@ -1,7 +1,7 @@
-"""Invariant 17: the replicated clock tracks elapsed time, and the calendar converges.
+"""Invariant 17: the replicated clock tracks elapsed time, and calendar time converges.
 
-Each timestamp is checked when a leader creates it, against both the nodes' clocks and simulation
-time, which nodes cannot read.
+Calendar time is the cluster's estimate of wall clock time. Each timestamp is checked when a leader
+creates it. It is compared with the nodes' clocks and with simulation time, which nodes cannot read.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ ROUNDING_US = 100
 """Tolerance for rounding in conversions between node clocks and simulation time."""
 
 SETTLED_TIMEOUTS = 6
-"""Election timeouts within which a leader samples a majority of clocks again or steps down."""
+"""Election timeouts allowed for a leader to reread a majority of the clocks or step down."""
 
 READING_TIMEOUTS = 2
 """Maximum age of a peer's clock reading on arrival, in election timeouts."""
@@ -33,12 +33,13 @@ class Clocks:
         self._highest = 0  # highest timestamp so far
         # last timestamp, and the leader's elapsed time
         self._last: dict[Ballot, tuple[int, int]] = {}
-        # For the current period of correct clocks: its start, how far the replicated clock was
-        # ahead of real time then, and the ballots that have led since.
+        # These describe the current period in which the clocks are correct: when it started, how
+        # far the replicated clock was ahead of real time at its start, and the ballots that have
+        # led during it.
         self._right_from = 0.0
         self._lead: int | None = None
         self._led: set[Ballot] = set()
-        # The largest lead of any timestamp over real time: overall, and before this period.
+        # The furthest that any timestamp was ahead of real time: so far, and before this period.
         self._lead_max: int | None = None
         self._misled = 0
 
@@ -78,10 +79,11 @@ class Clocks:
     def _shows_the_truth(
         self, ballot: Ballot, stamp: int, calendar: int, now: float, voting: Configuration
     ) -> None:
-        """Check the timestamp and the calendar once enough clocks are correct and stable.
+        """Check the timestamp and calendar time once enough clocks are correct and stable.
 
-        A leader may have sampled only a majority of clocks, and the lower median of any majority
-        must be correct. One wrong clock is therefore too many among three, but not among five.
+        A leader uses the lower median of the clocks that it sampled, and may have sampled only a
+        majority. The check therefore applies only if the lower median of every majority is a
+        correct clock. This tolerates one wrong clock among five voters, but none among three.
         """
         touched = max(clock.touched_at for clock in self._clocks.values())
         right_from = touched + SETTLED_TIMEOUTS * self._timeout_s
@@ -92,7 +94,7 @@ class Clocks:
         right = [v for v in voters if v.node in self._clocks and self._clocks[v.node].is_right]
         steady = all(clock.is_steady for clock in self._clocks.values())
         heard = voting.quorums.is_phase2(frozenset(voters[: len(voters) // 2]))
-        wrong_max = len(voters) // 4  # below the lower median of a majority
+        wrong_max = len(voters) // 4  # too few to be the lower median of any majority
         if now < right_from or not steady or heard or len(voters) - len(right) > wrong_max:
             return
         late = int(READING_TIMEOUTS * self._timeout_s * 1e6)
@@ -106,8 +108,9 @@ class Clocks:
         self._led.add(ballot)
         text = "ballot {}: replicated time has drifted by {} us since {} s, across {} leaders"
         drift = lead - self._lead
-        # A leader misled by wrong clocks may have run ahead. Its values can be decided at any later
-        # time, and the replicated clock never goes back, so it may jump that far.
+        # A leader misled by wrong clocks may have created timestamps ahead of real time. Its values
+        # can be decided at any later time, and the replicated clock never goes back, so the clock
+        # may jump ahead by the same amount.
         slack = late * len(self._led)
         fair = self._lead - slack <= lead <= self._misled + slack
         require(fair, 17, text, ballot, drift, self._right_from, len(self._led))

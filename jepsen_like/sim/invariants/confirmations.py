@@ -2,9 +2,10 @@
 
 A history reveals a stale read only if a write happens to complete at the wrong moment, so this
 checker tests the rule directly at the responding node. After the read arrives, a phase 2 quorum
-must respond to heartbeats without having promised a higher ballot. The same condition applies to
-the leader's own vote. The response must also reflect every slot that any node had applied when the
-read arrived. The checker uses the observed message order, not the replica's round numbers.
+must respond to heartbeats without having promised a higher ballot. The leader counts toward that
+quorum only if it had not promised a higher ballot either. The read's result must also reflect every
+slot that any node had applied when the read arrived. The checker uses the observed message order,
+not the replica's round numbers.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Confirmations:
     def __init__(self, timeline: Timeline, facts: Mapping[int, NodeFacts]) -> None:
         self._timeline = timeline
         self._facts = facts
-        self._step = 0  # number of responses sent
+        self._step = 0  # counts sent responses; a response's step is its place in that order
         self._left: dict[tuple[NodeId, int], int] = {}  # step of the first response per number
         self._heard: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
         self._came: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
@@ -49,7 +50,7 @@ class Confirmations:
         self._came.setdefault(key, (self._step, applied, facts.promised))
 
     def answer_leaves(self, facts: NodeFacts, answer: HeartbeatAnswer, _: Replica) -> None:
-        """Record a heartbeat response. Only the first response to each number counts."""
+        """Record a sent heartbeat response, unless the node already answered that heartbeat."""
         self._step += 1
         self._left.setdefault((facts.voter.node, answer.number), self._step)
 

@@ -1,4 +1,4 @@
-"""Detection of coverage points in peer and client messages that no checker examines."""
+"""Detection of the coverage points that only messages reveal and no checker examines."""
 
 from __future__ import annotations
 

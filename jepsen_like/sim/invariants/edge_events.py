@@ -54,7 +54,7 @@ class EdgeEvents:
         self._meanings: dict[bytes, Meaning] = {}
         self._present: set[str] = set()
         self._events: list[Happened] = []
-        self._revisions: list[int] = []  # of each event
+        self._revisions: list[int] = []  # the revision of each entry in ``_events``
 
     def means(self, command: bytes, meaning: Meaning) -> None:
         """Register a command's effect before the client sends it."""

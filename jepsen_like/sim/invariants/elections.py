@@ -1,9 +1,9 @@
 """Invariant 13, in part: the pre-vote, quorum check and voter catch-up rules.
 
-A node must not campaign against a leader that others still hear. A leader must step down when it
-cannot reach a quorum. A node must catch up before it becomes a voter. A healed cluster often
-stabilizes by luck without these rules, so each is checked whenever a node acts on it. The checker
-uses observed heartbeats and responses, not the replica's view of its peers.
+A node must not campaign while other nodes are still in contact with a leader. A leader must step
+down when it cannot reach a quorum. A node must catch up before it becomes a voter. A healed cluster
+often stabilizes by luck without these rules, so each rule is checked directly whenever it applies.
+The checker uses observed heartbeats and responses, not the replica's view of its peers.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ class Contacts:
     Attributes:
         sent: The send time of each heartbeat.
         knew: The node's decided watermark in each heartbeat.
-        answers: Each voter's response to its highest heartbeat number.
+        answers: For each voter, its response to the latest heartbeat that it answered.
         reached: The send time of the latest heartbeat that each voter responded to.
         claims: The ballot at which the node claims leadership.
-        since: The time of the first such claim.
+        since: The time at which the node first claimed leadership at that ballot.
         led: Whether the node has been leader.
-        summoned: Whether it received a leadership transfer and has not campaigned since.
+        summoned: Whether the node received a leadership transfer and has not campaigned since.
     """
 
     sent: dict[int, float] = field(default_factory=dict)
@@ -118,7 +118,10 @@ class Elections:
             require(enough, 13, text, me, record.ballot, names)
 
     def _may_campaign(self, facts: NodeFacts, record: IssuedRecord) -> None:
-        """Check that the candidate is a full voter, or a standalone proposer and never a member."""
+        """Check that the candidate is a full voter, unless it was never a member.
+
+        A node that was never a member is a standalone proposer, which may campaign.
+        """
         live = self._timeline.live(facts.knows_through)
         member = [each for each in live if facts.voter in each.full_voters]
         text = "{} campaigns at ballot {}, but is not a full voter in any active configuration"
@@ -148,14 +151,15 @@ class Elections:
     def changes(self, facts: NodeFacts, configuration: Configuration) -> None:
         """Check that the new voters in a newly proposed change have caught up.
 
-        A voter is compared with the leader's watermark three heartbeat intervals before the last
-        heartbeat that it responded to. This allows for the delay in announcing decisions, and for
-        the leader sampling its own watermark up to two intervals apart.
+        Take the last heartbeat that the voter responded to. The voter's decided watermark is
+        compared with the watermark that the leader had three heartbeat intervals before that
+        heartbeat. The margin allows for the delay in announcing decisions, and for gaps of up to
+        two intervals between the leader's samples of its own watermark.
         """
         latest = self._timeline.latest
         contacts = self._contacts[facts.voter.node]
         if configuration.version != latest.version + 1 or not contacts.sent:
-            return  # a void change, or no heartbeat to compare with yet
+            return  # the change will have no effect, or no heartbeat was sent yet
         text = "{} proposes configuration version {} with the new voter {}, which {}"
         for voter in configuration.voters:
             if voter in latest.voters or voter == facts.voter:

@@ -1,7 +1,8 @@
 """Invariants 10, 11 and 12: client responses agree with the replicated log.
 
-An operation takes effect at its slot. A history is therefore linearizable if every response matches
-the log at its slot, and no operation has a lower slot than one that completed before it started.
+An operation takes effect at its slot. A history is therefore linearizable if two conditions hold.
+First, every response matches the log at its slot. Second, if operation A completed before operation
+B started, then B's slot is not lower than A's.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ class Ledger:
         self.clocks = Clocks()
         self._timeline = timeline
         self._marks = marks
-        self._chosen_at: dict[Slot, Ballot] = {}  # the ballot at which it was first chosen
+        self._chosen_at: dict[Slot, Ballot] = {}  # the ballot at which each slot was first chosen
         self._known: set[Slot] = set()  # chosen slots that some node has learned
         self._proposals: dict[Slot, dict[Ballot, Value]] = {}
         self._votes: dict[tuple[Ballot, Slot], set[Voter]] = {}

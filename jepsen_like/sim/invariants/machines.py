@@ -56,7 +56,7 @@ class StateMachines:
         self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
         self._ledger = ledger
-        self._slots: list[Slot] = []  # of each applied command
+        self._slots: list[Slot] = []  # the slot of each entry in ``ran``
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query
 
     def runs(

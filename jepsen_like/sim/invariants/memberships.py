@@ -1,8 +1,9 @@
 """Invariant 10 for membership changes: a removed node can be wiped as soon as the change is done.
 
-When a change is acknowledged, every slot of the old configuration must be durably decided on a
-phase 2 quorum of full voters of the new configuration or a later one. A voter counts even if its
-disk was lost after it confirmed durability, since that loss is a separate fault.
+When a change is acknowledged, every slot of the old configuration must be durably recorded as
+decided by enough full voters. They must form a phase 2 quorum of the new configuration or of a
+later one. A voter counts even if its disk was lost after it confirmed durability, since that loss
+is a separate fault.
 """
 
 from __future__ import annotations
@@ -78,7 +79,8 @@ class Memberships:
         text = "{} acknowledges configuration version {}, but slots are chosen only through {}"
         through = self._ledger.chosen_through
         require(through >= before, 10, text, facts.voter, configuration.version, through)
-        # A later configuration also suffices: settling it settles all earlier ones.
+        # A quorum of a later configuration also suffices, because its voters must hold the slots of
+        # all earlier configurations.
         since = self._timeline.since(first or 1)
         settled = [
             sorted(voter for voter in each.full_voters if self._has_held(voter, before))

@@ -29,7 +29,7 @@ class _Answer:
     unknown: tuple[tuple[Slot, Slot], ...] = ()
 
     def covered(self, above: Slot, through: Slot | None) -> None:
-        """Record a part. A shorter response to a retry does not reduce the covered range."""
+        """Record one part of the promise. A shorter duplicate of a part changes nothing."""
         before = self.parts.get(above, above)
         if before is not None:
             self.parts[above] = None if through is None else max(before, through)
@@ -67,7 +67,7 @@ class PhaseOne:
         self._answers: dict[Ballot, dict[Voter, _Answer]] = {}
         self._reports: dict[tuple[Ballot, Slot], Report] = {}  # first report per slot
         self._sound: set[tuple[Ballot, int]] = set()  # verified (ballot, configuration version)
-        self._doubted: set[Ballot] = set()  # a promise had unknown slots
+        self._doubted: set[Ballot] = set()  # ballots with a promise that had unknown slots
         self._behind: set[Ballot] = set()  # a promiser had compacted slots the proposer lacked
         self._proposed_through: dict[Ballot, Slot] = {}
 

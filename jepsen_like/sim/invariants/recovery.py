@@ -1,7 +1,8 @@
 """Invariant 10 for disks: every chosen value is recoverable from any remaining quorum.
 
-The check assumes that all nodes lose their memory and keep only their disks. Slots of an earlier
-configuration may be recovered from a later one whose voters know them as decided.
+The check assumes that all nodes lose their memory and keep only their disks. A slot of an earlier
+configuration is also recoverable if the voters of a later configuration have recorded the slot as
+decided.
 """
 
 from __future__ import annotations
@@ -45,12 +46,13 @@ class Recovery:
         return [*needed, governing[-1].configuration, *self._ledger.pending()]
 
     def recoverable(self) -> None:
-        """Check invariant 10: every phase 1 quorum of disks can recover every chosen value.
+        """Check invariant 10: the disks of any phase 1 quorum can recover every chosen value.
 
-        Only quorums that can still form are considered: a condemned node never promises again, and
-        a promise does not count for a corrupt slot. A slot of an earlier configuration also passes
-        if every phase 1 quorum of a later one knows it as decided, because removed nodes are then
-        no longer needed.
+        Only quorums that can still form are considered. A node that may have lost a promise never
+        promises again, and a node's promise does not count for a slot that is corrupt on its disk.
+        A slot of an earlier configuration also passes if, in some later configuration, every phase
+        1 quorum has a voter that recorded the slot as decided. Removed nodes are then no longer
+        needed.
         """
         for slot, value in self._ledger.chosen.items():
             since = self._timeline.since(slot)

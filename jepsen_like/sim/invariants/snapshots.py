@@ -1,9 +1,9 @@
 """Invariants 5, 6, 8 and 10 for snapshots and log compaction.
 
-A snapshot covers only slots that its node applied, and records the configurations active after it.
-Snapshots of the same slot are byte-identical on all nodes. A node compacts only slots that a
-durable snapshot covers. Snapshots are compared by size and digest; their contents are read only to
-describe a mismatch.
+A snapshot covers only slots that its node applied, and records the configurations that are active
+after its last slot. Snapshots of the same slot are byte-identical on all nodes. A node compacts
+only slots that a durable snapshot covers. Snapshots are compared by size and digest; their contents
+are read only to describe a mismatch.
 """
 
 from __future__ import annotations
@@ -72,7 +72,10 @@ class Snapshots:
     def durable(
         self, facts: NodeFacts, name: SnapshotName, has_state: bool, recall: Recall | None = None
     ) -> None:
-        """Check a durable snapshot against other nodes'. A witness's snapshot has no state."""
+        """Compare a durable snapshot with other nodes' snapshots of the same slot.
+
+        ``has_state`` is False for a witness's snapshot, which contains no state machines.
+        """
         first = self._names.setdefault((name.through, has_state), name)
         if recall is not None:
             self._kept.setdefault(name, []).append(recall)
@@ -119,7 +122,12 @@ class Snapshots:
         self._marks.hit("witness compacted")
 
     def _lacking(self, through: Slot, decided: Slot) -> list[list[str]]:
-        """List the snapshot holders in each active configuration where they are not a quorum."""
+        """Find the active configurations in which too few full voters have a snapshot.
+
+        Returns:
+            For each configuration in which the full voters with a snapshot that covers slot
+                ``through`` are not a phase 2 quorum, the names of those voters.
+        """
         have = frozenset(
             each.voter
             for each in self._facts.values()

@@ -1,9 +1,10 @@
 """Invariant 18: bounded staleness. A response is no older than its reported age.
 
-Each response with an age is checked twice: when the replica sends it, and when the client, which
-adds the transit time, receives it. It must reflect every slot that any node had applied that long
-ago. This is stricter than checking acknowledged writes, so a stale response is detected in every
-run. Ages are measured in simulation time.
+The age is an upper bound on how stale the response's data is. A response that reports an age is
+checked twice: when the replica sends it, and when the client receives it and adds the transit time
+to the age. A response with age A must reflect every slot that any node had applied A or more
+seconds earlier. This is stricter than checking acknowledged writes, so a stale response is detected
+in every run. Ages are measured in simulation time.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Ages:
     def answer_leaves(
         self, facts: NodeFacts, client: ClientId, read: FreshRead, answer: FreshAnswer
     ) -> None:
-        """Check that a response is at most ``answer.age`` older than the read's arrival."""
+        """Check that a response's data was at most ``answer.age`` old when the read arrived."""
         node = facts.voter.node
         came = self._came.pop((node, client, read.number))
         text = "{} serves {} from state that is {} us old, which exceeds the maximum age"

@@ -1,7 +1,7 @@
 """Invariant 8 for membership changes: the active configuration of each slot.
 
 This reference timeline is derived only from the ledger's chosen values, in slot order. Each node's
-view is checked against it.
+own configuration history is checked against the timeline.
 """
 
 from __future__ import annotations
@@ -47,7 +47,10 @@ class Timeline:
         return self._all[bisect_right(self._firsts, slot) - 1].configuration
 
     def governing(self, through: Slot) -> tuple[Governing, ...]:
-        """Return the configurations of the ``alpha`` slots after ``through``, with first slots."""
+        """Return the configurations that are active in the ``alpha`` slots after ``through``.
+
+        Each is paired with the first slot in which it is active.
+        """
         if through + 1 >= self.latest_first:
             return (self._all[-1],)
         start = bisect_right(self._firsts, through + 1) - 1

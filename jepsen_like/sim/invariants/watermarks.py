@@ -1,8 +1,9 @@
 """Invariants 1, 5, 8 and 10: the decided and applied watermarks.
 
-A slot is decided before it is applied, decided only if chosen, and never skipped. A node never
-advertises a higher watermark than it has, because peers would request slots that it cannot serve.
-Durable votes survive restarts, and a node knows the configurations that follow its watermark.
+A watermark is the slot up to which a node has decided, or applied, every slot. A slot is decided
+before it is applied, decided only if chosen, and never skipped. A node never advertises a higher
+watermark than it has, because peers would request slots that it cannot serve. Durable votes survive
+restarts, and a node knows the configurations of the slots just above its decided watermark.
 """
 
 from __future__ import annotations
@@ -133,7 +134,10 @@ class Watermarks:
             self._timeline.agrees(facts.voter, decided, believed)
 
     def durable(self, facts: NodeFacts, record: WatermarkRecord) -> None:
-        """Check the slots that a durable watermark decides: those accepted at its ballot."""
+        """Check the slots that a durable watermark record marks as decided.
+
+        The record decides only the slots that the node accepted at the record's ballot.
+        """
         for slot in list(facts.open):
             if slot > record.through:
                 continue
