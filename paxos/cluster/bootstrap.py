@@ -122,7 +122,7 @@ def _with_http_ports(cluster: ClusterFile) -> ClusterFile:
 
 
 def create_data_directory(cluster: ClusterFile, node: NodeId) -> None:
-    """Durably create the data directory of ``node``, with its identity and first batch.
+    """Durably create the data directory of ``node``, with its identity and an initialized log.
 
     Raises:
         StorageError: The directory is not empty or could not be created.

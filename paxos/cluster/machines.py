@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class MachineInvalid(ConfigurationInvalid):
-    """A state machine cannot be loaded. The message names it, its class and the problem."""
+    """A state machine cannot be loaded. The message gives its name, its class and the problem."""
 
 
 def load_machines(machines: Mapping[str, str]) -> dict[str, StateMachine]:

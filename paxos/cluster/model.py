@@ -124,7 +124,10 @@ KEYS: Mapping[str, Mapping[str, str]] = {
     },
     "machines": {},
 }
-"""The comment written for each key: unit, default and purpose. "machines" accepts any key."""
+"""The comment written above each key in the cluster file: its unit, default and purpose.
+
+The ``machines`` table has no entries here because it accepts any key.
+"""
 
 
 LATER_KEYS = frozenset(
@@ -209,7 +212,10 @@ class ClusterFile:
 
     @property
     def requires_tls(self) -> bool:
-        """Whether every connection must use TLS: there is a ``[tls]``, without ``plain = true``."""
+        """Whether every connection must use TLS.
+
+        This is the case if the file has a ``[tls]`` table that does not set ``plain = true``.
+        """
         return self.tls is not None and not self.tls.plain
 
     @property

@@ -40,7 +40,10 @@ class HasCommandSchema(Protocol):
         """Return a JSON description of all commands."""
 
     def replay_error(self, command: bytes, previous: dict[str, Any] | None) -> str:
-        """Return why ``command`` cannot be decoded as under the ``previous`` schema, or ``""``."""
+        """Return why ``command`` no longer decodes as it did with the ``previous`` schema.
+
+        Return an empty string if the command can be replayed.
+        """
 
 
 def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> None:
@@ -58,7 +61,8 @@ def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> No
         loaded = read_directory(directory).loaded
         held = replay(loaded.records, compacted_through=loaded.compacted_through).held
         after = 0 if loaded.snapshot is None else loaded.snapshot.through
-        # Undecided slots count too: the last decisions of a run reach the disk only later.
+        # Check undecided slots too. A decision is written later than its value, so the last slots
+        # of a run may be decided although the log does not say so.
         values = {slot: each.value for slot, each in held.items() if slot > after}
         check_values(directory, machines, values)
     path = directory / SCHEMAS_NAME
@@ -75,7 +79,8 @@ def check_values(
     """Check that ``machines`` decode ``values`` as the code that last ran in ``directory`` did.
 
     Raises:
-        ConfigurationInvalid: They do not. The text names the first such command.
+        ConfigurationInvalid: A command no longer decodes as it did. The message names the first
+            such command.
         StorageError: The recorded schemas cannot be read.
     """
     previous = _read_schemas(directory)

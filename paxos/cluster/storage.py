@@ -36,7 +36,7 @@ def open_storage(cluster: ClusterFile, node: NodeId) -> Storage:
 def open_checked(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
 ) -> Storage:
-    """Open the log of ``node``, unless ``machines`` cannot replay it. Blocking."""
+    """Open the log of ``node``, and raise if ``machines`` cannot replay it. Blocking."""
     from paxos.cluster.replay_check import check_directory
 
     storage = open_storage(cluster, node)

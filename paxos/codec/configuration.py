@@ -30,7 +30,7 @@ URL_BYTES_MAX = 512
 """Maximum length of a member's URL in UTF-8."""
 
 QUORUM_SETS_MAX = 256
-"""Maximum number of explicit quorums per phase; enough for every five of ten voters.
+"""Maximum number of explicit quorums per phase; enough to list all five-voter subsets of ten.
 
 The limit exists because the intersection check is quadratic.
 """

@@ -62,7 +62,7 @@ class ProtocolError(PaxosError):
 # --- field validators ---------------------------------------------------------------------------
 
 _ARRAY_MAX = 8
-"""Maximum array length, set by the fields of a HeartbeatAnswer or Promise.
+"""Maximum array length: the number of fields in a HeartbeatAnswer or Promise.
 
 The limit stops nested array headers from allocating memory for elements that never arrive.
 """
@@ -218,8 +218,8 @@ def check_log_end(found: Wire) -> LogEnd:
 
 def read_fields(payload: bytes) -> Wire:
     """Return the array of fields after the tag byte. The caller checks its length."""
-    # The limits are repeated here and in new_unpacker because unpacking a dict of keyword arguments
-    # is slower.
+    # The limits are written out both here and in new_unpacker, because passing them as a shared
+    # dict of keyword arguments is slower.
     fields = unpackb(
         memoryview(payload)[1:],
         use_list=False,

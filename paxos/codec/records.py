@@ -46,7 +46,10 @@ RECORD_VERSION_PEER_LOGS = 3
 
 
 RECORD_VERSION_CALENDAR = 3
-"""The format of records with a calendar time, or a membership change that names its requester."""
+"""The format of records whose value has a calendar (wall-clock) time.
+
+It is also used for a membership change that names its requester.
+"""
 
 
 _RECORD_ROWS: dict[int, Row] = {
@@ -80,8 +83,8 @@ def _decode_decided_record(payload: bytes) -> DecidedRecord:
 
 
 def _value_in_record(payload: bytes, found: Wire) -> Value:
-    # The format number must match the content, so that an older release can recognize every record
-    # that it cannot decode by its number.
+    # The format number must match the content, so that an older release can tell from the number
+    # alone that it cannot decode a record.
     value = check_value(found)
     if payload[0] >> 4 != _version_of(value):
         raise ProtocolError(f"{value} is not allowed in a record of this format")

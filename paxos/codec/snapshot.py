@@ -32,7 +32,10 @@ SNAPSHOT_VERSION_CALENDAR = 2
 """The format of snapshots whose header has a calendar time."""
 
 PIECE_BYTES_MAX = 128 * 1024
-"""Maximum size of a piece yielded by ``encode``. All but the last are at least half this size."""
+"""Maximum size of each byte string that ``encode`` yields.
+
+All but the last are at least half this size.
+"""
 
 _MAGIC = b"paxsnap"
 _VERSIONS = (SNAPSHOT_VERSION, SNAPSHOT_VERSION_CALENDAR)

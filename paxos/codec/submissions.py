@@ -33,7 +33,7 @@ from paxos.core.messages import (
 )
 
 SUBMIT = 0x01
-"""The tag byte of a Submit. The leader batches these and OpenSession without decoding them."""
+"""The tag byte of a Submit. The leader batches Submit and OpenSession without decoding them."""
 
 
 OPEN_SESSION = 0x02
@@ -199,7 +199,8 @@ def _payloads(commands: bytes) -> tuple[list[Wire], bool]:
     payloads: list[Wire] = []
     try:
         payloads.extend(unpacker)  # keeps the objects decoded before an error
-        # If the batch is truncated inside an object, the nil is not decoded on its own.
+        # Append a nil to detect truncation. If the batch ends inside an object, the nil is not
+        # decoded as a separate object.
         unpacker.feed(NIL)
         return payloads, list(unpacker) == [None]
     except DECODE_ERRORS:
@@ -207,7 +208,7 @@ def _payloads(commands: bytes) -> tuple[list[Wire], bool]:
 
 
 def _submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
-    """Decode one submission. The Unpacker must be empty, and stays so unless this raises."""
+    """Decode one submission. The Unpacker must be empty, and is left empty unless this raises."""
     tag = payload[0] if payload else None
     if tag in (SUBMIT, SUBMIT_NAMED):
         return _submit(payload, unpacker)

@@ -48,7 +48,8 @@ class Acceptor:
         self._compacted_through = recovered.compacted_through
         self._unknown = recovered.unknown
         covered = recovered.snapshot[0].through if recovered.snapshot else 0
-        # Accepted slots that are not known decided. A watermark can affect only these.
+        # Accepted slots that are not known to be decided. Only these can be marked as decided by a
+        # watermark, which is the leader's commit index.
         self._undecided = {
             slot: None for slot, held in self._held.items() if not held.decided and slot > covered
         }
@@ -141,8 +142,8 @@ class Acceptor:
         self._unrecorded = ()
         noted_ballot, noted_through = self._watermark
         if ballot == noted_ballot and slot <= noted_through:
-            # This Accept arrived after the watermark that covers it. Lower the noted watermark so
-            # that the next one is written again.
+            # This Accept arrived after the watermark that covers it. Lower ``_watermark``, so that
+            # the leader's next watermark is written to the log instead of skipped as a duplicate.
             self._watermark = (ballot, slot - 1)
         return [Persist(records, then)]
 
@@ -187,7 +188,7 @@ class Acceptor:
                 it.
         """
         if slot <= self._compacted_through:
-            return True  # relearned after a lost snapshot, so there is nothing to store
+            return True  # relearned after a snapshot was lost; nothing needs storing
         self._undecided.pop(slot, None)
         if self._unknown:
             self._clear_unknown(slot)

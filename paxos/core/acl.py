@@ -33,10 +33,16 @@ ADMINISTER = "administer"
 """Permission to change the ACL and the members, and to take snapshots. It implies all others."""
 
 MEMBER = "member"
-"""Group membership. The grant's path is the group, whose permissions the member inherits."""
+"""The kind of grant that adds a client to a group and gives it the group's permissions.
+
+The grant's path holds the name of the group.
+"""
 
 BEARER = "token"
-"""A bearer token that authenticates as the grant's name. The path is the token's hash."""
+"""The kind of grant that lets a bearer token authenticate as a client name.
+
+The grant's path holds the hash of the token.
+"""
 
 PROVED_BY = "\t"
 """Separates a name from the hash of the token that authenticated it, in permission checks."""
@@ -45,8 +51,12 @@ PLAIN_RIGHTS = ("read", "write", "lease", "submit", "claim")
 """The permissions that apply within state machines."""
 
 INCLUDED_IN = {"read": ("submit", "claim")}
-"""In a task log, permission to submit or claim tasks includes permission to read them. Below
-``FEATURE_OWNERS`` this holds in every state machine, so that old logs replay to the same state."""
+"""The permissions that imply another permission.
+
+In a task log, permission to submit or claim tasks includes permission to read them. Below feature
+level ``FEATURE_OWNERS``, this rule applies to every state machine, so that old logs replay to the
+same state.
+"""
 
 EVERYONE = "everyone"
 """Matches every authenticated client."""
@@ -344,7 +354,7 @@ def change(verb: str, grants: Iterable[Grant]) -> bytes:
 def _has_controls(text: str) -> bool:
     """Whether ``text`` has a control character.
 
-    Unlike printability, this is version-independent.
+    Unlike ``str.isprintable``, this check gives the same result on every Python version.
     """
     return any(character < " " or "\x7f" <= character <= "\x9f" for character in text)
 

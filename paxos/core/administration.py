@@ -2,7 +2,9 @@
 
 ``Administration`` combines the promises from ``agreement``, reachability from the elector, and the
 change in progress from ``membership``. It proposes a change only when the new voters are ready. A
-removed leader stays until the change is settled and another node leads.
+change is *settled* once a quorum of the new full voters has durably stored all earlier slots as
+decided. A leader that a change removes keeps leading until that change is settled and another node
+takes over.
 
 Safety does not depend on this module: ``agreement`` ensures that each slot is decided by its own
 voters, whatever is requested here.
@@ -150,8 +152,9 @@ class Administration:
         self.known = latest
         if latest.version == known.version:
             return []
-        # Process every change in order. Otherwise a client whose change lost could get "done" when
-        # the last one settles, and wipe a machine that is still a member.
+        # Process every change in order. Otherwise a client whose change lost to a competing one
+        # could be told "done" when the last change settles, and wipe a machine that is still a
+        # member.
         effects = [
             effect
             for first, configuration in self._configurations.after(known.version)
@@ -220,8 +223,8 @@ class Administration:
     def _is_settling(self, latest: Configuration, now: Instant) -> bool:
         """Whether enough full voters are available to settle ``latest``.
 
-        If not, the next change must not wait, because it may be the one that replaces them.
-        Settling that change also settles all earlier ones.
+        If not, the next change must not wait for ``latest`` to settle, because that change may
+        replace the unavailable voters. Settling it also settles all earlier changes.
         """
         able = {voter for voter, answer in self._elector.reached(now).items() if answer.sound}
         return latest.quorums.is_phase2(latest.full_voters & (able | {self._me}))
@@ -318,12 +321,18 @@ class Administration:
         return [Send(to.node, TakeOver(ballot))]
 
     def _may_prefer(self) -> bool:
-        """Whether to transfer by priority: no change is in progress and TakeOver is supported."""
+        """Whether leadership may be transferred to a voter of higher priority.
+
+        No membership change may be in progress, and the feature level must support TakeOver.
+        """
         calm = self.settled and self._membership.wanted is None
         return calm and self._configurations.latest.feature >= FEATURE_MEMBERSHIP
 
     def _successor(self, now: Instant) -> Voter | None:
-        """Choose a successor. The choice is kept for one timeout, so that two do not compete."""
+        """Choose the node that should lead next.
+
+        The choice is kept for one election timeout, so that two successors do not compete.
+        """
         able = self._elector.successors(self._proposer.ballot, self._decided_through, now)
         if self._told is not None and now.monotonic - self._told[1] < self._timeout_s:
             able = [voter for voter in able if voter == self._told[0]] or able
@@ -332,7 +341,12 @@ class Administration:
         return able[0] if able else None
 
     def outbid(self, ballot: Ballot) -> tuple[bool, list[Effect]]:
-        """Handle preemption. Return whether it was an intended transfer, and the responses."""
+        """Handle preemption by a higher ballot.
+
+        Returns:
+            Whether the preemption was an intended leadership transfer, and the responses for the
+                clients that requested the transfer.
+        """
         handover = self._handover
         if handover is None or handover.to.node != ballot.node:
             told = self._told is not None and self._told[0].node == ballot.node

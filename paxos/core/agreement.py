@@ -174,7 +174,7 @@ class Agreement:
 
     @property
     def may_campaign(self) -> bool:
-        """Whether a new ballot can be written: the disk has space and the last one is durable."""
+        """Whether this node may campaign: its disk has space and its last ballot is durable."""
         return not (self.disk_full or self.proposer.issuing)
 
     def campaign(self, above: Ballot, now: Instant) -> list[Effect]:
@@ -291,14 +291,15 @@ class Agreement:
                 continue
             covered = self.acceptor.mark_decided(slot, value, ballot)
             if not self.proposer.handle_decided(slot, value):
-                # A higher ballot decided another value. This ballot must send nothing more. Its
-                # watermark would mark the losing value as decided wherever it was accepted.
+                # A higher ballot decided another value. This node must send nothing more at its own
+                # ballot, because its watermark (commit index) would mark the losing value as
+                # decided wherever that value was accepted.
                 self.stop()
                 was_preempted = True
             ready += learner.decide(slot, value)
             if not covered or slot > learner.decided_through:
-                # One effect per record: together they could exceed the space reserved for a write.
-                # The runtime groups them.
+                # Emit one effect per record, because the records together could exceed the space
+                # reserved for one write. The runtime combines the effects into writes.
                 writes.append(Persist((DecidedRecord(slot, value),), ()))
         if ballot is not None:
             through = learner.decided_through
@@ -321,7 +322,7 @@ class Agreement:
         return self.acceptor.decided_run(after, self.learner.decided_through)
 
     def settle(self, sender: Voter, m: Settle, out: list[Effect]) -> None:
-        """Send Settled once recovery would find every slot up to ``m.through`` decided."""
+        """Send Settled once the decisions up to ``m.through`` would survive a restart."""
         if self.learner.decided_through >= m.through and not self.disk_full:
             records = self.acceptor.flush_watermark()
             out.append(Persist(records, (Send(sender.node, Settled(m.through)),)))

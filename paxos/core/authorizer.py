@@ -2,7 +2,8 @@
 
 The state machine declares what a request accesses (``Guarded``). The authorizer checks that against
 the ACL at the same log position, and rejects the whole request if any permission is missing. A
-session belongs to the client name that opened it, and appears expired to any other.
+session belongs to the authenticated client name that opened it. To a client with any other name,
+the session appears expired.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class Authorizer:
         return self._sessions.open(name) if self.rights.is_known(name) else self._sessions.skip_id()
 
     def session_of(self, session: SessionId, name: str) -> Session | None:
-        """Return the session and mark it as used, or return None unless ``name`` opened it."""
+        """Return the session and mark it as used if the client ``name`` opened it, else None."""
         if name and self._sessions.owner(session) == name:
             return self._sessions.use(session)
         return None

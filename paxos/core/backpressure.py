@@ -1,10 +1,10 @@
 """Backpressure for reads and watches with large responses.
 
 A query of a few bytes can have a response of megabytes, and a client may send thousands at once. A
-replica that computed all those responses in one step would run out of memory, so it counts each
-client's large responses. Once they exceed a window, it defers that client's other reads and
-watches. The runtime reports how much the client has left to read, and resubmits the deferred
-requests.
+replica that computed all those responses in one step would run out of memory, so it adds up the
+size of each client's large responses. Once the total exceeds ``window_bytes``, the replica defers
+that client's other reads and watches. The runtime reports how much the client has left to read, and
+resubmits the deferred requests.
 """
 
 from __future__ import annotations
@@ -17,12 +17,15 @@ from paxos.core.messages import FreshRead, Read, Watch
 from paxos.core.reads.staleness import TakenRead
 
 SMALL_ANSWER_BYTES_MAX = 1024
-"""Responses up to this size are not counted: ``reads_max`` of them take only 10 MB."""
+"""Responses up to this size are not counted.
+
+They need no backpressure: by default, a client's ``Limits.reads_max`` responses take only 10 MB.
+"""
 
 RESUMED_MAX = 256
-"""The number of deferred requests resumed at once.
+"""The maximum number of deferred requests that are resumed at once.
 
-It is limited because most may be deferred again.
+Resuming more would waste work, because most of them may be deferred again.
 """
 
 

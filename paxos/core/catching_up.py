@@ -1,7 +1,8 @@
 """Log catch-up: choosing the peer from which to request missing decided slots.
 
 One peer is asked at a time. A poor choice causes delay but no data loss, because any peer sends
-only decided values. Retries are paced by messages from the peer that show it is alive and ahead.
+only decided values. Retries use no timer. They are triggered by messages that show that a peer is
+alive and ahead of this node.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ CATCH_UP_SWITCH_AFTER = 3
 """Another peer may be asked after the current one sends this many messages but no values."""
 
 CATCH_UP_REPEAT = 2
-"""The same peer is asked again after this many additional messages, if no other peer is ahead.
+"""The number of further messages after which the same peer is asked again.
 
-Other peers get the first chance because a witness may know that slots are decided, yet have neither
-their values nor a snapshot.
+They are counted after ``CATCH_UP_SWITCH_AFTER``, so any other peer that is ahead is asked first.
+That matters because the current peer may be a witness, which can know that slots are decided yet
+have neither their values nor a snapshot.
 """
 
 
@@ -64,7 +66,10 @@ class CatchingUp:
             self._ask(sender, out)
 
     def heard_in_passing(self, sender: Voter, through: Slot, out: list[Effect]) -> None:
-        """Like ``heard``, for Accept messages, which are too frequent to pace retries."""
+        """Request missing slots after an Accept shows that its sender is ahead.
+
+        Unlike ``heard``, this never retries a request, because Accept messages are too frequent.
+        """
         if self._asked is None and through > self._learner.decided_through:
             self._ask(sender, out)
 

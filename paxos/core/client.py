@@ -87,8 +87,8 @@ def _failed(slot: Slot, data: bytes) -> Failed:
     return Failed(slot, _text(data))
 
 
-# The outcome for each status that means "applied". A table instead of a function, because this is
-# used for every command and a lookup adds no call.
+# The outcome for each status that means "applied". This is a table because it is used for every
+# command, and a lookup is cheaper than a function call.
 _APPLIED: dict[int, Callable[[Slot, bytes], Done | Failed]] = {
     Status.DONE.value: Done,
     Status.FAILED.value: _failed,
@@ -119,10 +119,10 @@ class ClientOptions:
         watch_silence_timeout_s: The idle timeout while only watches are pending. After half of it,
             the client sends a keepalive probe, which any replica answers immediately. This detects
             a hung replica or a dead connection.
-        silence_timeout_max_s: The maximum response timeout. Each timeout on an established
-            connection up to doubles the next one, because early retries would slow an overloaded
-            cluster further. A response that completes a command or read resets it to
-            ``silence_timeout_s``.
+        silence_timeout_max_s: The maximum response timeout. After each timeout on an established
+            connection, the timeout grows by a factor of up to two, because early retries would slow
+            an overloaded cluster further. A response that completes a command or read resets the
+            timeout to ``silence_timeout_s``.
         query_bytes_max: A longer query of a read or watch is refused without being sent. The
             default leaves space in a frame for the other fields.
     """
@@ -173,7 +173,7 @@ class _Request:
         self.session: _Session | None = None
         self.number: RequestNumber = 0
         self.frame: RequestNumber = 0
-        """The first number of its unanswered Submit on the current connection, or 0."""
+        """The first request number of the unanswered Submit that holds this command, or 0."""
         self.doubtful = False
         """Whether an attempt was still unanswered when its connection closed."""
 
@@ -268,7 +268,7 @@ class Client:
         self._last_failed = ""  # the last failed endpoint; redirects to it are ignored for a while
         self._last_failure = ""
         self._avoid_until = -math.inf
-        self._obstacle = "no replica answered"  # the cause of the delay, for error messages
+        self._obstacle = "no replica answered"  # why requests are delayed, for error messages
         self._answers: dict[type[ClientAnswer], Callable[[Any, float, list[ClientEffect]], None]]
         self._answers = {
             SessionOpened: self._handle_session_opened,
@@ -296,7 +296,7 @@ class Client:
 
     @property
     def oldest(self) -> tuple[RequestName | None, str]:
-        """The name of the oldest sent command that is unfinished, or None, and why it is delayed.
+        """The request name of the oldest sent, unfinished command (or None), and why it waits.
 
         Replicas can be queried for that name. They know nothing of a command that was not sent.
         """
@@ -535,7 +535,7 @@ class Client:
         expired: dict[int, _Request],
         out: list[ClientEffect],
     ) -> None:
-        """Handle a rejected attempt. It is conclusive only if no earlier one is in doubt."""
+        """Handle a rejected attempt. If an earlier attempt is in doubt, the outcome is Unknown."""
         session = request.session
         assert session is not None
         if status == Status.EXPIRED and session is self._session:
@@ -617,7 +617,7 @@ class Client:
             return  # A retry is already scheduled.
         pause = now + self._pause(0)
         if self._leads:
-            # The leader may just be busy. Move on if it refuses again without any progress.
+            # The leader may just be busy. Fail over only if it refuses again without progress.
             self._leads = False
             self._ask_after = pause
         else:
@@ -823,13 +823,13 @@ class Client:
             return
         heap, entered = self._deadlines, self._open
         if len(heap) > 2 * len(entered) + 64:
-            # Most entries are for finished tokens, stuck behind an unfinished one.
+            # Most heap entries are for finished tokens, stuck behind an unfinished token's entry.
             heap[:] = [due for due in heap if any(token in entered for token in range(*due[2]))]
             heapify(heap)
         heappush(heap, (deadline, start, [start, stop]))
 
     def _ask(self, messages: Sequence[Read | Watch], deadline: float) -> range:
-        """Queue reads or watches that carry the next tokens. Refuse those over the limits."""
+        """Queue reads or watches, numbered with the next tokens. Refuse those over the limits."""
         tokens = range(self._next_token, self._next_token + len(messages))
         self._next_token = tokens.stop
         room, entered, unasked = self.room, self._open, self._unasked

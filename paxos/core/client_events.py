@@ -133,7 +133,8 @@ class Refused:
 class Unknown:
     """The command may have been applied, or may be applied later. Read the state to find out.
 
-    ``request`` identifies the command, in messages and when querying replicas about it.
+    ``request`` is the command's ID. It appears in error messages, and can be used to ask replicas
+    about the command.
     """
 
     reason: str

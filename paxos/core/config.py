@@ -1,9 +1,9 @@
 """Membership configurations, and the range of slots that each one governs.
 
-A change decided at slot s takes effect at slot s + alpha. This is Lamport's alpha window (Paxos
-Made Simple, section 3; Lamport, Malkhi and Zhou, "Reconfiguring a State Machine", 2010). Every
-lookup of voters therefore takes a slot. A configuration is *live* if it governs one of the alpha
-slots above ``decided_through``.
+A change decided at slot s takes effect at slot s + alpha, where *alpha* is the maximum number of
+slots in flight. This is Lamport's alpha window (Paxos Made Simple, section 3; Lamport, Malkhi and
+Zhou, "Reconfiguring a State Machine", 2010). Every lookup of voters therefore takes a slot. A
+configuration is *live* if it governs one of the alpha slots above ``decided_through``.
 
 Invariant: all nodes that know the configuration of a slot agree on it (invariant 8). Whether a
 decided change takes effect depends only on the log. See ``Configurations.decide``.
@@ -25,26 +25,40 @@ from paxos.core.quorum import QuorumSystem
 FEATURE_FIRST = 1
 """The feature level that every release supports: fixed voters and no log compaction."""
 FEATURE_MEMBERSHIP = 2
-"""Snapshots, log compaction and membership changes. All members must support this level."""
+"""The feature level that adds snapshots, log compaction and membership changes.
+
+All members must support this level.
+"""
 FEATURE_COPIES = 3
-"""Rollback detection for data directories: nodes exchange and persist their log positions."""
+"""The feature level that detects rolled-back data directories.
+
+Nodes exchange their log positions and persist them.
+"""
 FEATURE_CALENDAR = 3
-"""Two-part timestamps: elapsed time, and a calendar that follows the voters' wall clocks."""
+"""The feature level that adds calendar time to timestamps.
+
+A timestamp then has two parts: elapsed time, and a date that follows the voters' wall clocks.
+"""
 FEATURE_AGES = 3
-"""Follower reads, both linearizable and with bounded staleness.
+"""The feature level that adds follower reads, both linearizable and with bounded staleness.
 
 Any replica serves them, and requests only a read barrier from the leader.
 """
 FEATURE_RIGHTS = 3
-"""ACLs: the log records the sender of each submission, and the permissions."""
+"""The feature level that adds ACLs. The log records permissions and each submission's sender."""
 FEATURE_REQUESTS = 4
-"""Replicas report the outcome of a given request, and identify the command that diverged."""
+"""The feature level at which replicas can report the outcome of a given request.
+
+``FEATURE_RESULTS`` is the same level. It lets diverged replicas identify the differing command.
+"""
 FEATURE_RESULTS = 4
 FEATURE_OWNERS = 5
-"""Commands carry their caller's name, leases have owners, and the permissions ``submit`` and
-``claim`` imply ``read`` only in task logs."""
+"""The feature level at which commands carry their caller's name and leases have owners.
+
+From this level on, the permissions ``submit`` and ``claim`` imply ``read`` only in task logs.
+"""
 FEATURE_QUOTAS = 5
-"""The built-in state machines limit their state and history in bytes."""
+"""The feature level at which built-in state machines limit their state and history in bytes."""
 FEATURE = FEATURE_QUOTAS
 """The highest feature level that this release supports."""
 
@@ -60,7 +74,10 @@ class Part(IntEnum):
     VOTER = 1
     """Votes and keeps the state. Also called a full voter."""
     WITNESS = 2
-    """Votes and stores values until others have them. Runs no state machine and never leads."""
+    """Votes, but runs no state machine and never leads.
+
+    It stores values only until full voters have them in snapshots.
+    """
 
 
 class Member(NamedTuple):
@@ -164,8 +181,9 @@ class Configuration:
 class Change(NamedTuple):
     """A log entry that changes the membership configuration.
 
-    The version of ``configuration`` is one above that of the configuration it was derived from. The
-    change is ignored unless that configuration is still the latest when the change is decided.
+    ``configuration`` is derived from a base configuration, and its version is one above the base's.
+    The change is ignored unless the base is still the latest configuration when the change is
+    decided.
     """
 
     configuration: Configuration
@@ -209,7 +227,10 @@ class Configurations:
         self._only = (self.latest,)
 
     def at(self, slot: Slot) -> Configuration:
-        """Return the configuration of ``slot``, or the oldest known one for an earlier slot."""
+        """Return the configuration that governs ``slot``.
+
+        For a slot before all known configurations, return the oldest one.
+        """
         if slot >= self.latest_first:
             return self.latest
         return self._timeline[max(0, bisect_right(self._firsts, slot) - 1)].configuration
@@ -223,7 +244,8 @@ class Configurations:
     def after(self, version: int) -> tuple[Governing, ...]:
         """Return the known configurations newer than ``version``, oldest first.
 
-        One window can contain several changes, and one event can decide more than one of them.
+        There may be several, because several changes can be in flight and one event can decide more
+        than one of them.
         """
         return tuple(each for each in self._timeline if each.configuration.version > version)
 

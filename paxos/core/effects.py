@@ -1,12 +1,13 @@
 """Effects: the I/O that ``Replica.handle`` asks the runtime to perform, in order.
 
 The types enforce "durable before visible": a message that depends on a write is placed in the
-``then`` of that ``Persist``. Promise, Accepted and Prepare are constructed nowhere else. Prepare is
-included because reusing a ballot after a crash would violate safety.
+``then`` field of that write's ``Persist`` effect. Promise, Accepted and Prepare are sent only in
+this way. Prepare is included because reusing a ballot after a crash would violate safety.
 
 The runtime executes effects in order, and may combine several ``Persist`` effects into one write
-and fsync (group commit). It sends a ``then`` only when its records *and all earlier records* are
-durable. A ``Send`` to the replica's own node is delivered back as ``Received``.
+and fsync (group commit). It sends the messages in ``then`` only when that effect's records *and all
+earlier records* are durable. A ``Send`` to the replica's own node is delivered back as
+``Received``.
 """
 
 from __future__ import annotations

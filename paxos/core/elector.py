@@ -13,8 +13,8 @@ Terms:
 - A heartbeat response that names no connected leader is a *pre-vote*.
 
 Only a full voter of a live configuration, or a proposer that is not an acceptor, campaigns.
-Learners, witnesses and removed nodes never do. A node defers to one of higher priority for a
-limited time, and transfers leadership to it.
+Learners, witnesses and removed nodes never do. A node waits a limited time for a node of higher
+priority to campaign first, and a leader transfers leadership to such a node.
 
 A command's result can depend on the Python version. While versions are mixed, only a node with the
 most common version may lead, so that clients get the results that most replicas have.
@@ -54,7 +54,10 @@ STUCK_TIMEOUTS = 3
 """A leader steps down if its pending work makes no progress for this many election timeouts."""
 
 PREFERENCE_TIMEOUTS = 4
-"""A leader transfers to a higher-priority voter after it is connected for this many timeouts."""
+"""The number of election timeouts before a leader transfers to a higher-priority voter.
+
+That voter must stay connected for the whole time.
+"""
 
 
 class Verdict(Enum):
@@ -73,9 +76,9 @@ class Heard:
     Attributes:
         sent_at: When the heartbeat was sent.
         answer: The response.
-        turn: A sort key that puts responsive voters first. It holds the negated number of the last
-            broadcast heartbeat that the voter answered on its current connection, and the number of
-            earlier responses to that heartbeat.
+        turn: A sort key that puts responsive voters first. The first element is the negated number
+            of the last broadcast heartbeat that the voter answered on its current connection. The
+            second is how many responses to that heartbeat arrived before this voter's.
     """
 
     sent_at: float
@@ -125,7 +128,7 @@ class Elector:
         self._heard_at: dict[Voter, float] = {}  # each voter's last response time; never expires
         self._answers: dict[int, int] = {}  # the response count of each recent broadcast
         self._highest_promised = BALLOT_ZERO
-        self._leader = BALLOT_ZERO  # the ballot of the last connected leader heard
+        self._leader = BALLOT_ZERO  # the ballot of the last known connected leader
         self._leader_at = -math.inf
         # The earliest time for the next campaign. A leader's heartbeats postpone it.
         has_others = configurations.latest.voters != (me,)  # a sole voter needs no jitter
@@ -135,18 +138,21 @@ class Elector:
         self._named = BALLOT_ZERO  # the connected leader named in that rejection
         self._reclaimed_at = -math.inf  # when it last campaigned after being preempted
         self._decided_at = now.monotonic  # when this leader last decided a slot or was idle
-        self._confirmed_at = now.monotonic  # the same for read barriers
+        self._confirmed_at = now.monotonic  # when it last confirmed reads or had none
         self._catching_up: tuple[Slot, float] | None = None  # the last catch-up slot and its time
         # Samples of decided_through, one per heartbeat interval, for measuring replication lag.
         self._decided: list[tuple[float, Slot]] = []
-        self._pythons: dict[Voter, str] = {}  # peers' Python versions; empty if the same
+        self._pythons: dict[Voter, str] = {}  # peers' Python versions; empty if as on this node
         self._deferring_at = math.inf  # when it began to defer to a higher priority
-        self._preferred: tuple[Voter, float] | None = None  # preferred leader, connected since
+        self._preferred: tuple[Voter, float] | None = None  # best successor, and since when
 
     # --- the current view ---
 
     def leader(self, now: Instant) -> Ballot:
-        """Return the ballot of the connected leader that this node hears, or BALLOT_ZERO."""
+        """Return the ballot of the current connected leader, or BALLOT_ZERO if none is known.
+
+        A leader counts only if its last heartbeat arrived within the election timeout.
+        """
         if now.monotonic - self._leader_at < self._timing.election_timeout_s:
             return self._leader
         return BALLOT_ZERO
@@ -305,8 +311,9 @@ class Elector:
         """Record a response to one of this node's recent heartbeats.
 
         Returns:
-            Whether its clock reading is current: the response is the sender's newest, and was not
-                delayed for long, for example by a process pause or a suspend.
+            Whether the wall-clock reading in the response is current. It is current if the response
+                is the sender's newest and was not delayed for long, for example by a process pause
+                or a suspend.
         """
         self.saw_promise(answer.promised)
         sent = self._sent.get(answer.number)
@@ -373,7 +380,7 @@ class Elector:
         self._waiting = False
 
     def gave_way(self, now: Instant) -> None:
-        """Delay the next campaign after stepping down or transferring, so others go first."""
+        """Delay this node's next campaign after it steps down, so that others campaign first."""
         self._election_at = now.monotonic + self._random_timeout(1.0 + 2.0 * self._rng.random())
         self._waiting = False
 
@@ -408,7 +415,11 @@ class Elector:
         return self._may_campaign and full
 
     def may_lead(self, voter: Voter, decided_through: Slot) -> bool:
-        """Whether a node is a live configuration's full voter and not on a minority Python."""
+        """Whether a node may lead.
+
+        It must be a full voter of a live configuration, and must not run a Python version that is
+        less common than another among the full voters.
+        """
         if self._is_outnumbered(voter):
             return False
         live = self._configurations.live(decided_through)
@@ -431,8 +442,9 @@ class Elector:
     def behind(self, voter: Voter) -> Slot:
         """Return a peer's replication lag in slots.
 
-        The reference is this node's decided prefix one to three heartbeat intervals before the
-        heartbeat was sent, because a follower may learn of a decision only with the next heartbeat.
+        The peer's last response is compared with this node's decided prefix as it was one to three
+        heartbeat intervals before the answered heartbeat was sent. The earlier value is used
+        because a follower may learn of a decision only with the next heartbeat.
         """
         heard = self._heard[voter]
         before = heard.sent_at - self._timing.heartbeat_interval_s
@@ -496,9 +508,9 @@ class Elector:
         """Decide whether a leader should continue. This is called at every heartbeat.
 
         Progress is tracked separately for slots and reads, because read barriers complete even when
-        a disk hangs. Barriers also need no disk space. If only full disks prevent decisions, the
-        leader keeps confirming reads until another node leads. ``full`` is whether this node's disk
-        is full.
+        a disk hangs. Barriers also need no disk space. If full disks are the only obstacle to
+        deciding slots, the leader keeps confirming reads until another node leads. The argument
+        ``full`` says whether this node's disk is full.
         """
         self._election_at = now.monotonic + self._random_timeout(1.0)
         if not has_work:
@@ -536,7 +548,11 @@ class Elector:
         return Verdict.WAIT if self._defers(decided_through, now) else Verdict.CAMPAIGN
 
     def _may_try(self, decided_through: Slot, now: Instant) -> bool:
-        """Whether quorums have pre-voted or, when reclaiming leadership, are just reachable."""
+        """Whether enough voters support a campaign.
+
+        Normally, quorums must have pre-voted. If this node was just preempted and no leader with a
+        higher ballot is known, it is enough that quorums are reachable.
+        """
         reached = {v: answer for v, answer in self.reached(now).items() if answer.sound}
         timeout = self._timing.election_timeout_s
         if self._preempted != BALLOT_ZERO and now.monotonic - self._reclaimed_at > timeout:

@@ -1,4 +1,7 @@
-"""Exceptions for invalid arguments and violated invariants. Invalid peer input raises none."""
+"""Exceptions for invalid arguments and violated invariants.
+
+Invalid input from a peer never raises any of them.
+"""
 
 from __future__ import annotations
 

@@ -67,8 +67,8 @@ _DONE, _FAILED = Status.DONE, Status.FAILED
 class Applied:
     """The output of applying one value: results by session, and opened sessions by nonce.
 
-    If the log names a submission's sender, its results are in ``of_names`` instead, so that only
-    that client receives them.
+    If the log names a submission's sender, the submission's results are in ``of_names`` instead of
+    ``results``, so that only that client receives them.
     """
 
     results: dict[SessionId, list[Result]] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class Applied:
 NOTHING_APPLIED = Applied()
 
 RECURSION_ROOM = 899
-"""The stack frames available from ``Executor.apply`` down, for the executor and the command.
+"""The number of stack frames that the executor and a command may use below ``Executor.apply``.
 
 A command's result can depend on the recursion depth available to it, so that depth must be the same
 in every release. If you add or remove a call between ``Executor.apply`` and the state machine,
@@ -155,7 +155,8 @@ class Executor:
         self._log_bytes = 0  # the total size of all applied values
         self._results_digest = b""  # covers all results so far
         self._recent = RecentResults()
-        # The prefix of that digest after each slot above ``_window_after``.
+        # For each slot above ``_window_after``, the first bytes of the results digest as of that
+        # slot.
         self._window_after: Slot = 0
         self._window = bytearray()
         self._digest = (-1, b"")  # the cached state digest, as (slot, digest)
@@ -210,10 +211,10 @@ class Executor:
         return self._results_digest
 
     def results_digest_at(self, slot: Slot) -> bytes | None:
-        """Return the prefix of ``results_digest`` as of ``slot``, or None if it is not kept.
+        """Return the first bytes of ``results_digest`` as of ``slot``, or None if not kept.
 
-        It is kept for the last ``RESULTS_WINDOW_SLOTS`` slots, but not from before a restored
-        snapshot.
+        They are kept for the last ``RESULTS_WINDOW_SLOTS`` slots, but not for slots before a
+        restored snapshot.
         """
         at = (slot - self._window_after - 1) * _RESULTS_BYTES
         if not 0 <= at < len(self._window):
@@ -270,7 +271,8 @@ class Executor:
         if calendar is None:
             self._moment = Moment(time, time)
         else:
-            # Keep the timestamp's calendar offset, even if replicated time is already past it.
+            # Keep the offset between ``calendar`` and ``stamp``, even if replicated time is already
+            # past ``stamp``.
             self._moment = Moment(time, time + calendar - stamp)
             self._has_calendar = True
 
@@ -566,13 +568,17 @@ class Executor:
                 position += 1
             out.append(result)
         if authorizer is None and self.rights.grants:
-            session.owner = name  # this session made the first grant and must be able to retry it
+            session.owner = name  # this session made the first grant; it needs an owner to retry
         return position
 
     def _apply_together(
         self, submit: Submit, session: Session, highest: int, position: int
     ) -> list[Result]:
-        """Apply a submission with one ``apply_all`` call, if supported and nothing is a retry."""
+        """Apply a submission with one ``apply_all`` call, and return the results.
+
+        If the state machine has no ``apply_all``, or any command is a retry or over the session's
+        limit, apply nothing and return an empty list.
+        """
         machine, commands = self._batched.get(submit.machine), submit.commands
         requests = range(submit.first, submit.first + len(commands))
         if (
@@ -610,9 +616,9 @@ class Executor:
     def _no_session(self, session_id: SessionId, name: str) -> tuple[Status, bytes]:
         """Return the status and reason for a submission that has no usable session.
 
-        A session opened before the first grant is expired for every client. The client opens a new
-        one, and only then are its permissions checked, because the leader may not have recorded the
-        sender's name with the earlier submission.
+        A session that was opened before the first grant is reported as expired to every client. The
+        client then opens a new session, and its permissions are checked on that one. They cannot be
+        checked earlier, because the leader may not have recorded who sent this submission.
         """
         is_there = session_id in self._sessions
         if self.rights.grants and not is_there and not self.rights.is_known(name):
@@ -663,8 +669,9 @@ def _note_nothing(_machine: str, _slot: Slot, _error: Exception) -> None:
 def chain_results(before: bytes, slot: Slot, applied: Applied, recent: RecentResults) -> bytes:
     """Extend the results digest with one batch, and store the batch's results in ``recent``.
 
-    This runs for every batch, so it avoids Python-level loops over results. It therefore covers
-    only their data. Their statuses are compared only through snapshots.
+    This runs for every batch, so it avoids Python-level loops over results. For that reason, the
+    digest covers only the data of each result, not its status. Statuses are compared only through
+    snapshots.
     """
     pieces = [b"%d %r" % (slot, applied.opened)]
     for session, results in applied.results.items():

@@ -60,7 +60,9 @@ class Voter(NamedTuple):
 
 
 class Instant(NamedTuple):
-    """One reading of a node's clocks, taken by the runtime. Consensus safety depends on none.
+    """One reading of a node's clocks, taken by the runtime.
+
+    The safety of consensus does not depend on any of these clocks.
 
     Attributes:
         monotonic: Seconds, used for deadlines. This clock may stop while the machine is suspended.

@@ -263,7 +263,7 @@ class Membership:
         return self._answer(wanted.version, Status.REFUSED, slot, text)
 
     def unsettled(self, latest: Configuration) -> list[Voter]:
-        """Return the full voters that have not confirmed the log below ``latest`` as durable."""
+        """Return the full voters of ``latest`` that have not yet confirmed it with Settled."""
         return sorted(latest.full_voters - self._settled)
 
     def asked_settling(self, latest: Configuration) -> None:
@@ -275,7 +275,7 @@ class Membership:
         return self._asked_version == latest.version
 
     def handle_settled(self, voter: Voter, latest: Configuration, slot: Slot) -> list[Answer]:
-        """Record that a node has durably stored every slot below ``latest`` as decided.
+        """Record that a node has durably stored, as decided, all slots before ``latest`` applies.
 
         A quorum of confirmations settles ``latest`` and all earlier configurations, even
         unconfirmed ones.

@@ -99,7 +99,7 @@ class Promise:
 
 @dataclass(slots=True)
 class Accept:
-    """Phase 2a. ``decided_through`` is the leader's watermark at this ballot."""
+    """Phase 2a. ``decided_through`` is the leader's watermark (commit index) at this ballot."""
 
     ballot: Ballot
     slot: Slot
@@ -124,9 +124,10 @@ class Accepted:
 
 @dataclass(slots=True)
 class Nack:
-    """Rejects a Prepare or Accept at ``ballot``, because the sender has ``promised`` a higher one.
+    """Rejects a Prepare or Accept at ``ballot``, because the sender has promised a higher ballot.
 
-    ``leader`` is the ballot of the connected leader that the sender hears, or BALLOT_ZERO.
+    ``promised`` is that higher ballot. ``leader`` is the ballot of the connected leader from which
+    the sender receives heartbeats, or BALLOT_ZERO.
     """
 
     ballot: Ballot
@@ -219,7 +220,8 @@ class HeartbeatAnswer:
     """The response to heartbeat ``number``. It is a pre-vote unless it names a ``leader``.
 
     Attributes:
-        leader: The ballot of the connected leader that the sender hears, or BALLOT_ZERO.
+        leader: The ballot of the connected leader from which the sender receives heartbeats, or
+            BALLOT_ZERO.
         sound: Whether the sender can vote, which means that its disk is not full.
         snapshot: The digest of the sender's latest durable snapshot.
         results: The digest of the sender's results up to some slot.
@@ -333,7 +335,7 @@ class Settle:
 
 @dataclass(slots=True)
 class Settled:
-    """Confirms that recovery on the sender would find every slot up to ``through`` decided."""
+    """Confirms that the sender has durably stored every slot up to ``through`` as decided."""
 
     through: Slot
 
@@ -386,8 +388,8 @@ class GaveResults:
     """The sender's results in ``slot``, the first slot in which the two nodes diverge.
 
     ``digests`` has 8 bytes per result, and is empty if the results are no longer kept. Once the
-    first differing result is known, the message has its ``position`` and its truncated ``result``
-    instead.
+    first differing result is known, the message carries no digests. It carries that result,
+    truncated, in ``result``, and its index in ``position``.
     """
 
     slot: Slot
@@ -570,7 +572,7 @@ class StatusRequest:
 
 @dataclass(slots=True)
 class FindRequest:
-    """Asks a node what it knows about request number ``request`` of ``session``."""
+    """Asks a node what it knows about the command with number ``request`` in ``session``."""
 
     number: int
     session: SessionId
@@ -585,7 +587,8 @@ class Reconfigure:
     """Asks the leader to make ``configuration`` the next membership configuration.
 
     The configuration includes its version, so the request is idempotent, even across a leader
-    change. If it is already the latest decided one, the response just waits until it is settled.
+    change. If this configuration is already the latest decided one, the leader only waits until it
+    is settled and then responds.
     """
 
     number: int
@@ -597,7 +600,7 @@ class Reconfigure:
 
 @dataclass(slots=True)
 class TransferLeader:
-    """Asks the leader to transfer leadership to node ``to``, or to the best candidate if 0."""
+    """Asks the leader to transfer leadership to node ``to``. A ``to`` of 0 lets it choose."""
 
     number: int
     to: int

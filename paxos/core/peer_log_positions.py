@@ -1,14 +1,16 @@
 """The last known log position of each peer, used to detect a rolled-back data directory.
 
 A node loses votes if its data directory is restored from a copy, or if its disk loses fsynced
-writes. The node cannot detect this, but its peers can, because heartbeats carry the sender's log
-position. The handshake sends each peer its recorded position before anything else, and the peer
-checks its own log against it. This protects promises beyond what one disk can guarantee.
+writes. The node cannot detect this alone, but its peers can, because heartbeats carry the sender's
+log position. In the handshake, before any other message, each side sends the position that it has
+recorded for the other. The receiver checks its own log against that position. Promises are thus
+protected even when a node's own disk loses them.
 
-Every start of a node adds a batch to its log. A peer records the first position that it receives on
-a new connection with a dedicated write, so even an idle peer detects any copy taken before that
-start. Later positions only piggyback on other writes. Each write advances the writer's own
-position, so idle nodes would otherwise record each other's writes forever.
+Every start of a node adds a batch to its log. Its peers record the first position that they receive
+on a new connection with a dedicated write. Even an idle peer therefore detects any copy of the
+directory that was taken before that start. Later positions are only added to writes that happen
+anyway. Dedicated writes would never stop, because each write advances the writer's own position,
+which its peers would then have to record.
 
 The positions are not replicated state and are not in snapshots, so they are all rewritten after log
 compaction.

@@ -2,10 +2,12 @@
 
 Submissions of one connection stay in order. Connections are served round-robin.
 
-Slots are applied whole and in order, so a light writer waits for all the data that heavy writers
-have in flight. While a light writer is active, the heavy writers therefore share one slot in
-flight. Its size adapts so that it is not decided much more slowly than a small slot. Without light
-writers, heavy writers fill slots as fast as those can be written, which is most efficient.
+A connection with more than ``SHARE_BYTES`` outstanding is a *heavy writer*, and any other is a
+*light writer*. Slots are applied whole and in order, so a light writer waits for all the data that
+heavy writers have in flight. While a light writer is active, the heavy writers therefore share one
+slot in flight. The size of this *shared slot* adapts, so that deciding it does not take much longer
+than deciding a small slot. Without light writers, heavy writers fill slots as fast as the slots can
+be written, which is most efficient.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ MEMORY_S = 1.0
 """How long a heavy or light writer is remembered as such, in seconds."""
 
 SLOWER = 2.0
-"""The shared slot is too large if it takes more than this many times as long as a small one."""
+"""The shared slot shrinks if its latency exceeds this multiple of a small slot's latency."""
 
 
 @dataclass(slots=True, eq=False)
@@ -135,7 +137,7 @@ class ProposalQueue:
         if self._outstanding.get(client, 0) > SHARE_BYTES:
             self._heavy[client] = now + MEMORY_S
             if client == self._last_light:
-                self._light_until = -math.inf  # the light writer was a heavy one starting up
+                self._light_until = -math.inf  # it only seemed light because it was starting up
             return True
         until = self._heavy.get(client)
         if until is None:
@@ -185,8 +187,8 @@ class ProposalQueue:
         """Adapt the size of the shared slot to the latency of the last one."""
         took_s = now - batch.at
         if self._share == SHARE_BYTES:
-            # At most double the baseline: an outlier has little effect, but a slower network is
-            # followed.
+            # Let the baseline latency at most double per measurement. One outlier then has little
+            # effect, but the baseline still adapts to a slower network.
             self._quick_s = min(took_s, 2 * self._quick_s) if self._quick_s else took_s
         if took_s > SLOWER * self._quick_s:
             self._share = max(self._share // 2, SHARE_BYTES)

@@ -82,7 +82,7 @@ class Attempt:
         next_slot: The next slot to propose.
         in_flight: The undecided proposals, in slot order.
         unwritten: The slot of the last new batch until it is durable in the local acceptor, then 0.
-        told_through: The last watermark sent.
+        told_through: The last watermark (commit index) sent.
         notice_at: When to send the watermark in a heartbeat, unless an Accept carries it first.
         change: A membership change that takes the next free slot, ahead of ``pending``.
         changer: The name of the change's requester. If set, the change waits until all earlier
@@ -292,7 +292,7 @@ class Proposer:
         return [report for report in reports if report.ballot is None]
 
     def note_compacted(self, through: Slot) -> None:
-        """Record that an acceptor compacted slots up to ``through``: decided, not empty."""
+        """Record that an acceptor compacted the slots up to ``through``, so they are decided."""
         self._attempt.compacted_through = max(self._attempt.compacted_through, through)
 
     def is_catching_up(self, decided_through: Slot) -> bool:
@@ -317,7 +317,7 @@ class Proposer:
         return configuration.quorums.is_phase1(attempt.promised)
 
     def reach_out(self, decided_through: Slot, now: Instant) -> list[Effect]:
-        """Send Prepare to the live and pending configurations' voters that have not promised."""
+        """Send Prepare to each voter of a live or pending configuration that has not promised."""
         if self.phase is Phase.IDLE or self._issuing:
             return []
         self._attempt.missing_promises = self._promises_missing(decided_through)
@@ -363,7 +363,7 @@ class Proposer:
         attempt = self._attempt
         total = attempt.pending.waiting_bytes + len(submission)
         if attempt.pending.waiting_bytes and total > self._limits.pending_bytes_max:
-            return False  # an empty queue admits any size, or an oversized one would starve
+            return False  # an empty queue admits any size, so large submissions cannot starve
         attempt.pending.add(client, submission)
         return True
 
@@ -390,7 +390,8 @@ class Proposer:
     def pass_time(self, due: int, latest_stamp: int, now: Instant) -> None:
         """Request a batch if replicated time has reached ``due`` and nothing is in flight.
 
-        Any batch advances the time in the log, so the batch is empty if no commands are queued.
+        Any batch advances the time in the log and so fires the timers. If no commands are queued,
+        an empty batch is proposed.
         """
         attempt = self._attempt
         attempt.is_due = not attempt.in_flight and self._clock.time(latest_stamp, now) >= due
@@ -597,9 +598,10 @@ class Proposer:
         return pending_incomplete or not has
 
     def _can_tell(self, decided_through: Slot) -> bool:
-        """Whether corruption leaves every slot in the window with a phase-1 quorum.
+        """Whether every slot in the alpha window has a phase-1 quorum despite log corruption.
 
-        This is trivially true if no voter has reported corruption.
+        A voter does not count for a slot whose entry in its log is corrupt. The result is trivially
+        true if no voter has reported corruption.
         """
         if not self._attempt.unknown:
             return True
@@ -637,9 +639,10 @@ class Proposer:
     def _complete(
         self, sender: Voter, promise: Promise, decided_through: Slot
     ) -> list[Promise] | None:
-        """Store a promise part. Return the parts once they cover all slots above the prefix.
+        """Store one part of a promise.
 
-        The prefix is the slots up to ``decided_through``.
+        Returns:
+            The sender's parts once they cover every slot above ``decided_through``, otherwise None.
         """
         parts = self._attempt.parts.setdefault(sender, {})
         parts[promise.above] = promise
@@ -706,5 +709,8 @@ def goes_on(part: Promise, covered: Slot) -> bool:
 
 
 def outweighs(ballot: Ballot | None, known: Ballot | None) -> bool:
-    """Whether a report at ``ballot`` overrides one at ``known``. None marks a decided value."""
+    """Whether a report at ``ballot`` overrides an earlier report at the ballot ``known``.
+
+    A ballot of None marks a decided value.
+    """
     return known is not None and (ballot is None or ballot > known)

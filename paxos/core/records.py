@@ -80,7 +80,7 @@ class WatermarkRecord:
 
 @dataclass(slots=True)
 class PeerLogRecord:
-    """The log of ``peer`` reached ``end``. If it is ever shorter, it was rolled back."""
+    """The log of ``peer`` reached ``end``. If that log is ever shorter, it was rolled back."""
 
     peer: Voter
     end: LogEnd
@@ -98,8 +98,9 @@ Record = (
 class Held:
     """A node's log entry for one slot: a value that is accepted at a ballot, or known decided.
 
-    In a decided entry, ``ballot`` is the ballot of the last local acceptance, which may have been
-    for a different value. It then shows only that this ballot was promised.
+    In a decided entry, ``ballot`` is the ballot at which this node last accepted a value for the
+    slot. That value may differ from the decided one, so ``ballot`` then shows only that this node
+    promised it.
     """
 
     ballot: Ballot

@@ -312,10 +312,10 @@ class Replica:
         return effects
 
     def take(self, event: Event, now: Instant) -> list[Effect]:
-        """Like ``handle``, but leave slots decided by Accept or Accepted to ``execute``.
+        """Like ``handle``, but do not yet apply slots that an Accept or Accepted decides.
 
-        The caller must call ``execute`` in the same event loop iteration. The split lets a follower
-        vote, and a leader propose, before the earlier slots are applied.
+        The caller must call ``execute`` in the same event loop iteration to apply them. The split
+        lets a follower vote, and a leader propose, before the earlier slots are applied.
         """
         out: list[Effect] = []
         before = self.learner.decided_through
@@ -360,8 +360,8 @@ class Replica:
                 self.reads.begin_round(now, out)
         elif self.elector.waiting:
             self._consider_campaign(now, out)
-        # This follows proposing, because an Accept makes a separate watermark heartbeat
-        # unnecessary.
+        # This step comes after proposing, because an Accept carries the watermark (commit index)
+        # and so makes a separate heartbeat unnecessary.
         if self.learner.decided_through > before and not self._unapplied:
             self._after_deciding(now, out)
         if self.reads.ages.wants_barrier:
@@ -377,7 +377,7 @@ class Replica:
 
         Args:
             now: As for ``handle``.
-            early: Apply them only if this node leads, since clients then wait for the results.
+            early: If true, apply the slots only on a leader, whose clients wait for the results.
         """
         out: list[Effect] = []
         if self._unapplied and (not early or self.proposer.phase is Phase.LEADING):
@@ -413,7 +413,7 @@ class Replica:
 
     @property
     def ages(self) -> Staleness:
-        """The tracker of the state's staleness. An edge replaces it with one for its own copy."""
+        """The staleness tracker for reads. An edge replaces it to track its own copy instead."""
         return self.reads.ages
 
     @ages.setter
@@ -699,8 +699,8 @@ class Replica:
         if verdict is not Verdict.CAMPAIGN or not self.agreement.may_campaign:
             over = self.elector.waiting or not self.elector.is_eligible(through)
             if over and self.proposer.phase is Phase.PREPARING:
-                # The campaign timed out. If it continued, it could depose a newly elected leader
-                # when a partition heals.
+                # The campaign timed out. Continuing it could depose a newly elected leader when a
+                # partition heals.
                 self._stop_proposing(now, out)
             return
         self._campaign(now, out)
@@ -755,7 +755,7 @@ class Replica:
     # --- membership ---
 
     def _ask_settling(self, again: bool, now: Instant, out: list[Effect]) -> None:
-        """Send Settle once every slot below the latest configuration is decided."""
+        """Send Settle once all slots before the latest configuration takes effect are decided."""
         if self.administration.must_settle(again):
             if not again:
                 self._send_heartbeats(now, out)  # tell the voters the watermark first

@@ -1,13 +1,14 @@
 """The replicated clock, with which a leader timestamps its batches.
 
-A timestamp has two parts. *Elapsed time* measures durations. It follows the current leader's
-elapsed-time clock, and while that node leads, no wall-clock adjustment makes it jump or go back.
-The *calendar* is the lower median of the voters' wall clocks, so one wrong clock out of three
-cannot skew it. It jumps when those clocks are corrected.
+A timestamp has two parts. *Elapsed time*, also called replicated time, measures durations. It
+follows the current leader's elapsed-time clock, and while that node leads, no wall-clock adjustment
+makes it jump or go back. The *calendar* is the date and time of day. It is the lower median of the
+voters' wall clocks, so one wrong clock out of three cannot skew it. It jumps when those clocks are
+corrected.
 
-The calendar is stored as an offset from elapsed time, which changes only when it is off by more
-than ``CORRECTION_MIN``. It therefore does not jitter, and a state machine can record the few times
-at which it jumped. Consensus does not depend on this clock.
+The calendar is stored as an offset from elapsed time. The offset changes only when the calendar is
+off by more than ``CORRECTION_MIN``. The calendar therefore does not jitter, and a state machine can
+record its few jumps. Consensus does not depend on this clock.
 """
 
 from __future__ import annotations
@@ -53,9 +54,9 @@ class ReplicatedClock:
     def lead(self, voters: Set[Voter], now: Instant) -> None:
         """Start leading: continue replicated time from the latest applied timestamp.
 
-        The time since that timestamp is the larger of the local measurement and the calendar
-        difference, because this node may have applied it late, or the whole cluster may have been
-        down.
+        The time since that timestamp is estimated in two ways: by this node's clock since it
+        applied the timestamp, and by the voters' wall clocks. The larger estimate is used, because
+        this node may have applied the timestamp late, or the whole cluster may have been down.
         """
         self._offsets = {v: offset for v, offset in self._offsets.items() if v in voters}
         time, calendar = self._applied
@@ -82,25 +83,29 @@ class ReplicatedClock:
 
     def time(self, latest: int, now: Instant) -> int:
         """Return only the elapsed-time part of ``moment``."""
-        # An earlier leader's timestamp may be slightly ahead, or far ahead if it had only one part.
-        # Continue from there.
+        # An earlier leader's timestamp may be slightly ahead of this clock, or far ahead if it was
+        # a plain wall-clock timestamp. Continue from that timestamp, so that time never goes back.
         self._began = max(self._began, latest - now.elapsed)
         return self._began + now.elapsed
 
     def stamp(self, voters: Set[Voter], latest: int, now: Instant) -> int:
-        """Return a one-part, wall-clock timestamp, for a log below ``FEATURE_CALENDAR``.
+        """Return a plain wall-clock timestamp, for feature levels below ``FEATURE_CALENDAR``.
 
         Args:
             voters: See ``moment``. Without readings from a majority, the result is ``latest``.
             latest: See ``moment``.
             now: This node's clocks.
         """
-        # If the calendar is enabled while this node leads, time continues from here.
+        # If an upgrade enables calendar time while this node leads, replicated time continues from
+        # ``latest``.
         self._began = latest - now.elapsed
         wall = self._wall(voters, len(voters) // 2 + 1)
         return latest if wall is None else max(0, wall + now.elapsed)
 
     def _wall(self, voters: Set[Voter], least: int) -> int | None:
-        """Return the lower median of the voters' offsets, if ``least`` of them are known."""
+        """Return the lower median of the voters' wall-clock offsets.
+
+        Return None if fewer than ``least`` offsets are known.
+        """
         offsets = sorted([offset for voter, offset in self._offsets.items() if voter in voters])
         return None if len(offsets) < least else offsets[(len(offsets) - 1) // 2]

@@ -32,7 +32,7 @@ class SnapshotHead(NamedTuple):
         log_bytes: The size of all values so far. See ``Executor.log_bytes``.
         results_digest: The digest of all results so far. See ``Executor.results_digest``.
         governing: The configurations of the alpha slots above ``through``, with their first slots.
-        calendar: The calendar at ``time``, or None if no timestamp has had one yet.
+        calendar: The wall-clock time at ``time``, or None if no timestamp has included one yet.
     """
 
     through: Slot

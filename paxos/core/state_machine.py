@@ -42,9 +42,9 @@ class Stamp(_Place):
             the nodes' clocks are changed.
         calendar: Wall-clock time in microseconds since the Unix epoch, according to most voters. It
             jumps forward or backward when their clocks are corrected.
-        feature: The cluster's feature level at this slot, from level 5 on; 1 below that.
-        caller: The authenticated name of the client, in a cluster with ACLs from feature level 5
-            on; otherwise empty.
+        feature: The cluster's feature level at this slot. Levels below 5 are reported as 1.
+        caller: The authenticated name of the client. It is empty unless the cluster has ACLs and
+            is at feature level 5 or higher.
     """
 
     calendar: int
@@ -72,7 +72,7 @@ class Stamp(_Place):
 
     @property
     def has_calendar(self) -> bool:
-        """Whether the stamp has a separate calendar, which requires ``FEATURE_CALENDAR``."""
+        """Whether ``calendar`` is separate from ``time``, as it is from feature level 3 on."""
         return "calendar" in self.__dict__
 
 
@@ -156,7 +156,8 @@ class Stirring(Protocol):
 class Timed(Protocol):
     """Optional interface for a state machine with timers, such as lease expiry.
 
-    The replica uses it from ``FEATURE_CALENDAR`` on, when every replica supports it.
+    The replica uses this interface only from feature level ``FEATURE_CALENDAR`` on, because only
+    then do all replicas support it.
     """
 
     def due(self) -> int | None:
@@ -166,7 +167,9 @@ class Timed(Protocol):
         """
 
     def pass_time(self, at: Stamp) -> None:
-        """Fire the timers that are due at ``at.time``. Afterward, ``due`` must be later.
+        """Fire the timers that are due at ``at.time``.
+
+        Afterward, ``due`` must return a later time, or None.
 
         This is called before the commands of the first batch whose timestamp reaches ``due``. If
         clients send no commands, the leader proposes an empty batch within one heartbeat interval.
@@ -258,7 +261,7 @@ class Numbered(Protocol):
 
         This is called once, on one node, when a cluster is bootstrapped from a backup or by
         disaster recovery. The restored state lacks the latest writes, but clients may still hold
-        numbers from them. Every node then starts from a snapshot taken after this call. ``least``
-        is the current time in microseconds since the Unix epoch, which exceeds any realistic
-        counter.
+        numbers that those writes issued. Every node then starts from a snapshot taken after this
+        call. The argument ``least`` is the current time in microseconds since the Unix epoch, which
+        exceeds any realistic counter.
         """

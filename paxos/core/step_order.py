@@ -65,7 +65,10 @@ class StepOrder:
     _stage: Callable[[Persist], None]
     """Queues records, and the messages that depend on them, after all earlier ones."""
     _write: Callable[[], Sequence[Send]]
-    """Starts writing the staged records unless a write is in flight. Returns released messages."""
+    """Starts writing the staged records, unless a write is in flight.
+
+    Returns the messages whose records are now durable.
+    """
     _keep: Callable[[SaveSnapshot | Compact | ServeSnapshot | StoreChunk], None]
     """Executes a snapshot or compaction effect."""
 
@@ -75,13 +78,19 @@ class StepOrder:
         self._to_self: deque[PeerMessage] = deque()
 
     def _run_iteration(self) -> bool:
-        """Run one iteration. Return True if a write released messages, so more work may follow."""
+        """Run one event loop iteration.
+
+        Return True if messages that waited for a write were sent, because more work may follow.
+        """
         self._take_arrived()
         self._take_deadline()
         return self._send_and_write()
 
     def _send_and_write(self) -> bool:
-        """Send, write, then send the messages that the write released. Return whether any were."""
+        """Send buffered messages, write, then send the messages that waited for a write.
+
+        Return whether any such waiting messages were sent.
+        """
         self._flush()
         self._apply(True)
         released = self._write()

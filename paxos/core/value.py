@@ -22,8 +22,9 @@ class Value:
             ACLs, each is preceded by its sender's name. For a membership change, this is the
             requester's name, or empty.
         change: A membership change. It always has a slot to itself.
-        calendar: The wall-clock time of ``stamp``, in microseconds since the Unix epoch. None below
-            ``FEATURE_CALENDAR``, where ``stamp`` serves both purposes.
+        calendar: The wall-clock time of ``stamp``, in microseconds since the Unix epoch. It is None
+            at feature levels below ``FEATURE_CALENDAR``, where ``stamp`` is used both for durations
+            and for dates.
     """
 
     stamp: int | None
@@ -50,4 +51,8 @@ class Value:
 
 
 NOOP = Value(None, b"")
-"""Fills a slot for which phase 1 reported no value, below a slot for which it reported one."""
+"""The no-op value, which changes no state.
+
+A new leader proposes it to fill gaps in the log: slots for which phase 1 found no accepted value,
+although a higher slot has one. It also pads the log until a membership change takes effect.
+"""

@@ -1,8 +1,9 @@
 """A connection limit with fair eviction.
 
-Connections are grouped by address or authenticated name. When the limit is exceeded, the oldest
-connection of the largest group is evicted, so one client cannot starve the others. A holder is any
-hashable value that stands for a connection, and a party is its group.
+Connections are grouped by client address or by authenticated client name. When the limit is
+exceeded, the oldest connection of the largest group is evicted, so one client cannot starve the
+others. A *holder* is any hashable value that stands for a connection. A *party* is the address or
+name by which connections are grouped.
 """
 
 from __future__ import annotations
@@ -29,15 +30,15 @@ class ConnectionQuota(Generic[Holder]):
         return len(self._party_of)
 
     def held_by(self, party: str) -> int:
-        """Return the number of slots that a party holds."""
+        """Return the number of slots held by the connections of one address or client name."""
         return len(self._holders.get(party, ()))
 
     def take(self, holder: Holder, party: str) -> Holder | None:
-        """Give ``holder`` a slot.
+        """Give a slot to the connection ``holder``, which belongs to the group ``party``.
 
         Returns:
-            The holder to evict if the limit is exceeded, which is the oldest of the largest party.
-                Otherwise None.
+            If the limit is now exceeded, the connection to evict: the oldest one in the largest
+                group. Otherwise None.
         """
         self._party_of[holder] = party
         self._holders.setdefault(party, {})[holder] = None

@@ -38,7 +38,10 @@ from paxos.net.peer_identity import Identity, Role
 from paxos.net.shared_settings import refused_differences
 
 PROTOCOL_VERSION = 2
-"""The handshake version. A later version gets a ``Rejected`` that names this one to retry with."""
+"""The handshake version of this release.
+
+A peer that sends a later version gets a ``Rejected`` with this number, so that it can retry.
+"""
 
 HANDSHAKE_BYTES_MAX = 64 * 1024
 """Maximum size of a handshake frame, enough for a ``Welcome`` that lists 100 nodes."""
@@ -100,16 +103,16 @@ class Hello:
 
     Attributes:
         cluster: The sender's cluster ID. A client may leave it empty to accept any cluster.
-        kind: Whether the sender is a replica or a client. Clients use only ``feature`` of the
-            remaining fields.
+        kind: Whether the sender is a replica or a client. Of the fields below, clients use only
+            ``feature``.
         node: The sender's node ID.
-        incarnation: The incarnation of its data directory.
+        incarnation: The incarnation (random ID) of the sender's data directory.
         boot: A random number generated at process start, which distinguishes two processes with the
             same node ID.
-        expected: The ID of the node that it intends to reach.
-        feature: The highest feature level that it supports.
-        machines: The names of its state machines; see ``machines_text``.
-        your_log: The last known end of the log of ``expected``.
+        expected: The ID of the node that the sender intends to reach.
+        feature: The highest feature level that the sender supports.
+        machines: The names of the sender's state machines; see ``machines_text``.
+        your_log: The end of the receiver's log, as the sender last knew it.
         settings: The settings that must match; see ``paxos.net.shared_settings``.
     """
 
@@ -132,12 +135,12 @@ class Welcome:
     Attributes:
         cluster: The cluster ID.
         node: The responding node's ID.
-        incarnation: The incarnation of its data directory.
+        incarnation: The incarnation (random ID) of that node's data directory.
         boot: A random number generated at process start.
         members: URL by node ID, so that a client can follow a leader hint.
-        feature: The highest feature level that it supports.
-        machines: The names of its state machines; see ``machines_text``.
-        your_log: The last known end of the dialing side's log.
+        feature: The highest feature level that the responding node supports.
+        machines: The names of the responding node's state machines; see ``machines_text``.
+        your_log: The end of the dialing side's log, as the responding node last knew it.
         settings: The settings that must match; see ``paxos.net.shared_settings``.
     """
 
@@ -263,7 +266,10 @@ def decode_answer(frame: bytes) -> Welcome:
 
 
 def late_refusal(frame: bytes) -> str | None:
-    """Return the reason if a frame is a ``Rejected``. The dialing side may refuse a ``Welcome``."""
+    """Return the reason if the frame is a ``Rejected``, otherwise None.
+
+    Such a frame arrives after the handshake if the dialing side refuses the ``Welcome``.
+    """
     try:
         said = decode(frame)
     except HandshakeInvalid:
@@ -272,7 +278,7 @@ def late_refusal(frame: bytes) -> str | None:
 
 
 def reply(hello: Hello, me: Welcome) -> Welcome:
-    """Return ``me`` in a form that the sender of ``hello`` can decode."""
+    """Return this node's ``Welcome`` in a form that the sender of ``hello`` can decode."""
     return replace(me, feature=FEATURE_FIRST) if hello.feature == FEATURE_FIRST else me
 
 

@@ -30,7 +30,7 @@ class Role(Enum):
     WORKER = "worker"
     ADMINISTRATOR = "administrator"
     PROXY = "proxy"
-    """A reverse proxy in front of nodes. Clients accept it as a node, and nodes as a client."""
+    """A reverse proxy in front of nodes. To clients it acts as a node, and to nodes as a client."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +58,8 @@ class Identity:
     def proved_name(self) -> str:
         """The name that ACL grants refer to, or empty if there is none.
 
-        Except for nodes, it does not depend on the role. For a token, the token's hash is appended,
-        so that the ACL can check whether the token is still valid.
+        Only a node's name includes its role. If the client presented a token, the token's hash is
+        appended, so that the ACL can check whether the token is still valid.
         """
         if self.role is None:
             return ""

@@ -107,7 +107,7 @@ class Poller:
         self._rung_for_all = False
         """Whether ``ring`` was called without a channel, so that the next ``wait`` returns."""
         self._sleeping = False
-        """Whether the task is or may soon be asleep, so that ``ring`` must write to the socket."""
+        """Whether the waiting task may be asleep. If so, ``ring`` writes to the wake-up socket."""
         self._alarm: _Alarm | None = None
         self._poke, self._poked = socket.socketpair()
         for end in (self._poke, self._poked):
@@ -209,7 +209,7 @@ class Poller:
         return list(ready)
 
     def _collect(self, ready: dict[Channel, None], patience_s: float = 0) -> bool:
-        """Poll the selector, blocking for up to ``patience_s``. Return whether any was ready."""
+        """Poll the selector for up to ``patience_s``. Return whether any socket was ready."""
         keys = self._selector.select(patience_s)
         for key, mask in keys:
             watched: _Watched = key.data

@@ -19,7 +19,10 @@ REFUSED = ("alpha", "sessions_max", "session_requests_max")
 """If these differed, nodes would decide under different rules or return different results."""
 
 TOLD = (PYTHON, "snapshot_log_bytes", "snapshot_entries")
-"""These may differ temporarily. Snapshots taken at different slots just cannot be compared."""
+"""Settings that only cause a warning if they differ between nodes.
+
+With different snapshot intervals, nodes take snapshots at different slots and cannot compare them.
+"""
 
 Difference = tuple[str, str, str]
 """A setting's key, the other node's value, and this node's value."""

@@ -18,10 +18,11 @@ SNAPSHOTS_COMPARED = 4
 """The number of recent snapshot digests to keep for each node, including this one."""
 
 HALVINGS_MAX = 256
-"""After this many comparisons, an outvoted node stops even if the bisection is unfinished.
+"""The number of comparisons after which an outvoted node stops, even in mid-bisection.
 
-This is enough to bisect all slots whose result digests are kept, using every second comparison with
-each of six peers, and allowing for some lost heartbeats.
+A node is outvoted if a quorum of peers agrees on a different state. The limit is enough to bisect
+all slots whose result digests are kept. It assumes six peers, that only every second comparison
+halves the range, and that some heartbeats are lost.
 """
 
 ResultsAt = Callable[[Slot], bytes | None]
@@ -41,8 +42,9 @@ class Divergence:
         self._mine: dict[Slot, bytes] = {}
         self._theirs: dict[Voter, dict[Slot, bytes]] = {}
         self._unlike: set[Voter] = set()  # peers with a different snapshot at the same slot
-        # For each peer: the last slot known to match, and the first slot known to differ with the
-        # peer's digest there. _compared counts the comparisons made while results differ.
+        # ``_agreed`` holds each peer's last slot known to match. ``_differing`` holds its first
+        # slot known to differ, and its digest at that slot. ``_compared`` counts the comparisons
+        # made while results differ.
         self._agreed: dict[Voter, Slot] = {}
         self._differing: dict[Voter, StateDigest] = {}
         self._compared = 0
@@ -115,9 +117,10 @@ class Divergence:
     def to_tell(self, voter: Voter | None, applied_through: Slot, at: ResultsAt) -> StateDigest:
         """Return the results digest for a heartbeat, or for a response to ``voter``.
 
-        Normally it covers all applied slots. During a bisection, it alternates between the midpoint
-        of the range (finally the last matching slot) and the first slot known to differ, so that
-        the peer learns both.
+        Normally the digest covers all applied slots. During a bisection, it alternates between two
+        slots, so that the peer can compare both: the midpoint of the remaining range, and the first
+        slot known to differ. When the bisection is complete, the midpoint is the last matching
+        slot.
         """
         if not self._differing:
             if applied_through != self._told.slot:
@@ -138,10 +141,11 @@ class Divergence:
 
         The node must stop if a group of peers agree on a different state, form a phase-2 quorum of
         every live configuration, and outnumber the voters that have this node's state. The last
-        condition is needed because, with small quorums, the faulty nodes could also form one.
+        condition is needed because, with small quorums, the faulty nodes could also form a quorum.
 
-        After a peer was rolled back, one other differing node is enough, because each side may hold
-        values that were really decided.
+        If a peer's data directory was rolled back, slots may have been decided twice. This node
+        then stops as soon as any other node differs, because each side may hold values that were
+        really decided.
         """
         if self._gone_back and (text := self._text_of_past()):
             return text

@@ -10,20 +10,26 @@ from array import array
 from collections.abc import Iterator, Sequence
 
 KEPT_BYTES_MAX = 4 * 1024 * 1024
-"""The buffer keeps the latest results, between half this size and this size.
+"""The size limit of the buffer of recent results, in bytes.
 
-A larger batch of results is not kept.
+The buffer has two generations. When the newer one exceeds half this size, it replaces the older
+one. If a large batch takes it past this size, both generations are discarded.
 """
 
 _END = 2**32 - 1
-"""Terminates the list of piece lengths of one slot. No piece has this length."""
+"""Marks the end of one slot's entries in the array of lengths. No stored string is this long."""
 
 
 class RecentResults:
-    """The results of the latest slots, each slot's as pieces of bytes."""
+    """The results of the latest slots.
+
+    Each slot is stored as a list of byte strings, called *pieces*. A piece is either a header or
+    the result of one command; see ``chain_results``.
+    """
 
     def __init__(self) -> None:
-        # The concatenated pieces, with a separator byte within each slot, and their lengths.
+        # All pieces concatenated, and the length of each. One separator byte lies between the
+        # pieces of a slot.
         self._joined, self._lengths = bytearray(), array("I")
         self._older = bytearray(), array("I")
 
@@ -40,7 +46,7 @@ class RecentResults:
             self._joined, self._lengths = bytearray(), array("I")
 
     def beginning_with(self, first: bytes) -> list[bytes]:
-        """Return the pieces of the slot that starts with ``first``, or an empty list."""
+        """Return the pieces of the slot whose data starts with the bytes ``first``, if kept."""
         for joined, lengths in ((self._joined, self._lengths), self._older):
             for start, stop, at in _slots(lengths):
                 if joined.startswith(first, at):
@@ -49,7 +55,7 @@ class RecentResults:
 
 
 def _slots(lengths: array[int]) -> Iterator[tuple[int, int, int]]:
-    """Yield each slot's start and end index in ``lengths``, and the offset of its pieces."""
+    """Yield each slot's start and end index in ``lengths``, and its offset in the buffer."""
     start = at = following = 0
     for position, length in enumerate(lengths):
         if length == _END:

@@ -26,10 +26,16 @@ RESULTS_MAX = 16 * 1024
 """The maximum number of results compared in one slot."""
 
 RESULT_REPEATS = 3
-"""How often the result is sent. Messages can be lost, or still be queued when the node stops."""
+"""How many times the differing result is sent to a peer.
+
+It is repeated because a message can be lost, or can still be queued when the node stops.
+"""
 
 EXCHANGE_MESSAGES_MAX = 20
-"""The maximum number of messages to one peer, and of heartbeats for which a stop is delayed."""
+"""The maximum number of messages sent to one peer in a comparison.
+
+A diverged node also delays stopping by at most this many heartbeats.
+"""
 
 
 class Difference(NamedTuple):
@@ -55,7 +61,7 @@ class _Exchange:
     """The state of the comparison with one peer.
 
     The slot's submissions and results are copied at the start, because the log and the buffer of
-    recent results move on during the exchange.
+    recent results may discard them during the exchange.
     """
 
     slot: Slot
@@ -77,8 +83,9 @@ class Differences:
     """The result comparisons with all diverging peers.
 
     Args:
-        results_at: Returns the pieces of a slot's results, or an empty list if they are gone.
-        submissions_at: Returns the submissions in a slot, or none if they are gone.
+        results_at: Returns a slot's results in the format of ``chain_results``, or an empty list if
+            they are no longer kept.
+        submissions_at: Returns the submissions in a slot, or none if they are no longer kept.
     """
 
     def __init__(
@@ -89,7 +96,7 @@ class Differences:
         self._results_at = results_at
         self._submissions_at = submissions_at
         self._exchanges: dict[Voter, _Exchange] = {}
-        self._waited = 0  # heartbeats
+        self._waited = 0  # the number of heartbeats for which stopping was delayed
 
     @property
     def found(self) -> dict[Voter, Difference]:
@@ -146,7 +153,11 @@ class Differences:
 
 
 def _command(exchange: _Exchange) -> tuple[RequestName | None, bytes]:
-    """Identify the differing command. Every command of its session must have a result."""
+    """Return the request name and the command whose result differs.
+
+    The command can be identified only if every command that its session has in the slot has a
+    result. Otherwise this returns ``(None, b"")``.
+    """
     at, position = 1, exchange.position
     while at < position:
         session, count, *name = exchange.results[at].split(b" ", 2)

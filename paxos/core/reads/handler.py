@@ -64,7 +64,7 @@ class ReadHandler:
 
     Attributes:
         barrier: The reads that wait for a quorum to confirm this node's leadership.
-        ages: The known age of the state, and the reads that wait for a fresher one.
+        ages: The known staleness of the state, and the reads that wait for a fresher state.
         backpressure: The requests that are deferred until their client reads its responses.
     """
 
@@ -171,7 +171,7 @@ class ReadHandler:
         self.confirm(self._me, self._elector.number, now, out)
 
     def confirm(self, voter: Voter, number: int, now: Instant, out: list[Effect]) -> None:
-        """Count a voter's confirmation of heartbeat ``number``, and serve reads on a quorum."""
+        """Count a voter's confirmation of heartbeat ``number``. With a quorum, serve the reads."""
         live = self._configurations.live(self._learner.decided_through)
         required, served = self.barrier.confirm(voter, number, live)
         if not served:
@@ -195,8 +195,9 @@ class ReadHandler:
         """
         through = self._learner.decided_through
         if self._proposer.may_read(through) and all(
-            # The sender read its promise after it recorded the request time, so the promise
-            # confirms this request. It does not confirm other reads, which may have arrived later.
+            # The sender read its promised ballot after it recorded the request time, so that
+            # promise confirms this node's leadership for this request. It does not do so for other
+            # reads, which may have arrived later.
             configuration.quorums.is_phase2({self._me, sender})
             for configuration in self._configurations.live(through)
         ):
@@ -214,7 +215,10 @@ class ReadHandler:
     # --- follower reads ---
 
     def request_barrier(self, now: Instant, out: list[Effect]) -> None:
-        """Request a barrier from the leader, which may be this node, or fail the waiting reads."""
+        """Request a read barrier from the leader, which may be this node.
+
+        If no leader can provide one in time, refuse or redirect the waiting reads.
+        """
         leader = self._me.node if self._proposer.confirms else self._elector.leader(now).node
         may_ask = leader == self._me.node or self._has_follower_reads
         if leader and may_ask and not self.ages.is_overdue(now):
@@ -314,7 +318,10 @@ class ReadHandler:
     def _redirect_or_refuse(
         self, client: ClientId, number: int, now: Instant, out: list[Effect]
     ) -> None:
-        """Redirect a read or watch on a node without state, or refuse it if this node leads."""
+        """Handle a read or watch on a node that runs no state machines.
+
+        Redirect the client to the leader, or refuse the request if this node is the leader.
+        """
         if self._proposer.leading:
             self._refuse(client, number, b"this node runs no state machine", out)
         else:

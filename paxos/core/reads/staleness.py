@@ -1,14 +1,14 @@
 """Bounded-staleness reads and linearizable follower reads.
 
-The replica records its clock (a *note*) and then sends the leader a numbered barrier request. The
-response *to that number* names a slot. Once the replica has applied that slot, its state reflects
-every write acknowledged before the note. The age of the state is thus at most the time since the
-latest such note (invariant 18).
+The replica reads its clock and then sends the leader a numbered barrier request. That clock reading
+is called a *note*. The response *to that number* names a slot. Once the replica has applied that
+slot, its state reflects every write acknowledged before the note. The *age* (staleness) of the
+state is thus at most the time since the latest such note (invariant 18).
 
-A read that needs a fresher state waits for a request that has not been sent yet, because the leader
-may already have responded to one in flight. No requests are sent while there are no such reads.
-Ages are measured with a clock that includes suspended time. Linearizable reads (``max_age`` 0) do
-not depend on a clock.
+A read that needs a fresher state waits for the next request to be sent. It cannot use a request in
+flight, because the leader may have responded to that one before the read arrived. No requests are
+sent while there are no such reads. Ages are measured with a clock that includes suspended time.
+Linearizable reads (``max_age`` 0) do not depend on a clock.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from paxos.core.messages import BarrierRequest, FreshRead
 BARRIER_REQUESTS_MAX = 16
 """The maximum number of unanswered barrier requests to track.
 
-A request is retried with a new number after ``Timing.resend_interval_s``. On a slower link, the
-response to an earlier one is still used.
+A request is retried with a new number after ``Timing.resend_interval_s``. If a round trip takes
+longer than that, the response to an earlier request is still used.
 """
 
 NOTES_MAX = 16
-"""The maximum number of barrier responses whose slot a lagging replica has not yet applied."""
+"""The maximum number of barrier responses kept while a lagging replica applies their slots."""
 
 NEVER = -(2**62)
 """The note before any barrier response has arrived. It is earlier than any clock reading."""
@@ -83,7 +83,10 @@ class Staleness:
         return bool(self._waiting) and now.elapsed - self._waiting[0][2].at > self._timeout_us
 
     def age(self, at: int, applied_through: Slot) -> int:
-        """Return an upper bound on the age of the state at time ``at``, both in microseconds."""
+        """Return an upper bound on the state's staleness at time ``at``, in microseconds.
+
+        ``at`` is in microseconds on this node's clock.
+        """
         while self._answered and self._answered[0][0] <= applied_through:
             self._note = max(self._note, self._answered.popleft()[1])
         return max(0, at - self._note)

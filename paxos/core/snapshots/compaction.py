@@ -1,8 +1,8 @@
 """Snapshot scheduling and the limits on log compaction.
 
-Compaction never passes the latest durable snapshot (invariant 5). It also keeps the entries that
-peers need after the snapshots they are fetching. The snapshot schedule depends only on the log, so
-all replicas take snapshots at the same slots.
+Compaction never passes the latest durable snapshot (invariant 5). While a peer fetches a snapshot,
+the log entries after that snapshot are *pinned*: they are kept for the peer. The snapshot schedule
+depends only on the log, so all replicas take snapshots at the same slots.
 """
 
 from __future__ import annotations
@@ -69,8 +69,8 @@ class Compaction:
     def is_due(self, slot: Slot, log_bytes: int) -> bool:
         """Whether to take a snapshot at ``slot``. Call this once after applying each slot.
 
-        A due snapshot is skipped while another is being saved, or while a peer is fetching one that
-        it would replace.
+        A due snapshot is skipped while another is being saved, or while a peer is fetching an older
+        snapshot that the new one would replace.
         """
         if slot < self._due_slot and log_bytes < self._due_bytes:
             return False

@@ -4,9 +4,9 @@
 detection. It compacts only slots that a durable snapshot covers, and never installs a snapshot at
 or below this node's decided prefix.
 
-A witness runs no state machine, so its snapshots have only a head with the configurations. It
-compacts only slots that full voters have in their own snapshots, even if it has fetched a later
-snapshot. It never serves snapshots.
+A witness runs no state machine, so its snapshots consist only of a header (the *head*) with the
+configurations. Even after fetching a later snapshot, a witness compacts only slots that full voters
+have in their own snapshots. A witness never serves snapshots.
 """
 
 from __future__ import annotations
@@ -288,7 +288,8 @@ class Snapshots:
     def caught_up(self) -> None:
         """Cancel the download if the decided prefix has reached the snapshot's slot.
 
-        Also request a new snapshot if this node has relearned the compacted slots of a lost one.
+        If this node lost a snapshot and has now relearned the slots that it had compacted, also
+        request a new snapshot.
         """
         name, through = self._fetcher.name, self._learner.decided_through
         if name is not None and name.through <= through and not self._fetcher.is_whole:
@@ -327,7 +328,7 @@ class Snapshots:
         if learned is not None:
             whole = self._executor.restore(snapshot)
             ensure(whole, f"the snapshot at slot {through} has no state")
-            self._agreement.forget(through, out)  # no-op if a lost snapshot went further
+            self._agreement.forget(through, out)  # no-op if the log is compacted further
         self._keep(name)
         self._compact(now, out)
         return learned
@@ -397,7 +398,7 @@ class Snapshots:
     def on_disconnected(
         self, peer: Voter, reached: list[Voter], now: Instant, out: list[Effect]
     ) -> None:
-        """Release a disconnected peer's state, and move any download to another peer."""
+        """Forget a disconnected peer, and move any download from it to another peer."""
         self._compaction.unpin(peer)
         self._divergence.forget(peer)
         self._differences.forget(peer)

@@ -22,10 +22,10 @@ This is longer than a large chunk takes on a shared 1 Mbit/s link.
 """
 
 WAITS_TOLERATED = 2
-"""The total stall time, in chunk timeouts, that an intermittent download is allowed.
+"""The total time that a download may stall, as a multiple of the timeout for one chunk.
 
 After that, a download that was mostly stalled is replaced if another peer offers a newer snapshot.
-The allowance then doubles, so that a download eventually finishes even if every helper is slow.
+The allowance then doubles, so that a download eventually finishes even if every peer is slow.
 """
 
 WAIT_SHARE = 4
@@ -49,8 +49,9 @@ class Fetcher:
         self._helper: Voter | None = None  # the peer that was asked for the next chunk
         self._asked_at = -math.inf
         self._stalled = False  # whether a request has timed out since the last chunk
-        # The seconds spent stalled and transferring, reset after a full timeout of steady progress,
-        # and the arrival time of the first chunk since the last stall, if any.
+        # The seconds spent stalled and spent transferring. Both are reset once chunks have arrived
+        # steadily for ``timeout_s``. ``_flows_since`` is when the first chunk after the last stall
+        # arrived, if any has.
         self._waited_s = self._flowed_s = 0.0
         self._flows_since: float | None = None
         self._tolerated = WAITS_TOLERATED
@@ -203,7 +204,7 @@ class Fetcher:
         self._flows_since = None
 
     def _note_flow(self, now: Instant) -> None:
-        """Count transfer time. A full timeout of steady progress resets the counters."""
+        """Count transfer time. Reset both totals after ``timeout_s`` without a stall."""
         self._stalled = False
         self._flowed_s += now.monotonic - self._asked_at
         if self._flows_since is None:
