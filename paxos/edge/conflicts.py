@@ -60,7 +60,7 @@ def refuse(conflict: Conflict) -> None:
 
 
 def last_writer(conflict: Conflict) -> Put | Delete | None:
-    """Let the last writer win. If the time of the cluster's change is unknown, keep its value."""
+    """Let the last writer win. The cluster wins if the time of its change is unknown."""
     is_later = conflict.changed is not None and conflict.written > conflict.changed
     return conflict.site if is_later else None
 

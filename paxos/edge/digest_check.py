@@ -83,7 +83,10 @@ async def _digests(machine: str, scope: Sequence[str], cluster: Client) -> tuple
 
 
 async def _is_same(machine: str, local: Client, at: int, parts: Sequence[_Part]) -> bool:
-    """Return whether the copy matches ``parts`` at ``at``, or at its own revision if lower."""
+    """Return whether the copy matches the digests in ``parts`` at revision ``at``.
+
+    If the copy has not reached that revision, its current revision is compared instead.
+    """
     at = min(at, await _revision(machine, local))
     for prefix, start, stop, digest in parts:
         answer = await local.read(machine, digest_query(prefix, start, stop, at))

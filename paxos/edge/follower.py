@@ -72,16 +72,17 @@ REACH_S = 5.0
 """The timeout of the first request on a new connection."""
 
 QUIET_REVISIONS, QUIET_S = 1000, 60.0
-"""If nothing in scope changes, the stored revision advances only past both of these thresholds.
+"""Thresholds for storing a newer revision when no key in scope has changed.
 
-Each such update costs a disk write.
+Storing a revision costs a disk write, so the edge does so only when the stored revision is more
+than ``QUIET_REVISIONS`` behind and more than ``QUIET_S`` seconds old.
 """
 
 REST_S = 10.0
-"""How often the upload connection is closed if it is idle.
+"""The interval at which the upload connection is closed, if it is idle.
 
-All edges upload to the same leader, where an idle connection uses as much memory as a following
-one.
+All edges upload to the same leader. There, an idle connection uses as much memory as a connection
+that watches for changes.
 """
 
 SCAN = DEFAULT_LIMITS.scan_max
@@ -95,7 +96,11 @@ RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
 
 
 class _Goal(NamedTuple):
-    """A catch-up target. At ``revision``, the copy has all writes acknowledged by ``asked_at``."""
+    """A catch-up target for the copy.
+
+    Once the copy reaches ``revision``, it has every write acknowledged before the time
+    ``asked_at``.
+    """
 
     revision: int
     asked_at: int
@@ -293,7 +298,7 @@ class Follower:
             goal = _Goal(later, asked_at) if is_all else goal or await self._goal(source)
             if self._through >= goal.revision:
                 self._met(goal.asked_at)
-                max_age = FRESH_S  # a read never goes behind what this client has seen
+                max_age = FRESH_S  # reads never return older data than this client has seen
                 due, goal = self._soon(), None
 
     async def _goal(self, cluster: Client) -> _Goal:
@@ -337,7 +342,10 @@ class Follower:
         self._changed = trio.Event()
 
     async def _moved_to(self, revision: int) -> bool:
-        """Wait for progress if the copy is behind ``revision``. Return whether it reached it."""
+        """Wait for the copy to advance, unless it has already reached ``revision``.
+
+        Return whether the copy has now reached that revision.
+        """
         if self._through < revision:
             await self._moved.wait()
         return self._through >= revision
@@ -362,7 +370,7 @@ async def _news(source: Client, query: bytes, due: float) -> bytes:
 
 
 async def life_at(client: Client) -> str | None:
-    """Return the ID of the cluster that an edge follows, or None if the peer is a replica."""
+    """Return the ID of the cluster that the server follows, or None if it is not an edge."""
     try:
         answer = await client.read(MACHINE, about_query(), level="local", timeout=REACH_S)
     except CommandFailed:

@@ -1,10 +1,10 @@
 """Request forwarding from an edge to the cluster, for state machines such as the task log.
 
 The forwarder responds like a replica. If the cluster is unreachable, it rejects commands as
-overloaded, and the client retries until its timeout. An outage therefore causes no unknown outcome,
-and no task is claimed without its worker knowing. A forwarded command is retried in the edge's
-upstream session until there is a response. Client retries are deduplicated, so each command is
-applied at most once.
+overloaded, and the client retries until its timeout. An outage therefore does not leave the outcome
+of these commands unknown, and no task is claimed without its worker knowing. A forwarded command is
+retried in the edge's upstream session until there is a response. Client retries are deduplicated,
+so each command is applied at most once.
 
 Client sessions are kept only in memory. A session that may have been lost, through eviction or a
 restart, is reported as expired. The client then opens a new session, and reports the outcome of its
@@ -52,8 +52,8 @@ from paxos.runtime.node import Node
 REACH_S = 1.0
 """The timeout of the upstream liveness check.
 
-A client waits twice as long before it drops its connection, which makes the outcome of its
-in-flight commands unknown.
+It is half the time that a client waits before dropping its connection to the edge. A dropped
+connection would make the outcome of the client's in-flight commands unknown.
 """
 
 HEARD_S = 1.0
@@ -173,7 +173,7 @@ class UpstreamForwarder:
             self._is_wanted.set()
             self._reject_for_retry(client, submit, STARTING, 0)
             return
-        if self._is_cut_off:  # reject now: a command in flight at a timeout has an unknown outcome
+        if self._is_cut_off:  # reject now: after a timeout, the outcome would be unknown
             self._nursery.start_soon(self._probe)
             self._reject_for_retry(client, submit, NO_ANSWER)
             return

@@ -1,7 +1,7 @@
 """Retrying uploads while the cluster's quota is full.
 
-Unlike other refusals, this one ends when data is deleted. A refused write therefore stays pending,
-and the edge keeps following the cluster meanwhile.
+Unlike other refusals, a quota refusal is temporary: it ends when data is deleted. A refused write
+therefore stays pending, and the edge keeps following the cluster meanwhile.
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ T = TypeVar("T")
 RETRY_S = 5.0
 """The retry interval.
 
-Every refused attempt is still logged by the cluster, and many edges may be retrying.
+It is long because even a refused attempt is written to the cluster's log, and many edges may be
+retrying.
 """
 
 
 async def retry_while_full(upload: Callable[[], Awaitable[T]], log: NodeLog) -> T:
-    """Call ``upload`` until the quota does not refuse it, and log the first refusal."""
+    """Call ``upload``, retrying for as long as the quota is full. Log only the first refusal."""
     is_logged = False
     while True:
         try:

@@ -1,11 +1,12 @@
 """The relay proxy, which lets other edges reach this edge's copy and the cluster's replicas.
 
 It is an HTTP CONNECT proxy that allows no other targets, and never inspects traffic to a replica. A
-downstream edge therefore has direct tunnels to the cluster. If the cluster uses TLS, they are
-encrypted end to end, and a relay cannot tamper with them.
+downstream edge therefore has direct tunnels to the cluster. If the cluster uses TLS, the tunnels
+are encrypted end to end, and a relay cannot tamper with them.
 
-The port has no authentication, and the edge uploads writes with its own certificate. A tunnel to
-the copy therefore allows only reads and watches of the configuration store.
+The proxy does not authenticate its clients, and any write to the copy would be uploaded with this
+edge's certificate. A tunnel to the copy therefore allows only reads and watches of the
+configuration store.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ COPY = Address("copy.invalid", 1)
 """The CONNECT target that selects the edge's own copy. It cannot be a real host name."""
 
 CONNECTIONS_MAX = 4096
-"""The connection limit, above which new connections are closed. Each edge uses three."""
+"""The connection limit, above which new connections are closed.
+
+Each downstream edge uses three connections.
+"""
 
 REQUEST_BYTES_MAX = 16 * 1024
 TIMEOUT_S = 5.0
@@ -41,7 +45,7 @@ QUERY_BYTES_MAX = 2 * 1024 * 1024
 """The size limit of one request to the copy. The largest request lists all prefixes of a scope."""
 
 _READABLE = ("config", "")
-"""The state machine of the copy, and the name that clients use for a liveness check."""
+"""The state machine names that may be read: the copy's, and "" for a client's liveness check."""
 
 
 class RelayProxy:
@@ -130,7 +134,10 @@ class RelayProxy:
 
 
 async def _target(stream: trio.SocketStream, http: h11.Connection) -> str | None:
-    """Return the target of a CONNECT; empty for another request, None if the client sent none."""
+    """Read a CONNECT request and return its target.
+
+    Return an empty string for any other HTTP method, and None if the client sent no request.
+    """
     while True:
         event = http.next_event()
         if event is h11.NEED_DATA:

@@ -124,7 +124,10 @@ class Reporter:
         return decode_about(answer.data).about.revision
 
     async def _look(self, since: float) -> int:
-        """Refresh the status, dating any change to ``since``. Return the copy's revision."""
+        """Refresh the sync status, and return the copy's revision.
+
+        If the status has changed, ``since`` is recorded as the time of the change.
+        """
         while True:
             try:
                 revision, found = await self._read()

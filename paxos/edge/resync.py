@@ -76,7 +76,7 @@ class Resynchronizer:
         Args:
             client: A client of the source: the cluster or a relay.
             to: The cluster ID and scope. Its revision is ignored.
-            how: The mode; see ``switch_commands``.
+            how: The resynchronization mode; see ``switch_commands``.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
         """
         known = (await self._names(self._local, None))[1] if how == GOES_ON else {}
@@ -125,7 +125,10 @@ class Resynchronizer:
 
 
 def portions(sizes: Mapping[str, int], bytes_max: int) -> Iterator[list[str]]:
-    """Split keys into batches of up to ``bytes_max`` value bytes. A larger value is sent alone."""
+    """Split keys into batches whose values total at most ``bytes_max`` bytes.
+
+    A key whose value exceeds that limit gets a batch to itself.
+    """
     portion: list[str] = []
     size = 0
     for key, length in sizes.items():

@@ -63,7 +63,11 @@ _SCOPE_NAME = "scope.json"
 """The file that records the copy's scope. It is written after the initial synchronization."""
 
 _OWN_KEY_BYTES = 100
-"""The bytes reserved for the edge's internal keys, which extend the first prefix of its scope."""
+"""The key length reserved for the edge's internal keys.
+
+An internal key is the first prefix of the scope plus a suffix, so that prefix must be this many
+bytes shorter than the key length limit.
+"""
 
 _COPY = "statemachines.config_copy:ConfigCopy"
 
@@ -86,8 +90,8 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     """Run an edge, a local copy of part of a cluster's configuration store, in the context.
 
     On entry, the edge accepts clients at ``listen``. The first start waits for the initial
-    synchronization, and later starts work offline. The edge follows the cluster whenever it is
-    reachable.
+    synchronization, and later starts work offline. The edge follows the cluster whenever the
+    cluster is reachable.
 
     Clients can read, watch and write the keys in scope. Writes stay pending until they are
     uploaded. Requests for other state machines, such as the task log, are forwarded to the cluster.
@@ -101,15 +105,15 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
             causes a full resynchronization.
         listen: The URL to listen on.
         via: The ``pass_on`` URL of another edge to use as a relay. This edge follows the relay and
-            reaches the cluster through it. The relay's scope must include this edge's scope. Its
-            data is verified against the cluster.
+            reaches the cluster through it. The relay's scope must include this edge's scope. Data
+            received from the relay is verified against the cluster.
         pass_on: The URL on which this edge acts as a relay for other edges.
         rate: The download rate limit for catching up, in bytes per second.
         rules: The conflict rule for each key prefix: ``"refuse"`` (the cluster wins; the default),
             ``"last-writer"``, ``"site-wins"``, or a function that takes a ``Conflict`` and returns
             the operation to apply. The longest matching prefix applies.
         on_result: Called with the ``UploadResult`` of each write. It must not block. If it raises,
-            the edge stops. After a crash, it may be called again for the last write.
+            the edge stops. After a crash, the callback may be called again for the last write.
         transport_for: Returns the transport for a URL of ``upstream``.
 
     Raises:
@@ -192,7 +196,8 @@ async def _open(
         trio.open_nursery() as nursery,
     ):
         if not _has_copy(data, scope):
-            # Accept no clients before the first copy, when existing keys would appear missing.
+            # Accept no clients until the initial synchronization completes. Before that, keys that
+            # exist in the cluster would appear to be missing.
             await follower.copied.wait()
             await trio.to_thread.run_sync(_note_copy, data, scope)
         await node.listen(listen, nursery)

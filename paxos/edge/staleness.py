@@ -28,7 +28,10 @@ class CopyStaleness(Staleness):
         self._reflected = NEVER
 
     def reflects(self, note: int) -> None:
-        """Record that the copy has all writes acknowledged before ``note``, from ``elapsed``."""
+        """Record that the copy has every write acknowledged before a given time.
+
+        ``note`` is that time, as returned by ``elapsed()``.
+        """
         self._reflected = max(self._reflected, note)
 
     def age(self, at: int, applied_through: Slot) -> int:
@@ -36,7 +39,10 @@ class CopyStaleness(Staleness):
         return max(0, at - self._reflected)
 
     def suffices(self, read: TakenRead, applied_through: Slot) -> bool:
-        """Return whether the copy is fresh enough for ``read``. Linearizable reads never pass."""
+        """Return whether the copy is fresh enough for ``read``.
+
+        Always False for a linearizable read.
+        """
         return 0 < read.max_age >= self.age(read.at, applied_through)
 
     def is_overdue(self, now: Instant) -> bool:

@@ -9,7 +9,7 @@ delayed or duplicated message, the mark's history shows whether the write was pr
 If a key was modified in the meantime, a conflict rule decides. A second transaction with the same
 condition on the mark then applies the rule's result, or saves the site's values as a conflict.
 
-The uploader does not reconnect. The follower runs it while the cluster is reachable.
+The uploader does not reconnect. The follower runs the uploader while the cluster is reachable.
 """
 
 from __future__ import annotations
@@ -53,10 +53,10 @@ class Head(NamedTuple):
 
     @property
     def idempotency_key(self) -> bytes:
-        """Identifies this write in the cluster.
+        """The key that identifies this write in the cluster: its hash (``mark``) and its number.
 
-        Equal writes in one batch have the same ``mark``, and copies of a directory reuse numbers.
-        Only the pair is unique.
+        Neither is unique by itself. Equal writes in one batch have the same hash, and copies of a
+        data directory reuse numbers.
         """
         return self.mark + self.number.to_bytes(8)
 
@@ -162,7 +162,8 @@ class Uploader:
         Raises:
             _Refused: The cluster rejected the transaction permanently.
         """
-        # After an equal write of 0.3.0, the condition on the mark cannot detect a repeated upload.
+        # If release 0.3.0 uploaded an identical write just before this one, the condition on the
+        # mark cannot detect a repeated upload. Check the mark's history first.
         if _key_in(head.before) == head.mark and await self._check_mark(head):
             return True
         mark = head.idempotency_key + how
@@ -202,9 +203,9 @@ class Uploader:
         """Return whether the last change of the mark is an upload of ``head`` by release 0.3.0.
 
         That release used ``head.mark`` alone as the idempotency key, so a match may belong to an
-        equal earlier write. It had one write in flight at most, so only the last event can count.
-        If the evidence is ambiguous, the result is False: the write then meets the conflict rules
-        and is not dropped.
+        identical earlier write. That release also had at most one write in flight, so only the last
+        event can be this upload. If the evidence is ambiguous, the result is False, so that the
+        write goes through the conflict rules instead of being dropped.
         """
         seen = max((base or 0 for _, base in head.bases), default=0)
         matches = [e for e in events if e.revision > seen and _key_in(e.value) == head.mark]
@@ -213,8 +214,9 @@ class Uploader:
         last = matches[-1]
         if last.value == head.mark + ASIDE:  # the name of a saved conflict has the write's number
             return (await self._config.get(self._conflict_key(head))).item is not None
-        # Each upload changes the mark once, so its version is the number of the last upload. It is
-        # lower if writes were skipped earlier; a single new match is unambiguous even then.
+        # Each upload changes the mark once, so the mark's version is the number of the last upload.
+        # The version is lower if earlier writes were skipped, but a single new match is unambiguous
+        # even then.
         return last.version == head.number or (len(matches) == 1 and last.value != head.before)
 
     async def _history(self, key: str) -> list[Event]:
@@ -227,7 +229,10 @@ class Uploader:
         return events
 
     async def _record_outcome(self, head: Head, mark: bytes, at: int) -> None:
-        """Report and then record the outcome in ``mark``, which was written at revision ``at``."""
+        """Report an upload's outcome to the callback, and then record it in the local replica.
+
+        ``mark`` is the value that the upload wrote to the site's mark, at revision ``at``.
+        """
         wanted = {each.key: value_of(each) for each in head.operations()}
         if mark.endswith(DONE):
             self._tell(UploadResult(wanted, at, {}))

@@ -19,7 +19,10 @@ from transports.http_proxy import Proxy, dial_by
 from transports.tls_only import is_encrypted
 
 SILENCE_S = 20.0
-"""The idle timeout of watches. An edge polls within half of it, so no keep-alives are needed."""
+"""The idle timeout of watches.
+
+An edge's polling interval is less than half of this timeout, so no keep-alives are needed.
+"""
 
 Opening = Callable[[], AbstractAsyncContextManager[Client]]
 """Opens a client."""

@@ -19,7 +19,10 @@ FILE_BYTES_MAX = 512 * 1024
 """Size at which the file is rotated, replacing the previous one. Roughly 4,000 events."""
 
 STANDING = ("began", "leader changed")
-"""Each file starts with the latest of these events, which are needed to interpret the others."""
+"""Events that are needed to interpret the others.
+
+The latest occurrence of each is repeated at the start of every new file.
+"""
 
 
 class FlightRecorder:

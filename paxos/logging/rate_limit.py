@@ -12,7 +12,10 @@ INTERVAL_S = 60.0
 """Each kind of warning is logged at most once in this interval."""
 
 KINDS_MAX = 100
-"""Maximum number of kinds that are tracked. Remote clients control parts of the texts."""
+"""Maximum number of distinct warnings that are tracked.
+
+The limit is needed because remote clients control parts of the warning texts.
+"""
 
 _OTHER = ("more of many kinds", "")
 

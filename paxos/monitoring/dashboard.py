@@ -2,8 +2,9 @@
 
 The data is cached, so many viewers cost no more than one. The page is ``cluster.html``.
 
-The node reads with its own permissions, and the port has no authentication. So unless the operator
-opts in, all stored values are redacted if the cluster has TLS or ACLs.
+The node reads the data with its own permissions, and the HTTP listener does not authenticate
+viewers. If the cluster has TLS or ACLs, all stored values are therefore redacted, unless the
+operator chooses to show them.
 """
 
 from __future__ import annotations
@@ -49,13 +50,13 @@ SITES_EVERY_S = 10.0
 """Minimum time for which the fleet's sites are cached. Reading them scans all keys."""
 
 PAUSE = 50
-"""The sites are also cached for at least this multiple of the time that the scan took."""
+"""The sites stay cached for at least this many times the duration of the last scan."""
 
 SITES_MAX = 100
 """Maximum number of sites shown. Unhealthy sites come first."""
 
 TIMEOUT_S = 2.0
-"""Timeout for each replica. The page is shown without those that do not respond."""
+"""Timeout for each replica's status. The page does not wait longer for a replica to respond."""
 
 
 class ClusterPage:
@@ -107,7 +108,7 @@ class ClusterPage:
         told = await live.ask_members()
         machine_findings: list[Diagnostic] = []
         machines = await self._machines_document(machine_findings)
-        # Decided after all reads, so that nothing written after the first grant gets through.
+        # Check for ACLs after all reads, so that no value written after the first grant is shown.
         hides = self._values == "hide" or (self._values == "auto" and self._node.has_acls)
         if hides:
             told = {

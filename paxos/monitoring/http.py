@@ -130,7 +130,10 @@ async def _next_request(stream: trio.SocketStream, http: h11.Connection) -> h11.
 
 
 async def _close_politely(stream: trio.SocketStream) -> None:
-    """Drain a limited amount of input, since closing on unread data could discard the response."""
+    """Read and discard a limited amount of remaining input before the connection is closed.
+
+    Closing a socket that has unread input could make the client lose the response.
+    """
     await stream.send_eof()
     for _ in range(REQUEST_BYTES_MAX // READ_BYTES):
         if not await stream.receive_some(READ_BYTES):

@@ -1,8 +1,10 @@
 """Bootstrapping a new cluster from an old cluster's state, for restore and disaster recovery.
 
-- State machines, the replicated clock and slot numbers continue, because timestamps depend on them.
-- Numbers issued by a state machine (``Numbered``) skip past any that the old cluster could have
-  issued after the snapshot. A number that a client still holds is never reused for another value.
+- The state machines, the replicated clock and the slot numbers carry over from the old cluster,
+  because timestamps depend on them.
+- A state machine that issues numbers (``Numbered``) skips all numbers that the old cluster could
+  have issued after the snapshot. A number that a client still holds is never reused for another
+  value.
 - The cluster ID, the incarnations and the membership configuration are new, so old nodes and
   messages are rejected. Each new log starts at the slot after the snapshot.
 - Sessions are dropped and their IDs are never reused. An old client's in-flight request ends with
@@ -38,7 +40,10 @@ from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import ADMINISTRATOR, DIRECTORY, FIRST_SETTINGS, Authority
 
 SESSION_IDS_SKIPPED = 2**32
-"""More session IDs than the old cluster could have issued after the snapshot."""
+"""The number of session IDs that the new cluster skips.
+
+It exceeds the number that the old cluster could have issued after the snapshot.
+"""
 STATE_NAME = "state.tmp"
 
 Progress = Callable[[int, int], None]
@@ -51,8 +56,9 @@ class BootstrapPlan:
     Attributes:
         directory: Must be empty or absent.
         urls: The URL of each node, starting with node 1.
-        like: The old cluster file, which supplies the state machines, limits and alpha. State
-            machines that the old cluster did not run start empty.
+        like: The old cluster file, which supplies the state machines, limits and ``alpha`` (the
+            maximum number of slots in flight). State machines that the old cluster did not run
+            start empty.
         storage: The storage back end.
         rights: Receives the old cluster's ACL.
     """
@@ -131,7 +137,10 @@ def bootstrap_from(
 def _write_state(
     cluster: ClusterFile, state: Snapshot, path: Path, rights: AccessControlList
 ) -> int:
-    """Write the initial snapshot to a file, because its parts can be read only once."""
+    """Write the initial snapshot to a file, and return its size.
+
+    Every node needs the snapshot, but the parts of ``state`` can be read only once.
+    """
     founding = Governing(1, cluster.configurations().latest)
     head = state.head._replace(governing=(founding,))
     size = 0

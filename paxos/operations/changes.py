@@ -2,12 +2,12 @@
 
 Each workflow can be interrupted and rerun: it reads the latest configuration and performs the
 remaining steps. A node catches up before it votes, and stops voting before it is removed. When a
-workflow returns, the leader has confirmed that the change is settled, so the data of removed nodes
-can be deleted.
+workflow returns, the leader has confirmed that the change is *settled*: a quorum of the new voters
+has durably stored every earlier slot as decided. The data of removed nodes can then be deleted.
 
 A replacement transfers the old node's vote in a single change. Consider three voters, one of them
-dead. Adding first would give four voters and require all three live ones. Removing first would
-leave two voters and require both.
+dead. Adding the new node first would give four voters, and a quorum would need all three live ones.
+Removing the dead node first would leave two voters, and a quorum would need both.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ RACES_MAX = 5
 """Maximum number of attempts when a change conflicts with another administrator's change."""
 
 Plan = Callable[[Configuration], Configuration]
-"""Computes the next configuration from the latest. Returns an equal one if nothing must change."""
+"""A function that computes the next configuration from the latest one.
+
+If nothing needs to change, it returns an equal configuration.
+"""
 
 
 class Cluster(Protocol):
@@ -51,7 +54,7 @@ class Cluster(Protocol):
         """Return one node's status, or a string that explains why it did not respond."""
 
     async def reconfigure(self, configuration: Configuration) -> AdminDone:
-        """Propose a configuration, unless it is the latest, and wait until it is settled."""
+        """Propose a configuration unless it is already the latest. Wait until it is settled."""
 
 
 class Watcher(Protocol):

@@ -145,9 +145,10 @@ class RecoveredState:
 
     @property
     def has_quorum(self) -> bool:
-        """Whether the survivors can still elect a leader and decide, so recovery is needless.
+        """Whether the survivors can still elect a leader and decide slots.
 
-        This is False if a survivor has compacted its log past the recoverable state.
+        If they can, no recovery is needed. This is False if a survivor has compacted its log past
+        the recoverable state.
         """
         if self._lacks_state:
             return False

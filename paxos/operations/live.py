@@ -65,7 +65,10 @@ class LiveCluster:
         return found
 
     async def ask_members(self) -> dict[str, Told]:
-        """Return each member's status or failure reason by URL, given endpoints first."""
+        """Return each member's status, or the reason that it did not respond, by URL.
+
+        The endpoints that this object already knows come first.
+        """
         return await ask_members(self._ask, self._endpoints)
 
     async def explain(self, request: RequestName) -> Explanation:

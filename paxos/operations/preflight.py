@@ -37,7 +37,7 @@ SYNC_SLOW_S = 0.02
 """The fsync latency above which to warn. Typical: 1 ms on an SSD, 10 ms on a hard disk."""
 
 ROOM_MIN = 1 << 30
-"""The free bytes below which to warn: enough for some log and two small snapshots."""
+"""The free space, in bytes, below which to warn. It fits a short log and two small snapshots."""
 
 FILES_SPARE = 256
 """The file descriptors that a node needs in addition to one per client."""
@@ -45,7 +45,7 @@ FILES_SPARE = 256
 CLOCKS_APART_S = 1.0
 """The clock skew above which to warn.
 
-Consensus does not depend on clocks, but the calendar time that state machines see does.
+Consensus does not depend on clocks, but the wall-clock time that state machines see does.
 """
 
 
@@ -169,7 +169,7 @@ def _file_system(directory: Path, mounts: Path) -> str:
     above = {directory.resolve(), *directory.resolve().parents}
     found, depth = "", 0
     for point, kind in map(_mount, lines):
-        # The deepest mount point wins, and among equal ones the last.
+        # The deepest mount point wins. If it is mounted more than once, the last entry wins.
         if Path(point) in above and len(point) >= depth:
             found, depth = kind, len(point)
     return found
@@ -221,7 +221,7 @@ def clocks(offsets: Mapping[int, float]) -> Check:
     """Check the clock skew between the replicas and this machine.
 
     Args:
-        offsets: The minimum clock offset of each node, in seconds.
+        offsets: A lower bound on each node's clock offset from this machine, in seconds.
     """
     found = [
         Diagnostic(

@@ -61,8 +61,8 @@ class NodeAnswer(NamedTuple):
 def answers_of(told: Mapping[str, Told], urls: Mapping[NodeId, str]) -> list[NodeAnswer]:
     """Match the responses, keyed by URL, to node IDs.
 
-    The membership reported by the cluster takes precedence. If no node reports it, the IDs of
-    unreachable nodes are taken from the cluster file.
+    The membership reported by the cluster takes precedence. If no node reports a membership, the
+    IDs of unreachable nodes are taken from the cluster file.
 
     Args:
         told: The result of ``LiveCluster.ask_members``.

@@ -2,7 +2,8 @@
 
 ``Handshakes`` decides whether a connection becomes a peer or a client. ``ConnectionLimits`` decides
 which connection to evict when there are too many, or when they buffer too much. Limits are shared
-fairly between parties: a party is an authenticated name or, without one, an address.
+fairly between parties: a party is the name that a client authenticated with or, for an
+unauthenticated client, its address.
 
 ``Connections`` owns the connections. The classes here only read its tables, and admit or drop a
 connection through its callbacks.
@@ -37,8 +38,8 @@ if TYPE_CHECKING:
 PENDING_HANDSHAKES_MAX = 256
 """Maximum number of inbound connections with a pending handshake.
 
-Each may buffer one frame. At the limit, a connection of the address or name that has the most is
-evicted.
+Each may buffer one frame. Connections are grouped by authenticated name or address. At the limit, a
+connection from the largest group is evicted.
 """
 
 UNKNOWN_PEERS_MAX = 16
@@ -49,16 +50,20 @@ yet.
 """
 
 OPERATORS_MAX = 16
-"""Operator connections allowed beyond ``clients_max``, so that a full node can be administered."""
+"""The number of operator connections allowed in addition to ``clients_max``.
+
+They keep a node administrable when it is at its connection limit.
+"""
 
 IDLE_S = 1.0
 """At the connection limit, a client that has been idle for this long may be evicted.
 
-This applies only if it has its responses and waits for nothing. It reconnects when it needs to.
+This applies only to a client that has received its responses and has no request pending. An evicted
+client reconnects when it needs to.
 """
 
 UNANSWERED_S = 20.0
-"""Like ``IDLE_S``, for a client that has received no response.
+"""The idle time before eviction, for a client whose last request has received no response.
 
 Clients fail over to another node sooner than this.
 """
@@ -66,13 +71,16 @@ Clients fail over to another node sooner than this.
 PARTY_OUTBOXES = 4
 """Limit on the unsent bytes of all connections from one address or authenticated name.
 
-The unit is ``client_unsent_bytes_max``.
+It is expressed as a multiple of ``client_unsent_bytes_max``.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class WentBack:
-    """Rollback detected: ``peer`` saw this log reach ``end``. The node must send nothing more."""
+    """A rollback of this node's log: it no longer contains ``end``, which ``peer`` once saw.
+
+    The node must send nothing more.
+    """
 
     peer: Voter
     end: LogEnd
@@ -148,7 +156,10 @@ class ConnectionLimits:
         self._operators -= connection.is_operator
 
     def enforce(self, now: float) -> None:
-        """Evict clients whose frame has timed out or who do not read. Call this periodically."""
+        """Evict clients that send a frame too slowly or do not read their responses.
+
+        Call this periodically.
+        """
         for connection in self._receive_budget.overdue(now):
             self._reject_frame(
                 connection, f"no complete frame within {self._options.frame_timeout_s:g} s"
@@ -158,9 +169,9 @@ class ConnectionLimits:
     def make_space(self, for_operator: bool, party: str) -> str | None:
         """Make space for one more client. Return the reason if that is impossible, else None.
 
-        At the limit, the client that has been idle longest is evicted. If none is idle, a client of
-        the largest address or name is evicted, provided that group has more connections than the
-        new client's group would have.
+        At the limit, the client that has been idle longest is evicted. If none is idle, clients are
+        grouped by authenticated name or address, and the oldest client of the largest group is
+        evicted. That happens only if the group is larger than the new client's group would become.
         """
         count = self._operators if for_operator else len(self._clients) - self._operators
         if count < (OPERATORS_MAX if for_operator else self._options.clients_max):
@@ -234,7 +245,7 @@ class ConnectionLimits:
         self._drop(connection, why)
 
     def _limit_send_buffers(self) -> None:
-        """Limit the total unsent bytes of each address or name, across its connections."""
+        """Limit the total unsent bytes of clients that share an authenticated name or address."""
         unsent = Counter[str]()
         for connection in self._clients.values():
             unsent[connection.party] += connection.channel.unsent_bytes
@@ -274,7 +285,7 @@ class Handshakes:
         repeats: The rate-limited log.
 
     Attributes:
-        notes: Problems of members that were reachable: differing settings, or a rollback.
+        notes: The problem that a handshake revealed, by node ID: differing settings or a rollback.
         frames_bad: The number of invalid ``Hello`` frames.
     """
 
@@ -338,7 +349,10 @@ class Handshakes:
         )
 
     def greet(self, connection: Connection, frames: list[bytes]) -> list[bytes]:
-        """Handle the handshake frame. Return the frames after it, or none if it was refused."""
+        """Handle the handshake frame, and return the frames that follow it.
+
+        Return an empty list if the connection was refused.
+        """
         if connection.expected is None:
             admitted = self._greet_inbound(connection, frames[0])
         else:
@@ -465,8 +479,9 @@ class Handshakes:
     ) -> list[Difference]:
         """Log and return the settings that differ from a peer's.
 
-        If a setting that must match differs, the peer's feature level is capped below
-        ``FEATURE_COPIES``, the level from which such a peer is refused.
+        Some settings must match on all nodes. If one of them differs, the peer is treated as
+        supporting only feature levels below ``FEATURE_COPIES``, because such a peer is refused from
+        that level on.
         """
         before = self.notes.pop(peer.node, "")
         found = differences(settings, self._welcome.settings)
@@ -484,7 +499,7 @@ class Handshakes:
 def is_operator(hello: Hello) -> bool:
     """Return whether a ``Hello`` comes from an administrative client.
 
-    Administrative requests were added in feature level 2, so their clients declare exactly that
-    level. Clients that carry data declare no level or a later one.
+    Administrative requests were added in feature level 2, so administrative clients declare exactly
+    that level. Clients that read and write data declare no level or a later one.
     """
     return hello.kind is Kind.CLIENT and hello.feature == FEATURE_MEMBERSHIP

@@ -7,8 +7,8 @@ incarnation) established by the handshake, and at most one process per node ID i
 the connection limits are in ``paxos.runtime.admission``.
 
 The node's main task calls ``take`` with the ready channels, then ``take_events``. There is no task
-per connection. The background tasks, one per dialed peer and one for timeouts, only connect, close
-and wake the poller.
+per connection. There is one background task per dialed peer, and one for timeouts. These tasks only
+open and close connections, and wake the poller.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class PeerUp:
 
 @dataclass(frozen=True, slots=True)
 class PeerDown:
-    """The connection to a replica was lost, or was replaced, in which case ``PeerUp`` follows."""
+    """The connection to a replica was lost or replaced. After a replacement, ``PeerUp`` follows."""
 
     peer: Voter
 
@@ -216,7 +216,10 @@ class Connection:
 
 
 def _party_of(channel: Channel) -> str:
-    """Return the authenticated name of a channel, or its host if it has none or is a proxy's."""
+    """Return the authenticated name of a channel's remote end.
+
+    Return the remote host instead if the remote end is not authenticated or is a proxy.
+    """
     who: Identity | None = getattr(channel, "who", None)  # set on ``Proven`` channels
     if who is not None and who.role is not SecurityRole.PROXY:
         return str(who)
@@ -534,8 +537,8 @@ class Connections:
     def reject(self, channel: Channel, reason: str, frame: bytes = b"") -> None:
         """Close a channel that delivered an undecodable frame, and count and log the error.
 
-        Other connections are unaffected, and a dialed peer is dialed again. The frame may also be a
-        dialing peer's refusal of this node's ``Welcome``, which is handled as a refusal.
+        Other connections are unaffected, and a dialed peer is dialed again. A peer that dialed this
+        node may reject its ``Welcome``. Such a frame is handled as a refusal, not as an error.
         """
         connection = self._connections.get(channel)
         if connection is None:

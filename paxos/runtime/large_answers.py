@@ -1,9 +1,9 @@
 """The send queue for large responses, with backpressure from each client's read speed.
 
 A batch of results is split over several frames. A single result over ``RESULT_BYTES_MAX`` is
-replaced by an error, and an error text over it is truncated. Both have the status FAILED, which
-clients of every release treat as final, so none retries on another replica. Only the copy that is
-sent changes: the session table and the results digest keep the original.
+replaced by an error, and an error text over that limit is truncated. Both have the status FAILED,
+which clients of every release treat as final, so no client retries on another replica. Only the
+copy that is sent changes: the session table and the results digest keep the original.
 """
 
 from __future__ import annotations
@@ -47,10 +47,16 @@ TRUNCATED_BYTES = 4096
 """Bytes kept of an error text that does not fit in a frame."""
 
 DEFERRED_MAX = 2**17
-"""Limit on deferred requests per connection: twice what this library's client has in flight."""
+"""Limit on deferred requests per connection.
+
+It is twice the number of requests that this library's client can have in flight.
+"""
 
 POLL_INTERVAL_S = 0.002
-"""How often a connection with a backlog is checked: transports do not report that they drained."""
+"""How often a connection with a backlog is checked.
+
+Polling is needed because transports do not report when a send buffer has drained.
+"""
 
 _data_of = itemgetter(3)  # Result.data
 
@@ -105,7 +111,10 @@ def _replacement(status: int, data: bytes, effect: str) -> tuple[int, bytes]:
 
 
 def _held_bytes(message: Message) -> int:
-    """Return the memory cost of a queued response. Results are shared with the session table."""
+    """Return the memory cost of a queued response.
+
+    The data of command results is not counted, because the session table holds it anyway.
+    """
     if isinstance(message, Results):
         return OVERHEAD_BYTES * (1 + len(message.results))
     return OVERHEAD_BYTES + payload_bytes(message)
@@ -180,7 +189,10 @@ class LargeAnswers:
         self._blocked_since.pop(client, None)
 
     def _has_room(self, client: ClientId, now: float) -> bool:
-        """Whether the window is open. A client that keeps it full for too long is disconnected."""
+        """Return whether the client's unsent bytes are within the window, so more can be sent.
+
+        A client that keeps the window full for too long is disconnected.
+        """
         if self._connections.client_unsent_bytes(client) <= self._window_bytes:
             self._blocked_since.pop(client, None)
             return True

@@ -125,13 +125,13 @@ def read_wall_clock_us() -> int:
 
 
 DIGEST_BYTES_MAX = 128 * 1024
-"""A status omits the digest of a larger state, because hashing it would block the event loop."""
+"""A status omits the digest of a state above this size, as hashing would block the event loop."""
 
 DIGEST_BYTES_MAX_QUIET = 4 * 1024 * 1024
-"""The same limit for an idle node. Hashing this much takes less than an election timeout."""
+"""The digest size limit on an idle node. Hashing this much takes less than an election timeout."""
 
 PATIENCE_S = 0.001
-"""The poller's ``patience_s``. In a busy cluster, the next message usually arrives sooner."""
+"""How long the poller may block. In a busy cluster, the next message usually arrives sooner."""
 
 ASK_TIMEOUT_S = 2.0
 """Timeout of each status request that a node sends to check whether it was removed."""
@@ -379,7 +379,7 @@ class Node(StepOrder):
         return NodeMetrics(self._status(), self._runtime_status())
 
     def tell_ages(self, ages: Staleness) -> None:
-        """Set the source of staleness for bounded-staleness reads, on a node that holds a copy."""
+        """Set the staleness tracker for bounded-staleness reads. Used by an edge's node."""
         self._replica.ages = ages
 
     def forward_to(self, forwarder: Forwarder) -> None:
@@ -566,7 +566,7 @@ class Node(StepOrder):
             self._handle(ReadsRequested(reads))
 
     def _take_deadline(self) -> None:
-        # Handled events may have postponed the deadline. The next iteration sees an earlier one.
+        # Events may have postponed the deadline. If they advanced it, the next iteration fires it.
         now = self._now.monotonic
         if now >= self._due and now >= self._replica.next_deadline():
             self._handle(DeadlinePassed(self._writer.log_end))
@@ -659,7 +659,7 @@ class Node(StepOrder):
                     assert_never(event)
 
     def _end_as_older_copy(self, peer: Voter, end: LogEnd) -> NoReturn:
-        """Stop after a rollback lost votes. Record it in the log, so that restarts fail too."""
+        """Stop because a rollback lost votes. Record the rollback, so that restarts fail too."""
         self._writer.close()
         try:
             self._storage.append([PeerLogRecord(self._me, end)])
@@ -808,7 +808,7 @@ class Node(StepOrder):
             self._log.info("leader changed", leader=leader, ballot=str(ballot))
 
     def _status_for(self, client: ClientId) -> bytes:
-        """Return the status as JSON. With ACLs, only administrators see the data that it quotes."""
+        """Return the status as JSON. With ACLs, stored data is redacted for non-administrators."""
         status = self.status()
         is_trusted = self._replica.may_administer(client)
         return status_document(status if is_trusted else redacted_status(status))

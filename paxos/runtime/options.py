@@ -23,8 +23,9 @@ class NodeOptions:
         sync: "inline" is fastest when an fsync takes well under a millisecond. "thread" keeps
             heartbeats and reads going during a slow fsync.
         clients_max: Maximum number of client connections. At the limit, the node evicts an idle
-            client or one from the address or name with the most connections. If it cannot, it
-            refuses the new connection with an explanation.
+            client. If no client is idle, the node groups clients by authenticated name or address,
+            and evicts one from the largest group. If no client can be evicted, the new connection
+            is refused with an explanation.
         client_unsent_bytes_max: Send buffer limit per client. A client that exceeds it is
             disconnected, so that a slow reader cannot exhaust the node's memory.
         peer_unsent_bytes_max: Send buffer limit per peer. Above it, frames to that peer are dropped
@@ -37,8 +38,9 @@ class NodeOptions:
         snapshot_bytes_per_s: Rate limit for serving snapshots, shared by all downloads. The default
             exceeds most disks and networks. Lower it to keep bandwidth free for clients.
         unfinished_bytes_max: Limit on the partially received frames of all clients together. Above
-            it, the longest-idle client of the address or name that buffers the most is
-            disconnected. The default fits 32 of the largest submissions.
+            the limit, the node finds the authenticated name or address whose clients buffer the
+            most bytes. Of those clients, it disconnects the one that has been idle longest. The
+            default fits 32 of the largest submissions.
         frame_timeout_s: A client that takes longer to send one frame is disconnected. The default
             exceeds the longest time that a client waits for a response.
         origins: Web origins that may connect over WebSocket, such as "https://host". Other origins

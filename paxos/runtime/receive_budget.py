@@ -1,9 +1,9 @@
 """A shared memory limit for partially received frames on untrusted connections.
 
 Connections are grouped by address or authenticated name. When the total exceeds the limit, the
-longest-idle connection of the group that buffers the most is evicted. A client that starts a frame
-and stalls is therefore evicted before one that keeps sending. A holder is any hashable value that
-stands for a connection.
+group that buffers the most bytes loses one connection: the one that has been idle longest. A client
+that starts a frame and stalls is therefore evicted before one that keeps sending. A holder is any
+hashable value that stands for a connection.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ class ReceiveBudget(Generic[Holder]):
             is_new_frame: Whether a frame completed since the last update. Restarts the timeout.
 
         Returns:
-            The holder to evict if the limit is exceeded, else None. Call ``excess`` for the next.
+            The holder to evict if the limit is exceeded, else None. After evicting it, call
+            ``excess`` to check whether another holder must be evicted.
         """
         before = self._held.pop(holder, None)
         if before is not None:

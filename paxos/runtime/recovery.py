@@ -85,11 +85,14 @@ def recover(storage: Storage, identity: Identity) -> Recovery:
 
 
 def _mark_start(storage: Storage, node: NodeId) -> None:
-    """Write a batch that no copy of this log has, and that no other start of a copy can write.
+    """Write a batch that is unique to this start of the node, for rollback detection.
 
-    Peers record its position, and so detect every copy that was taken before this start. The batch
-    is a watermark through slot 0, which every release can read and ignores. Its ballot is random,
-    because a SQLite log identifies a batch by its checksum.
+    No existing copy of the log contains this batch, and a node started from such a copy cannot
+    write the same one. Peers record the batch's position, and so detect every copy that was taken
+    before this start.
+
+    The batch is a watermark through slot 0, which every release can read and ignores. The
+    watermark's ballot is random, because a SQLite log identifies a batch by its checksum.
     """
     storage.append([WatermarkRecord(Ballot(secrets.randbits(62), node), 0)])
     try:

@@ -13,7 +13,7 @@ HIDDEN = "(hidden)"
 """Replaces a value that is not shown."""
 
 SNAPSHOT_FAILED = "a state machine's snapshot failed: "
-"""Starts a snapshot error that continues with the type and the text of an exception."""
+"""The prefix of a snapshot error. The type and text of the exception follow it."""
 
 
 def redacted_status(status: Mapping[str, Any]) -> dict[str, Any]:

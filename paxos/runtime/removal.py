@@ -4,8 +4,9 @@ A node normally learns of its removal from its log. A node that was down at the 
 because the members neither dial nor accept it. So after a long time without a leader, a node
 requests the status of every member that it knows, as a client would.
 
-Invariant: a node is ``released`` only after a leader has reported that a configuration without it
-is settled. Until then, a quorum may still need the data on its disk.
+Invariant: a node is ``released`` only after a leader has reported that a configuration without that
+node is settled (see ``paxos.core.membership``). Until then, a quorum may still need the data on the
+node's disk.
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ class Removal(NamedTuple):
 
     Attributes:
         version: The version of an active configuration that excludes this node.
-        settled: Whether a leader has reported it as settled, so this node is no longer needed.
+        settled: Whether a leader has reported that configuration as settled, so this node is no
+            longer needed.
     """
 
     version: int
@@ -162,6 +164,7 @@ def removal_in(me: Voter, governing: Governing, told: Status) -> Removal | None:
         return None
     if governing.first > decided_through + 1:
         return None  # an older configuration still covers a slot, and may need this node's vote
-    # Only a leader knows this. Settling is permanent, so a deposed leader's report is valid too.
+    # Only a leader knows whether a change is settled. A settled change stays settled, so a deposed
+    # leader's report is valid too.
     settled = told.get("role") == "leader" and told.get("settled") is True
     return Removal(configuration.version, settled)

@@ -28,7 +28,8 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
     - "expired": the session has expired.
     - "unknown": none of the above.
 
-    ``waiting`` has the same format as in a status, and refers to the request's slot.
+    ``waiting`` describes what the request's slot is waiting for. It has the same format as the
+    ``waiting`` field of a node's status.
     """
     found = {"stage": "unknown", "slot": None, "failed": None, "waiting": None}
     session, is_past = replica.executor.session(request.session)
@@ -76,9 +77,14 @@ def _is_queued(replica: Replica, request: RequestName) -> bool:
 
 
 def _holds(commands: bytes, firsts: list[RequestNumber], request: RequestName) -> bool:
-    """Return whether a batch contains a request. ``firsts`` are candidate Submit start numbers."""
+    """Return whether a batch contains a request.
+
+    ``firsts`` holds the first request number of each of the session's ``Submit`` messages in the
+    batch. It comes from a byte search, so it may include false positives.
+    """
     number = request.number
-    # A command takes at least one byte, which bounds the range. This skips decoding most batches.
+    # Each command takes at least one byte, so a batch has at most ``len(commands)`` requests. This
+    # check avoids decoding most batches.
     if not any(first <= number < first + len(commands) for first in firsts):
         return False
     for submit in codec.submits_of(request.session, commands):

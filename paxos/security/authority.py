@@ -150,7 +150,10 @@ class Authority:
         return self.directory / _REVOKED
 
     def path(self, role: Role, name: str, directory: Path | None = None) -> Path:
-        """Return a certificate's path, optionally under another cluster file's ``directory``."""
+        """Return the path of an identity's certificate.
+
+        If ``directory`` is given, the path is for the cluster file in that directory.
+        """
         return (directory / DIRECTORY if directory else self.directory) / _file_name(role, name)
 
     def issue(
@@ -176,7 +179,7 @@ class Authority:
         key = (self.directory / _AUTHORITY_KEY).read_bytes()
         made = certificates.issue(authority, key, self._cluster, role, name, days)
         ends = time.strftime(_TIME, time.gmtime(made.ends))
-        # Write the register first, because a certificate that it lacks cannot be revoked.
+        # Write the register first, because only registered certificates can be revoked.
         _append(self.directory / _ISSUED, f"{made.serial} {ends} {role.value} {name}\n")
         _write(self.path(role, name, directory), made.certificate + made.key)
         return Issued(role, name, made.serial, made.ends, revoked=False)
@@ -254,7 +257,10 @@ def unequip(settings: TlsSettings, directory: Path) -> None:
 
 
 def _named(settings: TlsSettings) -> list[Path]:
-    """Return the shared files, except those outside the cluster file's directory."""
+    """Return the paths of the CA certificate and the revocation list.
+
+    Paths outside the cluster file's directory are omitted.
+    """
     named = (Path(each) for each in (settings.authority, settings.revoked) if each)
     return [each for each in named if not each.is_absolute() and ".." not in each.parts]
 

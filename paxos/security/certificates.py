@@ -79,7 +79,7 @@ def issue(
     identity = c.x509.UniformResourceIdentifier(uri(cluster, role, name))
     subject = _name(c, f"{role.value} {name}")
     builder = (
-        # Never outlive the CA, so that the expiry warning also covers the CA's expiry.
+        # A certificate never outlives the CA, so its expiry warning also covers the CA's expiry.
         _builder(c, subject, above.subject, key.public_key(), days, above.not_valid_after_utc)
         .add_extension(c.x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(c.x509.KeyUsage(**sign), critical=True)

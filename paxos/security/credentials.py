@@ -41,7 +41,7 @@ ENDS_SOON_S = 30 * 86_400.0
 
 
 _SHOWN = "paxos token"
-"""The key under which a token's hash is stored in place of a peer certificate."""
+"""The key that holds the token's hash in the stand-in certificate from ``shown_token``."""
 
 
 listening: dict[str, Credentials] = {}
@@ -131,9 +131,10 @@ class Credentials:
         return {_SHOWN: token} if token else {}
 
     def impostor(self, frame: bytes, who: Identity) -> str:
-        """Return why ``who`` is rejected or does not match a connection's first frame, or "".
+        """Return why a connection must be refused, or "" if it is acceptable.
 
-        See ``paxos.net.handshake.impostor``.
+        It is refused if the identity ``who`` is invalid, or does not match the connection's first
+        frame. See ``paxos.net.handshake.impostor``.
         """
         return (who.fault and f"{who}: {who.fault}") or handshake.impostor(frame, who)
 
@@ -213,7 +214,8 @@ def warning(identity: Identity, now: float) -> str:
 
 def _load(files: CredentialFiles) -> _Loaded:
     listening = _context(files, ssl.PROTOCOL_TLS_SERVER)
-    # Sessions are never resumed, and sending a ticket to a client that has closed causes a reset.
+    # Send no session tickets. TLS sessions are never resumed, and a ticket sent to a client that
+    # has already closed its socket causes a connection reset.
     listening.num_tickets = 0
     dialling = _context(files, ssl.PROTOCOL_TLS_CLIENT)
     return _Loaded(listening, dialling, _own(files, listening))
@@ -275,7 +277,8 @@ def _refuse_password() -> str:
 def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]:
     """Validate this process's certificate, and return it as a peer would see it.
 
-    An in-memory handshake with itself detects at startup what peers would reject later.
+    The process runs an in-memory TLS handshake with itself. A certificate that peers would reject
+    is therefore detected at startup.
     """
     naive = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     naive.check_hostname = False
@@ -303,7 +306,10 @@ def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]
 
 
 def __getattr__(name: str) -> Any:
-    """Provide the two functions that release 0.3.0 had here. They belong to a higher layer."""
+    """Keep two functions importable from this module, as they were in release 0.3.0.
+
+    They have moved to ``paxos.cluster.credentials``, which is in a higher layer.
+    """
     if name in ("credentials_of", "transports_of"):
         return getattr(import_module("paxos.cluster.credentials"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -60,5 +60,5 @@ def _version(path: Path) -> tuple[int, int, int] | None:
         found = path.stat()
     except OSError:
         return None
-    # Not the modification time: `cp -p` and rsync preserve that.
+    # Use the change time, because `cp -p` and rsync preserve the modification time.
     return found.st_ino, found.st_size, found.st_ctime_ns

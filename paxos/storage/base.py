@@ -141,7 +141,7 @@ class Storage(Protocol):
 
         While this is too small for a full batch, the runtime stops voting (``DiskFull``), so a full
         disk is detected before a write. A write can still fail on a file system that does not honor
-        preallocated space. The value is then 0 until ``reserve`` succeeds.
+        preallocated space. This property is then 0 until ``reserve`` succeeds.
         """
 
     def load(self) -> Loaded:

@@ -1,7 +1,7 @@
 """The body of a batch: a sequence of records, each wrapped in a msgpack ``bin``.
 
-All on-disk back ends share this encoding. The module also defines ``Tally``, the high-water marks
-that every batch header repeats so that they survive the loss of the batch that set them.
+All on-disk back ends share this encoding. The module also defines ``Tally``, the log's high-water
+marks. Every batch header repeats them, so they survive even if the batch that set them is lost.
 """
 
 from __future__ import annotations

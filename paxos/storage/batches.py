@@ -62,9 +62,9 @@ def room(left: int, ahead: int, capacity: int) -> int:
         capacity: Maximum body size of one batch.
     """
     one = min(capacity, max(left, ahead) - SECTOR)
-    # Any two consecutive batches hold more than `capacity` together, so n bytes need at most 2 n /
-    # capacity + 2 batches. A batch never spans segments, so the end of the current segment may stay
-    # unused.
+    # Any two consecutive batches together hold more than `capacity` bytes, so n bytes need at most
+    # `2 * n / capacity + 2` batches. A batch never spans segments, so the end of the current
+    # segment may stay unused.
     padding = SECTOR + BLOCK
     unused = capacity + padding if ahead else 0
     many = (left + ahead - unused - 2 * padding) * capacity // (capacity + 2 * padding)

@@ -307,8 +307,8 @@ def write_in_place(directory: Path) -> None:
     """Disable copy-on-write for new files in a directory, where possible.
 
     By default, btrfs writes each modified block to a new location, which needs unreserved space.
-    Other file systems either always overwrite in place or cannot. On the latter, a write to
-    preallocated space may fail because the disk is full.
+    Other file systems have no such setting: they either always overwrite in place or never do. If
+    they never do, a write to preallocated space may fail because the disk is full.
     """
     if not sys.platform.startswith("linux"):
         return

@@ -145,7 +145,11 @@ class _HeldDirectory:
         self._path = path
 
     def release(self) -> None:
-        """Unlock before closing: a forked child's descriptors would keep the locks alive."""
+        """Release both locks, then close their descriptors.
+
+        Closing alone is not enough, because a forked child's copies of the descriptors would keep
+        the locks held.
+        """
         import fcntl
 
         self._path.unlink(missing_ok=True)

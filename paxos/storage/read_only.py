@@ -120,7 +120,8 @@ def _retry_on_deletion(read: Callable[[], _T]) -> _T:
 
 
 def _read_segments(disk: ReadableDisk, directory: Path, identity: Identity, keep: bool) -> Stored:
-    # Read the snapshots first. A compaction after this point can only make them too old.
+    # Read the snapshots before the log. If the node compacts in between, the worst case is that
+    # these snapshots are too old for the log.
     owner = owner_digest(identity)
     found_snapshots = find_snapshots(disk, directory, owner, verify=keep)
     snapshots = tuple(each.name for each in found_snapshots.sound)

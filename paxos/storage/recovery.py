@@ -8,8 +8,8 @@ records. Invariant: a slot whose record is lost is *unknown*, never empty.
   absent. Any other missing segment is corruption.
 - Every block of a segment is checked, up to the end offset recorded in the next segment's header.
 - An invalid batch followed by a valid one is corruption, and its slots become unknown. The next
-  header records their range. If several batches are lost, every slot up to that header's highest
-  slot becomes unknown.
+  valid header records the range of those slots. If several batches are lost, every slot up to that
+  header's highest slot becomes unknown.
 - An invalid last batch is torn only if it looks like an interrupted write: either its header sector
   is all zeros, or its header is valid and a sector marked as nonzero is all zeros. Any other
   invalid last batch is corruption that may have destroyed a promise.
@@ -221,9 +221,9 @@ def judge(segments: Sequence[Segment], identity: Identity, *, keep: bool = True)
 def place_of(header: SegmentHeader, first: int, older: Mapping[int, SegmentHeader]) -> Place:
     """Return the ``Place`` of a segment whose first batch has sequence number ``first``.
 
-    A run starts by rewriting the previous run's last batch, so the first batch may also have been
-    stored in the previous segment. If it was the only batch there, the same applies to the segment
-    before that.
+    Each run of the process starts by rewriting the previous run's last batch, so a segment's first
+    batch may also have been stored in the previous segment. If that segment held no other batch,
+    the batch may also have been stored in the segment before it, and so on.
     """
     also = {header.previous_id}
     before = header
@@ -242,8 +242,9 @@ def _headers(
     """Return each segment's header, and the names of the files whose header is corrupt.
 
     A corrupt header is reconstructed from the next segment's reference to it. The newest segment
-    has no successor, so its ID comes from its first batch. Its size must then equal the previous
-    segment's, or it may have been truncated. The caller checks that it continues the log.
+    has no successor, so its ID is taken from its first batch. This is done only if the newest
+    segment has the same size as the previous one, because otherwise it may have been truncated. The
+    caller checks that the newest segment continues the log.
     """
     headers: list[SegmentHeader | None] = []
     damaged: set[str] = set()
@@ -320,9 +321,9 @@ def _follow(
 def _repeats(segment: Segment, header: SegmentHeader | None, missing: int) -> bool:
     """Return whether a segment starts with the only batch of a missing predecessor.
 
-    This can happen if the predecessor's name was not durable when its run ended. After a failed
-    directory fsync, the next run reads the segment and rewrites its only batch. A later power loss
-    can then remove the name.
+    The predecessor can go missing if a directory fsync failed, so that its file name never became
+    durable. The next run of the process still finds the predecessor, and rewrites its only batch to
+    a new segment. A later power loss can then remove the predecessor's file.
     """
     if header is None or segment.number != missing + 1 or missing == 1:
         return False

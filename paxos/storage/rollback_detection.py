@@ -1,8 +1,8 @@
 """Detection of a data directory that was rolled back to an older copy.
 
-Each batch has a sequence number and the random ID of the location it was written to. A restored
-copy reuses sequence numbers under a new ID. If a peer remembers a pair that this log does not
-contain, the log has lost durable writes.
+Each batch is identified by its sequence number and by the random ID of the location, such as a
+segment, that it was written to. A restored copy reuses sequence numbers under a new ID. If a peer
+remembers a sequence number and ID that this log does not contain, the log has lost durable writes.
 """
 
 from __future__ import annotations

@@ -13,12 +13,13 @@ header is never torn. The fields are::
                      per sector of the body that is not all zero
 
 A header's checksum covers the rest of its sector, including the body's checksum. The next batch
-repeats it, forming a chain. The random ID distinguishes this segment's batches from bytes that only
-look like one. Integers are big-endian; bit i of the bitmap is bit i % 8 of byte i // 8.
+repeats the header's checksum, forming a chain. The random ID distinguishes this segment's batches
+from bytes that only look like one. Integers are big-endian; bit i of the bitmap is bit i % 8 of
+byte i // 8.
 
 Headers use format 1, except that the batches of a compacted log use format 2, with the same layout.
 A version without compaction would mistake the deleted segments for corruption and then write to the
-log. The new format number makes it refuse to start instead.
+log. Format 2 makes such a version refuse to start instead.
 """
 
 from __future__ import annotations

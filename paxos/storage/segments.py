@@ -11,17 +11,18 @@ Design:
 - At startup, the last batch is rewritten to a new segment. Data that a killed process left only in
   the page cache thus becomes durable before the node sends any message. This avoids retrying an
   fsync that may have failed.
-- A segment gets its final name only after its header and first batch are durable. That batch is
-  complete only when the name is durable too.
+- A segment gets its final name only after its header and first batch are durable. The write of that
+  batch completes only when the file name is durable too.
 - Segments are deleted oldest first, and only after a durable batch in a later segment has recorded
-  the compaction. Every batch header repeats the highest promise and the last issued round, so they
-  survive. A segment that holds a peer's latest ``PeerLogRecord`` is kept until a newer one is
-  written.
+  the compaction. Every batch header repeats the highest promise and the last issued round, so both
+  survive the deletion. A segment that holds a peer's latest ``PeerLogRecord`` is kept until a newer
+  record for that peer is written.
 - On a copy-on-write file system, a write to preallocated space can fail because the disk is full.
   This is not fatal, and the write is not retried in place. Once space is available, the batch goes
-  to a new segment whose header ends the old segment before the failed write. Any partial data there
-  is therefore ignored. If the node restarts first, recovery either discards the batch as torn or
-  finds it complete. Both are safe, because it is the last batch and no message depended on it.
+  to a new segment. The new segment's header records that the old segment ends before the failed
+  write, so any partially written data is ignored. If the node restarts first, recovery either
+  discards the batch as torn or finds it complete. Both outcomes are safe, because the batch is the
+  last one and no message depended on it.
 """
 
 from __future__ import annotations
@@ -92,7 +93,10 @@ SEGMENT_BYTES = 16 * 1024 * 1024
 SEGMENT_BYTES_MIN = 4 * BLOCK
 
 SPARE_BYTES = 64 * 1024 * 1024
-"""Free space that must remain once a write to preallocated space has hit a full disk."""
+"""Free space that must remain after a new segment is preallocated.
+
+This applies only after a write to preallocated space has failed because the disk was full.
+"""
 
 _FIRST_SEGMENT_BYTES = 2 * BLOCK
 """The size of the segment that ``create`` writes. It holds only batch 1."""

@@ -26,9 +26,9 @@ def resume(
     """Return the snapshot to restore and the effective compaction point.
 
     Normally this is the latest valid snapshot. If it is corrupt, the node falls back to an older
-    snapshot or to the empty state. That works only if the log still has all decided slots from
-    there to the compaction point. Otherwise no snapshot is returned, and the node must fetch one
-    from a peer.
+    snapshot or to the empty state. That works only if the log still has all decided slots between
+    that older state and the compaction point. Otherwise no snapshot is returned, and the node must
+    fetch one from a peer.
 
     Args:
         records: All records that remain in the log.

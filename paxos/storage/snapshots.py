@@ -39,7 +39,10 @@ PIECE_BYTES = 16 * PAYLOAD_BYTES
 """Bytes written or verified at a time."""
 
 SYNC_BYTES = 8 * PIECE_BYTES
-"""Bytes written between fsyncs. Kept small so that an fsync does not delay the log for long."""
+"""Bytes written between fsyncs of a snapshot file.
+
+The value is small so that these fsyncs do not delay writes to the log for long.
+"""
 
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 

@@ -5,13 +5,13 @@ compaction, the one-row ``removed`` table summarizes the deleted batches. Snapsh
 files, as with the segment log.
 
 This back end meets the same durability contract as the segment log, at about twice the cost per
-sync. It is an independent implementation to compare that log against, and an option for users who
-prefer a mature database.
+sync. It serves as an independent implementation to test the segment log against, and as an option
+for users who prefer a mature database.
 
 Limitation: SQLite treats corruption in its write-ahead log as an unfinished transaction, and
-silently drops it and everything after it. Batches are therefore safe from crashes and power loss,
-but not from bit rot, until a checkpoint moves them into the database. Checkpoints run at startup,
-at close, and every few thousand pages.
+silently drops it and everything after it. Until a checkpoint moves a batch into the database, the
+batch is therefore safe from crashes and power loss, but not from bit rot. Checkpoints run at
+startup, at close, and every few thousand pages.
 
 From feature level ``FEATURE_COPIES`` on, a missing write-ahead log (deleted, or omitted from a
 copy) is detected. The database's format number is ``FORMAT_RUNNING`` from startup until a clean
@@ -69,13 +69,17 @@ FORMAT_REMOVED = 2
 """Adds the ``removed`` table and records that contain membership changes."""
 
 FORMAT_ENDED = 4
-"""Like ``FORMAT_REMOVED``, after a clean shutdown: no write-ahead log is expected.
+"""The format of a database that was shut down cleanly, so no write-ahead log file is expected.
 
-Format 3 is reserved to represent a format that no release supports.
+The tables are the same as in ``FORMAT_REMOVED``. The number 3 is skipped, because tests use it as
+an example of an unsupported format.
 """
 
 FORMAT_RUNNING = 5
-"""Like ``FORMAT_ENDED``, but a write-ahead log must exist."""
+"""The format of a database that is in use or was not shut down cleanly.
+
+The tables are the same as in ``FORMAT_ENDED``, but SQLite's write-ahead log file must exist.
+"""
 
 REMOVED_ROWS_MAX = 256
 """Maximum number of batches deleted per sync, to keep each sync short."""
@@ -304,8 +308,9 @@ class SqliteStorage(SnapshotFilesMixin):
                 self._damaged("the database contains no batch")
             if not self._sequence:
                 self._damaged(finding or "the database contains no batch")
-            # SQLite recovers its write-ahead log from the page cache without syncing it, so force a
-            # checkpoint. The log is then not needed until this run starts writing.
+            # SQLite recovers its write-ahead log (WAL) from the page cache without syncing it, so
+            # force a checkpoint. After that, the database file holds all data, and the WAL file is
+            # not needed until this process starts writing.
             if self._marked_running:
                 self._set_format(connection, FORMAT_ENDED)
             (busy, _, _) = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
@@ -326,7 +331,8 @@ class SqliteStorage(SnapshotFilesMixin):
             findings = (f"{DATABASE_NAME}: {finding}", *spoilt)
             return loaded(records, None, 0, findings, lambda _: ((1, SLOT_UNBOUNDED),), True)
         self._refusal = None
-        # SQLite's own sync of the WAL's name is too weak
+        # Make the WAL file's directory entry durable. SQLite's own directory sync may not survive
+        # power loss, and a missing WAL file is treated as corruption at the next startup.
         self._disk.sync_directory(self._directory)
         self._check_free_space()
         snapshot, self._compacted = resume(
@@ -437,7 +443,10 @@ class SqliteStorage(SnapshotFilesMixin):
             self._rows.popleft()
 
     def compact(self, through: Slot) -> None:
-        """Make the following syncs delete the batches with no slot above ``through``."""
+        """Mark the slots at or below ``through`` as compacted.
+
+        Later calls to ``sync`` delete the batches that contain only compacted slots.
+        """
         self._require_usable()
         self._compacted = max(self._compacted, through)
 
@@ -476,7 +485,7 @@ class SqliteStorage(SnapshotFilesMixin):
         """Close a database marked ``FORMAT_RUNNING`` without losing its write-ahead log file.
 
         SQLite deletes the file after its final checkpoint. No data is lost, but the next startup
-        could not distinguish that from a lost file.
+        could not distinguish this deletion from the loss of the file.
         """
         kept = self._log_path.with_suffix(self._log_path.suffix + "-kept")
         with suppress(OSError):

@@ -52,7 +52,10 @@ Tell = Callable[[Event], None]
 
 
 class Progress(NamedTuple):
-    """Progress of a snapshot: its last slot, the bytes done, and the total bytes if known."""
+    """The progress of saving or downloading a snapshot.
+
+    The fields are the snapshot's last slot, the bytes written so far, and the total size if known.
+    """
 
     through: Slot
     bytes_done: int

@@ -1,12 +1,13 @@
 """The background tasks that save, download and serve a node's snapshots.
 
 ``SnapshotTasks`` routes effects and messages to the three tasks, and holds back incoming chunks
-while the disk is behind. The replica makes all decisions about snapshots.
+while disk writes lag behind the download. The replica makes all decisions about snapshots.
 
-The tasks are separate from the event loop, so an idle node need not wake itself, and a busy node
-does not pay for a snapshot slice in every iteration. Only one chunk is in flight, because several
-would queue in front of a vote. The chunk size adapts to the link: 256 KiB would delay a heartbeat
-by 2 s at 1 Mbit/s, while 8 KiB would be slow on loopback.
+The tasks run outside the node's event loop iterations. An idle node therefore needs no extra
+iterations to finish a snapshot, and a busy node does not spend time on the snapshot in every
+iteration. Only one chunk is in flight, because several chunks would delay votes on the same
+connection. The chunk size adapts to the link: 256 KiB would delay a heartbeat by 2 s at 1 Mbit/s,
+while 8 KiB would be slow on loopback.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ if TYPE_CHECKING:
     from paxos.storage.base import Storage
 
 HELD_BACK_MAX = 16
-"""Chunks held back while the disk is behind. Further chunks are dropped and requested again."""
+"""Maximum number of chunks held back while disk writes lag behind the download.
+
+Further chunks are dropped and requested again.
+"""
 
 
 class SnapshotTasks:
@@ -104,7 +108,7 @@ class SnapshotTasks:
         self._server.forget(Fetcher(True, client))
 
     def hold_back(self, peer: Voter, chunk: SnapshotChunk) -> bool:
-        """Hold back an incoming chunk if the disk is behind. Return True if so."""
+        """Hold back an incoming chunk if disk writes are lagging. Return True if they are."""
         if not self._fetcher.congested:
             return False
         # Chunks are requested one at a time, so only a misbehaving peer reaches the limit.
