@@ -15,7 +15,7 @@ from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
 from statemachines.edge_config.keys import key_fault
 
 PAUSE_S: Final = 60.0
-"""Minimum interval between two reports of a program, unless it has just become unhealthy."""
+"""Minimum seconds between two reports of a program. A change to bad health is exempt."""
 
 REPORT_BYTES_MAX: Final = 16 * 1024
 """Maximum size of a report. It is small because reading the fleet status fetches all reports."""
@@ -93,7 +93,7 @@ class Fleet:
                 return True
             before = ProgramReport.unpacked(there.value)
             fell_ill = health == "bad" and (before is None or before.health != "bad")
-            # A negative age means clock skew. In that case the report is written.
+            # A stored report dated in the future means clock skew, so skip the rate limit.
             if not fell_ill and 0 <= time.time() - there.time / 1e6 < PAUSE_S:
                 return False
         await self._store.put(key, value, JSON)

@@ -34,7 +34,7 @@ class Fault(NamedTuple):
 
     Attributes:
         place: The path within the value, such as ``area/2``. Empty for the whole value.
-        text: A description of the actual value and the violated constraint.
+        text: A description of the value and of the constraint that it violates.
     """
 
     place: str

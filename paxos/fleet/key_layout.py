@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 SCHEMAS: Final = ".schemas"
 """The key that lists the prefixes with a schema.
 
-It is rewritten on every schema change. The schemas themselves are stored under it.
+This key is rewritten on every schema change. Each schema is stored in ``.schemas/PREFIX``.
 """
 
 ROLLOUTS: Final = ".rollouts"
@@ -43,7 +43,7 @@ class ReportKey(NamedTuple):
 
 
 def site_of(scope: Sequence[str]) -> str:
-    """Return the site of an edge with this scope, which is the path of the first prefix."""
+    """Return an edge's site: the first key prefix in its ``scope``, without the final slash."""
     return scope[0].removesuffix("/")
 
 

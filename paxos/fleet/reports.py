@@ -17,19 +17,20 @@ from statemachines.edge_config.client import json_value
 Health = Literal["ok", "bad"]
 
 OLD_S: Final = 10 * 365 * 86_400
-"""The age in seconds above which staleness is reported as unknown."""
+"""A staleness above this many seconds is reported as unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class EdgeReport:
-    """An edge's report on its local copy.
+    """An edge's report on its local copy of the configuration store.
 
     Attributes:
         holding: The sync status of the settings in the edge's scope.
         through: The cluster revision up to which the copy is complete.
         scope: The key prefixes that the edge replicates.
-        held: How long the edge had had these settings when it reported, in seconds.
-        age: An upper bound on the copy's staleness at that time, in seconds, or None if unknown.
+        held: The seconds from when the edge received these settings until it reported.
+        age: An upper bound on the copy's staleness when the edge reported, in seconds, or None if
+            unknown.
     """
 
     holding: SyncStatus

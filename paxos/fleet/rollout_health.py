@@ -65,7 +65,10 @@ class Watch:
         self._well_since: float | None = None
 
     def well_since(self, now: float, *, is_well: bool) -> float | None:
-        """Record the stage's health. Return the time it became healthy, or None if unhealthy."""
+        """Record whether the current rollout stage is healthy.
+
+        Return the time at which the stage became healthy, or None if it is unhealthy.
+        """
         if not is_well:
             self._well_since = None
         elif self._well_since is None:

@@ -29,7 +29,7 @@ Phase = Literal["running", "paused", "stopped", "done", "rolling back", "rolled 
 """The phase of a rollout. An operator causes "paused"; bad health causes "stopped"."""
 
 MOVING: Final = ("running", "rolling back")
-"""The phases in which a driver has work to do."""
+"""The phases in which a driver (a client that executes the rollout) has work to do."""
 
 CANARY: Final = "canary"
 """The name of the first stage, if the operator has chosen canary sites."""
@@ -40,7 +40,7 @@ VALUES_BYTES_MAX: Final = 512 * 1024
 NAME_MAX: Final = 64
 
 ABSENT: Final = "application/vnd.multipaxos.absent"
-"""The content type of a ``was`` entry for a key that did not exist before the rollout."""
+"""The content type of a saved previous value if the key did not exist before the rollout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +104,8 @@ class State:
         stage: The index of the current stage, from 0.
         reached: The number of sites written so far, in plan order.
         why: A human-readable reason why the rollout is paused or stopped.
-        known: Bad health reported up to this revision is ignored, because an operator acknowledged
-            it by resuming the rollout.
+        known: The revision at which an operator last resumed the rollout. Bad health reported up to
+            this revision counts as acknowledged and is ignored.
     """
 
     phase: Phase = "running"
@@ -154,7 +154,10 @@ def value_key(name: str, setting: str) -> str:
 
 
 def was_prefix(name: str) -> str:
-    """Return the prefix of the saved previous values. The original key follows the prefix."""
+    """Return the prefix of the saved previous values.
+
+    Each is stored at this prefix plus its key.
+    """
     return f"{ROLLOUTS}/{name}/was/"
 
 
@@ -243,8 +246,8 @@ def check_sites(name: str, sites: Sequence[str], settings: Sequence[str]) -> Non
     """Validate the target sites of a rollout.
 
     Raises:
-        RequestInvalid: There are no sites or too many, or a site and setting form an invalid or
-            duplicate key.
+        RequestInvalid: There are no sites or too many, or one of the keys ``SITE/SETTING`` is
+            invalid or duplicated.
     """
     if not sites:
         raise RequestInvalid(

@@ -4,9 +4,9 @@ A driver is a client that executes a rollout. A step commits only if the rollout
 affected keys are unchanged since the driver read them. If two drivers race, one transaction fails.
 If a driver crashes, the next one continues from the stored state.
 
-A key's previous value is saved in the same transaction that writes its new value. Both have the
-same revision until another client modifies the key. A rollback compares the two revisions to decide
-whether it may restore the key.
+A key's previous value is saved in the same transaction that writes its new value. The saved value
+and the key therefore have the same revision until another client modifies the key. A rollback
+compares the two revisions, and skips a key that another client has modified.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ KEYS_MAX: Final = 60
 """Maximum number of keys per step. Each key uses two of a transaction's 128 operations."""
 
 BYTES_MAX: Final = 512 * 1024
-"""Maximum total size of the values in a step. A single larger key gets a step to itself."""
+"""Maximum total size of the values in a step. A larger value is written in its own step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +144,7 @@ class Steps:
             kept: The rollout's saved previous values.
 
         Returns:
-            A pair for each such key: the saved value, and the current value or None if deleted.
+            A (saved value, current value) pair for each such key. A deleted key's value is None.
         """
         keys = [was.key.removeprefix(was_prefix(seen.name)) for was in kept]
         there = await self.read(keys)
@@ -159,7 +159,7 @@ class Steps:
         return found
 
     async def _was_there_since(self, was: KeyValue, key: str) -> bool:
-        """Return True if the retained history shows a write after the rollout deleted the key."""
+        """Return True if the retained history shows a write to ``key`` since its deletion."""
         page = await self._store.history(key, was.mod_revision, limit=1)
         return bool(page.events)
 

@@ -1,8 +1,10 @@
-"""Staged (canary) rollouts, which apply a change to more sites while earlier ones stay healthy.
+"""Staged (canary) rollouts of a configuration change.
+
+Each stage applies the change to more sites, provided that the sites changed so far stay healthy.
 
 The rollout state is stored in the cluster, and any client can advance it by calling ``drive``. If
-that client crashes, another can take over. Concurrent drivers are safe. This module decides when a
-stage is complete; ``rollout_steps`` performs the writes.
+that client crashes, another can take over. Several clients may safely call ``drive`` at once. This
+module decides when a stage is complete; ``rollout_steps`` performs the writes.
 """
 
 from __future__ import annotations
@@ -53,10 +55,13 @@ SHARES: Final = (1.0, 10.0, 100.0)
 """The default stages after the canary stage, as percentages of all sites."""
 
 SOAK_S: Final = 600.0
-"""The default time that a stage must stay healthy. An edge reports only once a minute."""
+"""The default number of seconds that a stage must stay healthy.
+
+The period is long because an edge reports only once a minute.
+"""
 
 LOOK_S: Final = 5.0
-"""The interval between health checks of a stage. It is longer with thousands of sites."""
+"""The seconds between health checks of a stage. With thousands of sites, the wait is longer."""
 
 DELETES: Final = 100
 """Maximum number of keys deleted in one transaction."""
@@ -78,8 +83,8 @@ class Rollout:
     Attributes:
         name: The rollout's name.
         phase: "running", "paused" (by an operator), "stopped" (by bad health), "done", "rolling
-            back", "rolled back" or "forgotten". The last means that ``forget`` was interrupted and
-            should be called again.
+            back", "rolled back" or "forgotten". "forgotten" means that ``forget`` was interrupted
+            and should be called again.
         why: The reason why the rollout is paused or stopped.
         stage: The current stage.
         stages: All stages, in order.
@@ -226,7 +231,7 @@ class Rollouts:
         return await self._change(name, paused)
 
     async def resume(self, name: str, *, skip: bool = False) -> Rollout:
-        """Resume a rollout, ignoring bad health reported so far. Call ``drive`` to execute it.
+        """Resume a rollout, ignoring bad health reported so far. Call ``drive`` afterward.
 
         Args:
             name: The rollout's name.

@@ -1,8 +1,8 @@
 """Management of the JSON Schemas that apply to key prefixes.
 
 Each schema is stored in an ordinary key, ``.schemas/PREFIX``. The key ``.schemas`` lists the
-prefixes and is rewritten on every schema change. Validated writes are conditional on its revision
-(see ``paxos.fleet.validating_store``).
+prefixes and is rewritten on every schema change. A validated write commits only if the revision of
+``.schemas`` is unchanged (see ``paxos.fleet.validating_store``).
 """
 
 from __future__ import annotations
@@ -88,7 +88,10 @@ class Schemas:
                 return SchemaSet(done.revision, await self._misfits(prefix, judge))
 
     async def try_out(self, prefix: str, schema: object) -> tuple[SchemaViolation, ...]:
-        """Return the values that would violate a schema, as a dry run. Raises like ``set``."""
+        """Return the values that would violate a schema, without setting the schema.
+
+        This raises the same errors as ``set`` for an invalid prefix or schema.
+        """
         return await self._misfits(_checked(prefix), Validator(schema))
 
     async def misfits(self, prefix: str) -> tuple[SchemaViolation, ...]:
@@ -98,7 +101,7 @@ class Schemas:
         return () if there is None else await self._misfits(prefix, judge_of(prefix, there))
 
     async def get(self, prefix: str) -> Any:
-        """Return the parsed schema set for exactly this prefix, or None if there is none."""
+        """Return the parsed schema of exactly this prefix, or None if there is none."""
         there = await self._get(_checked(prefix))
         return None if there is None else there.json()
 
@@ -124,7 +127,7 @@ class Schemas:
         return (await self._store.get(f"{SCHEMAS}/{prefix}")).item
 
     async def _listed(self) -> tuple[Condition, tuple[str, ...]]:
-        """Return a condition that the prefix list is unchanged, and the listed prefixes."""
+        """Read the prefix list. Return a condition that it is unchanged, and the prefixes."""
         there = (await self._store.get(SCHEMAS)).item
         revision, known = (0, ()) if there is None else (there.mod_revision, prefixes_in(there))
         return Condition(SCHEMAS, "revision", "==", revision), known

@@ -45,7 +45,10 @@ State = Literal["bad", "lags", "drifts", "changing", "fine"]
 STATES: Final[tuple[State, ...]] = ("bad", "lags", "drifts", "changing", "fine")
 
 GRACE_S: Final = 150.0
-"""How long a site may miss a change before it is lagging. Sites report only once a minute."""
+"""The seconds after a change until a site that has not received it counts as lagging.
+
+The grace period is needed because sites report only once a minute.
+"""
 
 GETS: Final = 500
 """Maximum number of queries in one batch."""
@@ -76,8 +79,8 @@ class Site:
     Attributes:
         name: The site's path, such as ``site-7``.
         state: The overall status.
-        revision: The revision of the latest change that the site's edge has. With several edges,
-            the one furthest behind is used. None if the site has no edge.
+        revision: The revision of the latest change that the site's edge has received. With several
+            edges, the edge that is furthest behind is used. None if the site has no edge.
         wanted: The revision of the latest change that the site should have.
         since: When the site reached ``revision``, in seconds since the Unix epoch on the cluster's
             clock.
@@ -124,8 +127,8 @@ class Sites:
         client: The cluster client.
         machine: The name of the configuration store's state machine.
         level: The consistency level of the reads.
-        run: An async function that runs CPU-heavy steps, which can be slow with 100,000 keys. By
-            default they run inline.
+        run: An async function that runs the CPU-heavy steps, for example in a thread. These steps
+            can be slow with 100,000 keys. By default they run in the calling task.
     """
 
     def __init__(
@@ -235,7 +238,7 @@ def _judged(
 
 
 def _inherited(name: str, keys: Mapping[str, object]) -> str | None:
-    """Return the key that supplies a device's setting: its own, or the nearest default."""
+    """Return the key that supplies a setting: the device's own key, or the nearest default."""
     device, _, setting = name.rpartition("/")
     levels = device.split("/") if device else []
     above = (

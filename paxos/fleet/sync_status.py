@@ -1,8 +1,9 @@
 """A two-number summary that shows whether a site is in sync with the cluster.
 
-The summary is the highest modification revision among the settings in a scope, and the number of
-those settings. Two states from the same history are identical if both numbers match: a write raises
-the revision, and deletions alone lower the count. This module does no I/O.
+The summary is the highest modification revision among the settings in a scope (the key prefixes
+that an edge replicates), and the number of those settings. Two states from the same history are
+identical if both numbers match: a write raises the revision, and deletions alone lower the count.
+This module does no I/O.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@ from statemachines.edge_config.json_client import ConfigStore
 class ValidatingConfig(ConfigStore):
     """A ``ConfigStore`` that validates values against their schemas before sending them.
 
-    Reuse the instance: it caches schemas and detects schema changes automatically. Every method
-    that writes can also raise ``paxos.fleet.validating_store.ValueRefused``.
+    Reuse the instance, because it caches schemas and detects schema changes automatically. Every
+    method that writes can also raise ``paxos.fleet.validating_store.ValueRefused``.
 
     Args:
         client: The cluster client.

@@ -42,7 +42,7 @@ ANY: Final = "*"
 """The wildcard that matches one segment in a schema prefix."""
 
 MISFITS_MAX: Final = 100
-"""Maximum number of violations listed in one error. An import can contain any number."""
+"""Maximum number of violations listed in one error. An import may cause many more."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class ValueRefused(RequestInvalid):
 
 
 def covers(prefix: str, key: str) -> bool:
-    """Return True if the schema of ``prefix`` applies to ``key``, a setting at or under it."""
+    """Return True if ``key`` is a setting at or under ``prefix``, so that its schema applies."""
     if not is_setting(key):
         return False
     wanted, found = prefix.split("/"), key.split("/")
@@ -172,8 +172,8 @@ class ValidatingStore(EdgeConfigClient):
 
         Raises:
             RequestInvalid: ``otherwise`` contains a write, and a schema applies to a key written by
-                either branch. This is rejected because a schema change would also trigger the
-                ``otherwise`` branch.
+                either branch. A concurrent schema change would fail the transaction's conditions,
+                and would wrongly run the write in ``otherwise``.
         """
         transaction_command(conditions, then, otherwise, self._limits)
         puts = [each for each in (*then, *otherwise) if isinstance(each, Put)]
@@ -230,7 +230,7 @@ class ValidatingStore(EdgeConfigClient):
     # --- schema loading and validation ------------------------------------------------------------
 
     async def _check(self, puts: Sequence[Put]) -> _Known:
-        """Validate values against the cached schemas, loaded if necessary, and return the cache."""
+        """Load the schemas unless they are cached, validate the values, and return the cache."""
         if self._known is None:
             try:
                 self._known = await self._read()
@@ -260,7 +260,8 @@ class ValidatingStore(EdgeConfigClient):
             # The schemas are outside this edge's scope, or the ACL denies reading them.
             return _Known((), (), 0)
         if there is None:
-            # At an edge, a condition would prevent its conflict resolution rules from applying.
+            # Add no condition at an edge, because conflict resolution rules do not apply to
+            # conditional writes.
             same = () if await self._is_edge() else (Condition(SCHEMAS, "revision", "==", 0),)
             return _Known((), same, 0)
         same = (Condition(SCHEMAS, "revision", "==", there.mod_revision),)
@@ -278,7 +279,8 @@ class ValidatingStore(EdgeConfigClient):
         # had already been replaced.
         there = (await self.get(f"{SCHEMAS}/{prefix}", level="session")).item
         if there is None:
-            return Validator(True)  # just removed; the write's condition will detect it
+            # the schema was just removed, so the write's condition will fail
+            return Validator(True)
         return judge_of(prefix, there)
 
 

@@ -12,7 +12,7 @@ from typing import Literal, Protocol
 Level = Literal["linearizable", "session", "local"]
 
 Undo = Callable[[bytes], Sequence[bytes]]
-"""Given the response to a command, returns the commands that release what it acquired."""
+"""Maps a command's response to the commands that release whatever that command acquired."""
 
 
 class MachineClient(Protocol):
@@ -39,7 +39,11 @@ class UndoingClient(MachineClient, Protocol):
     """A connection that can undo a cancelled command. All built-in connections can."""
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[int, bytes]:
-        """Like ``execute``. If cancelled, wait briefly for the response and submit its ``undo``."""
+        """Like ``execute``, but undo the command if the call is cancelled.
+
+        A cancelled call waits briefly for the response, passes it to ``undo``, and submits the
+        commands that ``undo`` returns.
+        """
 
 
 class AgedClient(MachineClient, Protocol):
@@ -52,4 +56,7 @@ class AgedClient(MachineClient, Protocol):
         level: Level = "linearizable",
         max_age: float | None = None,
     ) -> tuple[int, bytes]:
-        """Run a query. With ``max_age`` (seconds), the result also has an ``age`` attribute."""
+        """Run a query. ``max_age`` is the maximum acceptable staleness in seconds.
+
+        If ``max_age`` is given, the result's ``age`` attribute is an upper bound on its staleness.
+        """

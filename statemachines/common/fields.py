@@ -16,7 +16,10 @@ Fields = tuple[Any, ...]
 """The decoded fields of a request, not yet validated."""
 
 _ARRAY_ITEMS_MAX = 1024
-"""Longer arrays are malformed. msgpack allocates memory for an array before reading its items."""
+"""The maximum length of an array in a request.
+
+The limit is needed because msgpack allocates memory for an array before reading its items.
+"""
 
 
 def fail_malformed(what: str) -> NoReturn:
@@ -39,7 +42,8 @@ def unpack_fields(data: bytes, known_format: int) -> Fields:
             data, use_list=False, max_array_len=_ARRAY_ITEMS_MAX, max_map_len=0, max_ext_len=0
         )
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
-        # Discard msgpack's message: it may differ between versions, and so between replicas.
+        # Discard msgpack's message: replicas with different msgpack versions may word it
+        # differently.
         fields = None
     if type(fields) is not tuple or len(fields) < 2:
         fail_malformed("not an array of a format and a kind")

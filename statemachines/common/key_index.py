@@ -1,13 +1,13 @@
 """A sorted set of keys, for prefix and range reads in time proportional to the result.
 
 A scan yields every key once, in ascending order. Strings sort by code point, which matches the
-order of their UTF-8 bytes. Captures are copy-on-write: a block shared with a capture is copied
-before it is modified.
+order of their UTF-8 bytes. A capture is a point-in-time view of the set. Captures are
+copy-on-write: keys that are shared with a capture are copied before they are modified.
 
 Keys are stored in sorted blocks. A single sorted list would shift the whole list on every insert,
 and a lazily sorted list would move that cost to the first read after a write. With blocks, an
-insert touches one block and overwriting an existing key costs nothing. The code is too short to
-justify a dependency.
+insert touches one block and overwriting an existing key costs nothing. The implementation is short,
+so a third-party library is not worth the dependency.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Generic, TypeVar
 Key = TypeVar("Key", str, int, tuple[int, int], tuple[int, str])
 
 _BLOCK_KEYS_MAX = 1024
-"""A block is split when it exceeds this size, which limits the references an insert shifts."""
+"""A block is split when it exceeds this many keys, which limits the cost of an insert."""
 
 
 class KeyIndex(Generic[Key]):

@@ -1,9 +1,9 @@
 """Storage quotas: how many bytes of state and of history a built-in state machine may hold.
 
 All state is in memory on every replica, so a limit on the number of entries is not enough. From
-``FEATURE_QUOTAS`` on, a machine discards its oldest history beyond ``history_bytes``, and rejects
-commands that add data while its state is at or above ``state_bytes``. The quota is replicated
-state. Both built-in machines accept the same request::
+feature level ``FEATURE_QUOTAS`` on, a state machine discards its oldest history beyond
+``history_bytes``, and rejects commands that add data while its state is at or above
+``state_bytes``. The quota is replicated state. Both built-in machines accept the same request::
 
     QUOTA, state_bytes or nil, history_bytes or nil  (command: nil keeps the limit)  -> usage
     QUOTA                                            (query)                         -> usage
@@ -19,13 +19,16 @@ from paxos.core.state_machine import CommandFailed, Need, Ownership
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 
 QUOTA: Final = 60
-"""The kind of the command and of the query."""
+"""The request kind of both the quota command and the quota query."""
 
 ENTRY_BYTES: Final = 256
-"""The overhead charged per key or task, on top of its own bytes. Replicated: never change it."""
+"""The bytes charged against the quota for each key or task, in addition to its own size.
+
+Never change this value, because replicated state depends on it.
+"""
 
 QUOTA_EXCEEDED: Final = "quota exceeded: "
-"""The prefix of a quota error. Unlike other rejections, it clears when data is deleted."""
+"""The prefix of a quota error message. The rejected command can succeed once data is deleted."""
 
 MAY_SET_QUOTA: Final = Ownership("", "the quota", (Need("administer"),))
 """The permission to set the quota.
@@ -70,7 +73,10 @@ class Quota(NamedTuple):
         )
 
     def records(self, default: Quota) -> tuple[Fields, ...]:
-        """Return the snapshot records: none for the default, so that older releases can read it."""
+        """Return the quota's snapshot records.
+
+        The default quota produces no record, so that older releases can read the snapshot.
+        """
         return () if self == default else ((_RECORD, *self, None),)
 
     @staticmethod

@@ -81,7 +81,7 @@ def answer_row(items: object, count: int) -> tuple[Any, ...]:
 
 
 def age_of(answer: tuple[int, bytes]) -> float | None:
-    """Return the maximum staleness of a response in seconds, or None without ``max_age``."""
+    """Return a response's maximum staleness in seconds, or None if the read had no ``max_age``."""
     age: float | None = getattr(answer, "age", None)
     return age
 
@@ -114,8 +114,8 @@ class Calls:
 
     async def execute_or_undo(self, command: bytes, undo: Undo) -> tuple[int, bytes]:
         """Like ``execute``, but undo a cancelled call if the connection supports that."""
-        # Check the type, not the instance, so that a wrapper that forwards unknown attributes is
-        # not bypassed.
+        # Look up the method on the type, not the instance. A wrapper may forward unknown attributes
+        # to its inner connection, and the call would then bypass the wrapper.
         if not hasattr(type(self._client), "execute_or_undo"):
             return await self.execute(command)
         try:

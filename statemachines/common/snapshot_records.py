@@ -15,10 +15,13 @@ from typing import Any
 from msgpack import Packer, Unpacker, UnpackException
 
 CHUNK_BYTES_MAX = 64 * 1024
-"""The size of one chunk, including its checksum. Encoding a chunk blocks the node's event loop."""
+"""The size of one chunk, including its checksum.
+
+Chunks are small because encoding one blocks the node's event loop.
+"""
 
 _CHECKSUM_BYTES = 4
-_ARRAY_ITEMS_MAX = 64  # the widest record; stops a corrupt length from allocating memory
+_ARRAY_ITEMS_MAX = 64  # fields per record; limits the allocation for a corrupt length
 
 
 class SnapshotDamaged(ValueError):

@@ -7,8 +7,9 @@ dictionary lookup.
 
 The index is a node-local cache, not replicated state. Dropping an entry only costs time.
 
-Invariant: if a pending watch's ``touched_at`` is 0, no change between its revision and ``through``
-matched it. Otherwise ``touched_at`` is the revision of the first matching change.
+Invariant: if a pending watch's ``touched_at`` is 0, the watch matches no change after its own
+revision and up to ``WatchIndex.through``. Otherwise ``touched_at`` is the revision of the first
+matching change.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ class WatchIndex:
         self.through = through
 
     def pass_over(self, through: int) -> None:
-        """Advance to ``through``, given that nothing changed since the last matched revision."""
+        """Advance to revision ``through``. The skipped revisions must contain no changes."""
         self.through = max(self.through, through)
 
     def find(self, query: bytes) -> Waiting | None:
@@ -99,7 +100,7 @@ class WatchIndex:
         return all(each in table and table[each].since <= after for each in patterns)
 
     def wait(self, query: bytes, pattern: str | tuple[str, ...], exact: bool, after: int) -> None:
-        """Register a watch that found no change between ``after`` and ``through``.
+        """Register a watch that found no change between ``after`` and ``self.through``.
 
         Args:
             query: The encoded watch query.

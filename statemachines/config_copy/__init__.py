@@ -1,4 +1,4 @@
-"""An edge's partial copy of the configuration store, and its outbox of pending writes."""
+"""An edge's partial copy of the configuration store, and its queue of pending writes (outbox)."""
 
 from statemachines.config_copy.machine import ConfigCopy
 

@@ -1,17 +1,21 @@
 """The state machine of an edge: a partial copy of the cluster's configuration store.
 
-It serves queries and watches like the store itself, with the same revisions, but only for keys in
-its *scope*. It never exposes a partial transaction, a gap or a duplicate change. Its revision never
-decreases for the same cluster ID, except to discard a relay's forged data. The code calls the
-cluster ID ``life``; a restored cluster has a new one.
+The copy serves queries and watches like the store itself, with the same revisions, but only for
+keys under the prefixes that the edge replicates (its *scope*). The copy never exposes a partial
+transaction, a gap or a duplicate change. For a given cluster ID, its revision decreases only to
+discard data that was forged by a relay (another edge that this edge follows). The code calls the
+cluster ID ``life``; a cluster that is restored from a backup has a new ID.
 
 The follower (``paxos.edge``) updates the copy in two ways. ``TAKE`` applies all changes in a range
 of revisions. ``PART`` stages changed keys, and ``SWITCH`` installs all staged parts atomically. The
-second way resynchronizes a copy that is new or further behind than the retained history.
+follower uses ``PART`` and ``SWITCH`` if the copy is new, or if the cluster has compacted the
+changes that the copy lacks.
 
-Local writes are pending in an outbox. ``get`` and ``list`` overlay them on the copy, while watches
-and history report only the cluster's changes. The uploader watches ``HEAD`` for the oldest pending
-write, and records its outcome with ``JUDGE``.
+Local writes wait in a queue, the *outbox*, until they are uploaded. ``get`` and ``list`` overlay
+these pending writes on the copy, while watches and history report only the cluster's changes. The
+uploader watches ``HEAD`` for the oldest pending write, and records that write's outcome with
+``JUDGE``. A *mark* is the hash in a write's idempotency key, or the value of the cluster key that
+identifies the site's last upload.
 
 Requests and responses::
 
@@ -52,7 +56,7 @@ ANEW: Final = 1
 CORRECTS: Final = 2
 """The modes of ``SWITCH``: update the current state, replace it, or replace forged data.
 
-Only the last mode may lower the revision.
+Only ``CORRECTS``, which replaces forged data, may lower the revision.
 """
 
 PART_ITEMS_MAX: Final = 1000
@@ -101,8 +105,9 @@ class ConfigCopy(EdgeConfig):
             return self._pack(self._copying[kind](fields))
         if kind not in self._writing:
             raise CommandFailed("an edge cannot do this: ask the cluster that it follows")
-        # Log replay must reproduce the marks of uploads in flight, so this formula is frozen. The
-        # sender adds the write's number to distinguish equal commands in one batch.
+        # Never change this formula: the hash is part of the write's idempotency key, so log replay
+        # must reproduce it for uploads in flight. The uploader appends the write's number to
+        # distinguish equal commands in one batch.
         self._mark = blake2b(b"%d %d " % (at.slot, at.time) + command, digest_size=16).digest()
         return self._pack(self._writing[kind](fields, at))
 
@@ -126,17 +131,24 @@ class ConfigCopy(EdgeConfig):
         return super().watch(query)
 
     def stirs(self) -> bool:
-        """Return True always, because the outbox is watched as well as the store."""
+        """Always return True, so that every watch is polled.
+
+        Watches also cover the outbox, which can change while the store does not.
+        """
         return True
 
     def quota_usage(self) -> None:
-        """Return None: the cluster's quota limits the state of a copy."""
+        """Return None.
+
+        A copy needs no state quota, because the cluster's quota already limits it.
+        """
 
     def _decode_watch(self, query: bytes) -> tuple[str | tuple[str, ...], bool, int]:
         pattern, exact, after = super()._decode_watch(query)
         if self._store.revision < after <= self._untrue_through:
             raise form.compacted(after, self._store.oldest)
-        # A watch from a pending write's provisional revision starts at the cluster's next change.
+        # If ``after`` is the provisional revision of a pending write, start the watch at the
+        # cluster's next change.
         return pattern, exact, self._store.revision if after >= WAITING else after
 
     def _check_scope(self, asked: Any) -> None:
@@ -204,7 +216,8 @@ class ConfigCopy(EdgeConfig):
                 results.append(present)
         if not changes:
             return done, self._store.revision, results
-        # Reserve two operations of the upload transaction, for the mark and the conflict index.
+        # Reserve two operations of the upload transaction, for the site's mark (the key that
+        # identifies its last upload) and the conflict index.
         if max(len(asked) + len(operations), len(changes)) > self._limits.operations_max - 2:
             most = self._limits.operations_max - 2
             raise CommandFailed(f"too many keys for a write at an edge: the limit is {most}")

@@ -2,8 +2,9 @@
 
 For each key that it touches, a write records a *base*. This is the revision of the key that the
 write saw, or a reference to the earlier pending write that produced the value. The uploader reports
-each write's outcome. If the cluster did not accept a write, the bases that refer to it are
-invalidated. An accepted write stays in the overlay until the copy has received it from the cluster.
+each write's outcome. If the cluster did not accept a write, later writes' bases that refer to that
+write are invalidated. An accepted write stays in the overlay until the copy has received it from
+the cluster.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from statemachines.edge_config.mvcc import REVISION, VALUE, Version
 
 WRITES_MAX: Final = 10_000
 BYTES_MAX: Final = 4 * 1024 * 1024
-"""The size limit of the outbox, chosen so that one response can hold it along with copied keys."""
+"""The size limit of the outbox. One response must fit all pending writes plus keys of the copy."""
 
 Change = tuple[str, bytes | None, str]
 """A key, its new value (None for a deletion), and the value's content type."""
@@ -30,15 +31,16 @@ class Write:
 
     Attributes:
         number: A sequence number that is never reused.
-        mark: A hash of its slot, time and command. Equal writes in one batch share it. Together
-            with ``number``, it forms an idempotency key that is unique even among copies of the
-            data directory.
+        mark: A hash of the write's slot, time and command. Equal writes in one batch have the same
+            hash. Together with ``number``, the hash forms an idempotency key that is unique even
+            among copies of the data directory.
         time: When the write was made, in microseconds since the Unix epoch.
         changes: The changed keys and values.
-        is_plain: Whether it is a blind write. Conflict rules do not apply to a write with
-            conditions or reads.
-        bases: The base of each key. None means a value that the cluster did not accept.
-        judged: The revision at which the cluster applied it, or 0 while it is pending.
+        is_plain: Whether this is a blind write, with no conditions or reads. Conflict rules apply
+            only to blind writes.
+        bases: For each key, the revision or earlier pending write that this write is based on. None
+            means that the cluster did not accept that earlier write.
+        judged: The revision at which the cluster applied the write, or 0 while it is pending.
     """
 
     number: int
@@ -60,7 +62,8 @@ class Outbox:
 
     Attributes:
         given: The number of the most recent write.
-        before: The cluster's mark after the last processed write, or None if there was none.
+        before: The value of the site's mark (the cluster key that identifies its last upload) after
+            the last processed write, or None if no write has been processed.
         shown: The versions to overlay on the copy, by key.
     """
 
@@ -100,7 +103,7 @@ class Outbox:
         return None if value is None else (key, value, content_type, at, at, 1, time)
 
     def base(self, key: str, agreed: Version | None) -> int:
-        """Return the base for a new write to ``key``.
+        """Return the revision, real or provisional, that a new write to ``key`` is based on.
 
         Args:
             key: The key.
@@ -129,7 +132,11 @@ class Outbox:
         return WAITING + self.given
 
     def end(self, number: int, revision: int | None, before: bytes) -> None:
-        """Record that a write was applied at ``revision`` or, if None, not applied as written."""
+        """Record the outcome of uploading the write with this ``number``.
+
+        ``revision`` is the revision at which the cluster applied the write, or None if the cluster
+        did not apply it as written.
+        """
         self.before = before
         write = self._writes.get(number)
         if write is None or write.judged:

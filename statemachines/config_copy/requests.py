@@ -96,7 +96,10 @@ def decode_head(data: bytes) -> tuple[Any, ...]:
 
 
 def judge_command(number: int, revision: int | None, before: bytes | None) -> bytes:
-    """Build a command that records an upload's revision, or None if not applied as written."""
+    """Build a command that records the outcome of an upload.
+
+    ``revision`` is None if the cluster did not apply the write as written.
+    """
     return request(FORMAT, copy.JUDGE, number, revision, before)
 
 
@@ -110,7 +113,8 @@ def switch_commands(to: About, items: Iterable[Item], how: int) -> Iterator[byte
 
     Args:
         to: The new position.
-        items: The keys that differ. A value of None deletes the key.
+        items: The keys that differ between the copy and the new state. A value of None deletes the
+            key.
         how: ``GOES_ON``, ``ANEW`` or ``CORRECTS`` from ``statemachines.config_copy.machine``.
     """
     parts = 0

@@ -193,7 +193,7 @@ class EdgeConfigClient:
     async def put(
         self, key: str, value: bytes, content_type: str = BYTES, lease: int = 0
     ) -> PutResult:
-        """Write a value; see ``put_command``. With ``lease``, the key is deleted when that ends.
+        """Write a value; see ``put_command``. If ``lease`` is given, the key expires with it.
 
         Raises:
             LeaseEnded: The lease has ended. Nothing was written.
@@ -261,7 +261,10 @@ class EdgeConfigClient:
         return decode_renewed(data, slot)
 
     async def end(self, lease: int) -> LeaseGivenUp:
-        """Revoke a lease and delete its keys at one revision. An ended lease is not an error."""
+        """Revoke a lease and delete its keys at one revision.
+
+        It is not an error if the lease has already ended.
+        """
         slot, data = await self._calls.execute(end_command(lease))
         return decode_given_up(data, slot)
 

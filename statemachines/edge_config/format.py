@@ -41,8 +41,8 @@ An item is nil for an absent key, or (key, value, content_type, created, revisio
 nil value marks a deletion. With keys_only, the value is replaced by its size.
 
 A lease is an integer ID. Its length (TTL) is in microseconds, or nil once the lease has ended.
-Below ``FEATURE_CALENDAR``, the state machine rejects ADD and all lease commands as unknown, as
-earlier releases do.
+Below feature level ``FEATURE_CALENDAR``, the state machine rejects ADD and all lease commands as
+unknown, as earlier releases do.
 """
 
 from __future__ import annotations
@@ -80,7 +80,11 @@ DIGEST: Final = 18
 ADD: Final = 19
 
 DIGITS_MAX: Final = 600
-"""The most digits that ADD accepts. One replica's ``int`` conversion limit may be as low as 640."""
+"""The maximum number of digits that ADD accepts.
+
+Python's limit for converting text to ``int`` can be set as low as 640 digits. Staying below that
+limit gives the same result on every replica.
+"""
 
 NO_NUMBER: Final = f"holds no whole number of up to {DIGITS_MAX} digits"
 _WHOLE_NUMBER: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
@@ -101,7 +105,7 @@ GREATER: Final = 3
 """Comparison operators. LESS and GREATER are always false for the value of an absent key."""
 
 WAITING: Final = 2**62
-"""The base of provisional revisions, which no cluster ever reaches.
+"""The start of the range of provisional revisions. No real revision is ever this high.
 
 An edge reports a pending write at this revision plus the write's sequence number.
 """
@@ -136,8 +140,8 @@ class EdgeConfigLimits:
         lease_length_max: The longest lease TTL, in microseconds. The default is 366 days.
         state_bytes_max: The quota for all current keys and values, until a command changes it.
         history_bytes_max: The quota for overwritten and deleted values, until a command changes it.
-            It is slightly below a power of two, because the snapshot interval doubles at each power
-            of two.
+            The default is slightly below a power of two, because the snapshot interval doubles
+            whenever the snapshot size passes a power of two.
     """
 
     key_bytes_max: int = 1024
@@ -263,7 +267,10 @@ def check_conditions(conditions: object, limits: EdgeConfigLimits = DEFAULT_LIMI
 
 
 def check_operand(field: object, operand: object, limits: EdgeConfigLimits) -> None:
-    """Validate that an operand has its field's type. None represents an absent value."""
+    """Validate that an operand has the type of the compared field.
+
+    None represents an absent value.
+    """
     if type(field) is not int or not VALUE <= field <= VERSION:
         fail_malformed("unknown field")
     if field != VALUE:

@@ -41,8 +41,8 @@ def flatten(document: object) -> list[Put]:
     * ``{"$text": "...", "$content_type": "text/plain"}``: text in UTF-8;
     * ``{"$base64": "...", "$content_type": "image/png"}``: any bytes.
 
-    The content type defaults to text/plain and application/octet-stream respectively. Other names
-    with a dollar sign have no special meaning.
+    The content type defaults to text/plain for ``$text`` and to application/octet-stream for
+    ``$base64``. Other names with a dollar sign have no special meaning.
 
     Raises:
         RequestInvalid: The document is not an object, a path is invalid or duplicated, or one of

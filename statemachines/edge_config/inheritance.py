@@ -13,7 +13,7 @@ from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.keys import key_fault
 
 DEFAULTS = "defaults"
-"""The path segment under which a level stores the settings that its devices inherit."""
+"""The path segment that holds default settings, which all devices below its parent inherit."""
 
 
 def levels_of(device: str) -> list[str]:
@@ -47,7 +47,7 @@ async def read_effective(
         items = store.items(prefix, revision=revision, level=level, max_age=max_age)
         async for item in items:
             name = item.key.removeprefix(prefix)
-            if not name.startswith(f"{DEFAULTS}/"):  # those apply to the device's children
+            if not name.startswith(f"{DEFAULTS}/"):  # these defaults are for the device's children
                 found[name] = item
         revision, max_age = items.revision, None
     assert revision is not None  # levels_of never returns an empty list

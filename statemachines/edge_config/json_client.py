@@ -42,7 +42,7 @@ _BYTES = (bytes, bytearray, memoryview)
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A key and its value at one store revision. It is false if the key does not exist.
+    """A key and its value at one store revision. The entry is falsy if the key is missing.
 
     Attributes:
         key: The key.
@@ -70,9 +70,12 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """Entries in key order, all read at ``revision``. A watch from there misses no change.
+    """Entries in key order, all read at ``revision``.
 
-    ``age`` is as in ``Entry``, measured when the first page arrived.
+    A watch with ``after=revision`` misses no change.
+
+    For a read with ``max_age``, ``age`` is an upper bound on the staleness in seconds, measured
+    when the first page arrived.
     """
 
     entries: tuple[Entry, ...]
@@ -106,11 +109,11 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """The result of a conditional write. It is true if the write succeeded.
+    """The result of a conditional write. The object is truthy if the write succeeded.
 
     Attributes:
         succeeded: Whether the condition held. If so, all changes were applied; otherwise none were.
-        revision: The store revision of the write, or the current revision if it failed.
+        revision: The store revision of the write, or the current revision if the write failed.
         entries: After a failure, the current entries of the condition's keys. Otherwise empty.
     """
 

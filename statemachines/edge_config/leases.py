@@ -1,7 +1,7 @@
 """The lease table of the configuration store: expiry times, attached keys and snapshot records.
 
-The table does not delete keys. The state machine polls it for expired leases and deletes their
-keys. A key is attached to at most one lease, and lease IDs are never reused.
+The table does not delete keys. The state machine polls the table for expired leases and deletes
+their keys. A key is attached to at most one lease, and lease IDs are never reused.
 
 All times are elapsed time (``Stamp.time``), so changing a wall clock cannot make a lease expire
 early or late.
@@ -24,8 +24,8 @@ class Lease(NamedTuple):
     Attributes:
         length: Its time to live after each renewal, in microseconds.
         ends: When it expires.
-        owner: The name of the client that created it. Empty if the cluster had no ACLs then, or
-            was below ``FEATURE_OWNERS``.
+        owner: The name of the client that created it. Empty if, at that time, the cluster had no
+            ACLs or was below feature level ``FEATURE_OWNERS``.
     """
 
     length: int
@@ -72,7 +72,7 @@ class Leases:
         return sorted(self._keys.get(lease, ()))
 
     def own_keys(self, lease: int) -> list[str]:
-        """Return ``keys`` without those that an administrator attached to another user's lease."""
+        """Return a lease's keys, except those attached by an administrator who does not own it."""
         return [key for key in self.keys(lease) if key not in self._guests]
 
     def count(self, lease: int) -> int:
@@ -94,7 +94,10 @@ class Leases:
         return None
 
     def over(self, now: int) -> int | None:
-        """Return the earliest lease expired at ``now``, or None. Call ``end`` to get the next."""
+        """Return the ID of the lease that expired first, or None if none has expired by ``now``.
+
+        The same lease is returned until it is removed with ``end``.
+        """
         due = self.due()
         return None if due is None or due > now else self.ends[0][1]
 
@@ -117,7 +120,7 @@ class Leases:
             self._guests.discard(key)
 
     def tie(self, key: str, lease: int, caller: str = "") -> None:
-        """Attach a key to a lease on behalf of ``caller``, and detach it from any other."""
+        """Attach a key to a lease on behalf of ``caller``, replacing the key's old lease."""
         self.untie(key)
         if caller and self._leases[lease].owner not in ("", caller):
             self._guests.add(key)
@@ -134,16 +137,19 @@ class Leases:
     # --- snapshots --------------------------------------------------------------------------------
 
     def records(self) -> Iterator[Fields]:
-        """Return a point-in-time copy of the table as records; none if no lease ever existed."""
+        """Return a point-in-time copy of the table as snapshot records.
+
+        There are no records if no lease was ever created.
+        """
         return _records(self.given, dict(self._leases), dict(self.lease_of), set(self._guests))
 
     @staticmethod
     def is_record(record: Fields) -> bool:
-        """Return whether a snapshot record belongs to the lease table, based on its length."""
+        """Return whether a snapshot record is short enough to belong to the lease table."""
         return len(record) <= _RECORD_FIELDS_MAX
 
     def restore(self, record: Fields) -> None:
-        """Load the next record from ``records``. Raise ValueError or TypeError if it is invalid."""
+        """Load one snapshot record. Raise ValueError or TypeError if it is invalid."""
         first, *rest = record
         if not rest:
             self.given = first
@@ -165,7 +171,8 @@ class Leases:
 def _records(
     given: int, leases: dict[int, Lease], lease_of: dict[str, int], guests: set[str]
 ) -> Iterator[Fields]:
-    # Omit absent owners and guests, so that the bytes match the snapshots of older releases.
+    # Omit an empty owner, and omit the flag for a key that an administrator attached unless it is
+    # set. The bytes then match the snapshots of older releases.
     if given:
         yield (given,)
     for number, lease in leases.items():

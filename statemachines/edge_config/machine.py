@@ -86,7 +86,8 @@ class EdgeConfig:
             form.COMPACT: self._compact,
             form.RETAIN: self._retain,
         }
-        # Disabled below ``FEATURE_CALENDAR``, where other nodes may run a release without them.
+        # These commands are disabled below feature level ``FEATURE_CALENDAR``, because other nodes
+        # may still run a release that lacks them.
         self._later_commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.GRANT: self._grant,
             form.RENEW: self._renew,
@@ -213,7 +214,7 @@ class EdgeConfig:
         return Usage(*self._usage((FORMAT, QUOTA))[1:])
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the state as chunks: the base at the oldest revision in key order, then the log.
+        """Return the state as chunks: all keys at the oldest revision, then the later changes.
 
         The call cheaply captures the current state. Chunks are encoded lazily, and later commands
         do not affect them. Several snapshots may be read concurrently.
@@ -382,7 +383,10 @@ class EdgeConfig:
         return form.check_content_type(content_type, self._limits)
 
     def _check_growth(self, changes: Iterable[tuple[str, bytes | None]]) -> None:
-        """Reject changes that grow a state that is at its quota. A value of None is a deletion."""
+        """If the state has reached its quota, reject changes that would grow it.
+
+        A value of None in ``changes`` is a deletion.
+        """
         store = self._store
         if store.state_bytes >= self._quota.state_bytes and self._enforces_quota:
             growth = (entry_bytes(k, value) - version_bytes(store.live(k)) for k, value in changes)
@@ -390,7 +394,7 @@ class EdgeConfig:
                 raise self._quota.exceeded()
 
     def _check_answer_bytes(self, operations: Fields) -> None:
-        """Reject a transaction whose gets would return too many bytes, before it runs."""
+        """Before a transaction runs, reject it if its reads would return too many bytes."""
         sizes: dict[str, int] = {}
         total = 0
         for operation in operations:
@@ -536,7 +540,8 @@ class EdgeConfig:
         store = self._store
         if after > store.revision:
             raise form.future_revision(after, store.revision)
-        # The client has usually sent the same query as a watch, so the index knows where to start.
+        # The client has usually sent the same query as a watch, so the watch index already has the
+        # first matching revision.
         self._watches.advance(store.keys_at, store.revision)
         waiting = self._watches.find(self._pack(fields))
         if waiting is None:
@@ -603,7 +608,7 @@ class EdgeConfig:
     def _events(
         self, query: bytes, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> bytes | None:
-        """Return the response for a watch that has seen everything before ``first``, or None."""
+        """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
         through, events = self._changes(pattern, exact, first)
         if events or through < self._store.revision:
             return self._pack((FORMAT, through, events))
@@ -615,12 +620,16 @@ class EdgeConfig:
     def _changes(
         self, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> tuple[int, list[Fields | None]]:
-        """Return the last revision scanned and one response's worth of changes from ``first``."""
+        """Scan from revision ``first`` on. Return the last revision scanned, and the changes.
+
+        The scan stops when the changes fill one response.
+        """
         store = self._store
         if first <= store.oldest:
             raise form.compacted(first - 1, store.oldest, store.begins)
         if self._watches.is_quiet(pattern, exact, first - 1):
-            # Many edges poll repeatedly, and none should have to scan the others' changes.
+            # Skip the scan: many edges poll repeatedly, and each poll would otherwise scan the
+            # changes of all other edges.
             return min(store.revision, first - 1 + self._limits.scan_max), []
         budget = _ResponseBudget(self._limits, self._limits.answer_items_max)
         events: list[Fields | None] = []
@@ -646,7 +655,7 @@ class EdgeConfig:
         return None
 
     def _window(self) -> int:
-        """Estimate how many revisions history will hold, by count and by bytes."""
+        """Estimate how many revisions fit within both the retention count and the history quota."""
         store, history_bytes_max = self._store, self._quota.history_bytes
         if 2 * store.history_bytes <= history_bytes_max:
             return store.keep
@@ -724,7 +733,7 @@ def _snapshot_records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fi
 
 
 def _state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases, Quota | None]:
-    """Rebuild the state from snapshot records. If ``gaps``, a revision may have no changes."""
+    """Rebuild the state from snapshot records. ``gaps`` allows revisions without changes."""
     leases, quota = Leases(), None
     try:
         name, number, revision, oldest, keep, *begins = next(records, ())

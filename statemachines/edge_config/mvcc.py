@@ -14,8 +14,8 @@ does not depend on the number of keys.
 Each log entry also holds the previous version of its key. Reads follow this chain backward, and an
 old version is freed when the change that replaced it is compacted.
 
-Captures are cheap because versions are immutable. A capture reads from the live store, and the
-store only has to pass it the changes that are about to be compacted.
+Captures are cheap because versions are immutable. A capture reads from the live store. Before the
+store compacts changes, it passes them to every open capture.
 """
 
 from __future__ import annotations
@@ -29,10 +29,11 @@ from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
-"""One version of a key, in the layout that responses and snapshots also use. Indexes follow.
+"""One version of a key, in the layout that responses and snapshots also use.
 
-It is a plain tuple because every write creates one and a store may hold millions. Tuples are the
-fastest objects to create, and the garbage collector stops tracking them.
+The constants below are the indexes of its fields. A version is a plain tuple because every write
+creates one and a store may hold millions. Tuples are the fastest objects to create, and the garbage
+collector stops tracking them.
 """
 
 KEY: Final = 0
@@ -50,7 +51,7 @@ TIME: Final = 6
 """The replicated time of the change, in microseconds since the Unix epoch."""
 
 Change = tuple[Version, Version | None]
-"""A new version and the previous one, which is None or a deletion if the key was created."""
+"""A key's new and previous versions. For a new key, the previous one is None or a deletion."""
 
 
 def entry_bytes(key: str, value: bytes | None) -> int:
@@ -141,7 +142,7 @@ class MvccStore:
         self._staged += ((version, before),)
 
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
-        """Write one key at a new revision and return it; a fast ``stage`` plus ``commit``."""
+        """Write one key and return the new revision. Faster than ``stage`` plus ``commit``."""
         before = self.latest.get(key)
         if before is None or (replaced := before[VALUE]) is None:
             self.stage(key, value, content_type, time)
@@ -183,7 +184,7 @@ class MvccStore:
         return self.revision
 
     def skip_to(self, revision: int) -> None:
-        """Advance to a later revision without changes. An edge's partial copy uses this."""
+        """Advance to a later revision without changing any key. Only an edge's copy uses this."""
         if revision - self.keep > self.revision:
             # No existing history would be retained, so skip the revisions in between.
             self.compact_to(self.revision)
@@ -209,7 +210,7 @@ class MvccStore:
                     self.history_bytes -= ENTRY_BYTES + len(before[KEY]) + len(value)
         self.oldest = oldest
         while self._deletions and self._deletions[0][REVISION] <= oldest:
-            # The tombstone has reached the base, so it is no longer needed.
+            # The deletion is now at or before the oldest revision, so its tombstone is not needed.
             deletion = self._deletions.popleft()
             if self.latest[deletion[KEY]] is deletion:
                 del self.latest[deletion[KEY]]
@@ -219,7 +220,8 @@ class MvccStore:
     def oldest_within(self, history_bytes_max: int) -> int:
         """Return the revision to compact to so that history fits into ``history_bytes_max``.
 
-        The latest revision is always kept, so that a watch that is up to date does not miss it.
+        The latest revision is always kept, so that an up-to-date watch does not miss that
+        revision's changes.
         """
         oldest, size = self.oldest, self.history_bytes
         while size > history_bytes_max and oldest < self.revision - 1:
@@ -285,7 +287,7 @@ class MvccStore:
     def capture(self) -> Capture:
         """Return a point-in-time view of the store. This costs one reference per index block.
 
-        Several captures may exist at once. A capture stops costing anything when it is dropped.
+        Several captures may exist at once. A capture's overhead ends when it is garbage collected.
         """
         capture = Capture(self, self._index.capture())
         self._captures.append(weakref.ref(capture, self._captures.remove))
@@ -296,7 +298,8 @@ class Capture:
     """A point-in-time view of a store that keeps changing. Read ``base``, then ``log``, once each.
 
     Args:
-        store: The live store, which supplies everything that has not been compacted since.
+        store: The live store, which supplies all data that has not been compacted since the
+            capture.
         blocks: The retained keys, in order.
 
     Attributes:

@@ -1,8 +1,8 @@
 """The ACL permissions that each command and query of the configuration store requires.
 
 ACL paths are the keys themselves. A prefix that ends inside a segment also matches sibling
-segments. For example, ``site-7`` matches ``site-70/fps``, so it requires permission to read all
-keys, whereas ``site-7/`` does not.
+segments. For example, ``site-7`` matches ``site-70/fps``, so reading that prefix requires
+permission to read all keys. Reading ``site-7/`` requires permission only on ``site-7``.
 """
 
 from __future__ import annotations

@@ -38,7 +38,10 @@ from statemachines.edge_config.types import (
 )
 
 IMPORT_BYTES_MAX = 512 * 1024
-"""The value bytes in one import transaction: half a batch. A single larger value is sent alone."""
+"""The maximum total size of the values in one import transaction.
+
+The limit is half the size of a log batch. A single larger value is sent alone.
+"""
 
 
 # --- commands -------------------------------------------------------------------------------------

@@ -100,8 +100,9 @@ class Condition:
         key: The key.
         field: "value" (bytes, or None for an absent key), "revision" (of the last modification),
             "created" (the revision at which the key was created) or "version" (the number of writes
-            since then). The last three are 0 for an absent key.
-        comparison: "==", "!=", "<" or ">". The last two are always false for an absent value.
+            since then). "revision", "created" and "version" are 0 for an absent key.
+        comparison: "==", "!=", "<" or ">". For the value of an absent key, "<" and ">" are always
+            false.
         operand: The value to compare the field with.
     """
 
@@ -181,7 +182,10 @@ class PutResult:
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """Whether the key existed, and the revision of the deletion (else the current revision)."""
+    """The result of a delete. ``deleted`` is whether the key existed.
+
+    ``revision`` is the revision of the deletion, or the current revision if the key did not exist.
+    """
 
     revision: int
     deleted: bool
@@ -194,7 +198,10 @@ class DeleteResult:
 
 @dataclass(frozen=True, slots=True)
 class CompareAndSetResult:
-    """Whether the value was set. If not, ``current`` is the current key, or None if absent."""
+    """The result of a compare-and-set. ``succeeded`` is whether the value was written.
+
+    After a failure, ``current`` is the key's current item, or None if the key does not exist.
+    """
 
     succeeded: bool
     revision: int
@@ -255,7 +262,8 @@ class Page:
     """One page of keys at ``revision``, sorted.
 
     If ``next_key`` is not None, more keys may follow, even if this page is empty. Request the next
-    page with ``start=next_key`` and ``revision=revision``. ``age`` is as in ``GetResult``.
+    page with ``start=next_key`` and ``revision=revision``. For a read with ``max_age``, ``age`` is
+    the maximum staleness in seconds.
     """
 
     items: tuple[KeyValue, ...]

@@ -39,13 +39,17 @@ Policy = Literal["balanced", "cost", "latency", "energy"]
 
 _PICO: Final = UNIT * UNIT
 _REASONS_MAX: Final = 3
-"""The number of nodes that a rejection lists, which keeps it short in a large fleet."""
+"""The maximum number of nodes that a rejection message lists, to keep the message short."""
 
 _NO_LABELS: Final[Mapping[str, str]] = {}
 
 
 class Weights(NamedTuple):
-    """The ``balanced`` policy's weights per second of time, second of delay and unit of money."""
+    """The weights of the ``balanced`` policy.
+
+    They apply to each second of queuing and run time, each second of transfer delay, and each unit
+    of money.
+    """
 
     time_weight: int = UNIT
     delay_weight: int = UNIT
@@ -76,8 +80,9 @@ class Node:
         kind: ``cloud`` or ``edge``.
         labels: The labels that the node registered.
         capacity: The total demand that it can run concurrently, in micro-units, at least 1.
-        speed: The task size that it processes per second and task, in micro-units, at least 1.
-        price: The price per second and unit of demand, in micro-units.
+        speed: The task size that it processes per second for each running task, in micro-units, at
+            least 1.
+        price: The price of one unit of demand for one second, in micro-units.
         curve: Its energy use as a function of load.
         delay: The one-way latency of its network link, in microseconds.
         bandwidth: The bandwidth of its link, in bytes per second, at least 1.
@@ -183,9 +188,9 @@ def terms(job: Job, node: Node, holder: Node | None) -> Terms:
 
     The delay is zero on the node that holds the input. Elsewhere it is the link latency plus the
     transfer time. The wait is zero if the node has enough free capacity, and otherwise the time to
-    finish its whole backlog. Reported load beyond the placed tasks counts as work of this task's
-    size. The energy is the difference in the node's curve with and without the task, over the run
-    time, so it excludes the idle term.
+    finish its whole backlog. If the node reports more load than its placed tasks explain, the
+    excess counts as other tasks of this task's size. The energy is the increase in the node's
+    energy use that the task causes during its run time, so it excludes idle energy.
 
     Args:
         job: The task, which must not be included in the node's load.
@@ -240,12 +245,13 @@ class Candidate(NamedTuple):
         finish: The estimated completion time, in microseconds of replicated time.
         late: Whether ``finish`` is after the task's deadline.
         preferred: Whether the policy ranks this node before non-preferred ones, regardless of cost.
-            ``cost`` and ``energy`` prefer nodes with free capacity. ``latency`` prefers the edge
-            that holds the data if the task has a deadline, and cloud nodes otherwise.
-        rank: The sort key; the smallest wins. Ties in cost go to the first ID, except that ``cost``
-            and ``energy``, where ties are common, compare ``finish`` first. Late nodes rank last,
-            ordered by ``finish``, so a task is still attempted if every estimate misses its
-            deadline.
+            The ``cost`` and ``energy`` policies prefer nodes with free capacity. For a task with a
+            deadline, the ``latency`` policy prefers the edge that holds the data. For other tasks,
+            it prefers cloud nodes.
+        rank: The sort key; the smallest wins. Among nodes of equal cost, the first ID wins. Ties
+            are common under the ``cost`` and ``energy`` policies, so these compare ``finish``
+            before the ID. Late nodes rank last, ordered by ``finish``, so a task is still attempted
+            if every estimate misses its deadline.
     """
 
     id: str
@@ -275,7 +281,7 @@ class Explanation:
 def candidate(
     job: Job, node: Node, holder: Node | None, now: int, weights: Weights = EQUAL_WEIGHTS
 ) -> Candidate:
-    """Evaluate an open node that has no ``obstacle``. See ``terms`` for the arguments."""
+    """Evaluate a node that accepts tasks and can run this one. See ``terms`` for the arguments."""
     found = _terms(job, node, holder)
     finish = now + found[0] + found[1] + found[2]
     cost, preferred = _weigh(job, node, found, weights)
@@ -325,7 +331,8 @@ def place_one(
 
     Args:
         job: The task, which must not be included in any node's load.
-        nodes: All registered nodes by ID, including closed ones. The order does not matter.
+        nodes: All registered nodes by ID, including closed ones (those that accept no new tasks).
+            The order does not matter.
         now: The replicated time, in microseconds.
         weights: The weights of the ``balanced`` policy.
 
@@ -368,9 +375,10 @@ def explain(
 
 
 def impossible(job: Job, nodes: Mapping[str, Node]) -> str:
-    """Return why no registered node can ever run a task, or "" if one can or none is registered.
+    """Return the reason why no registered node can ever run a task.
 
-    Current load and closed nodes are not obstacles here.
+    The result is "" if some node can run the task, or if no node is registered. The check ignores
+    each node's current load and whether it accepts new tasks.
     """
     reasons = []
     for id_ in sorted(nodes):

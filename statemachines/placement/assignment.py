@@ -3,7 +3,7 @@
 The inputs are a cost matrix, the tasks' demands and the nodes' capacities. With equal demands this
 is a minimum-cost flow problem, which is solved exactly. Otherwise it is NP-hard (it contains the
 knapsack problem), so small instances are solved exactly and large ones heuristically.
-``Assignment.exact`` reports which.
+``Assignment.exact`` reports whether the result is known to be optimal.
 
 No node's capacity is exceeded, and assigning more tasks takes precedence over cost. The work is
 limited by ``steps_max``, never by a clock, so the result is deterministic. Among assignments of
@@ -76,7 +76,7 @@ def assign(
             pair.
         demands: The demand of each task.
         capacities: The capacity of each node.
-        steps_max: The work limit of the search.
+        steps_max: The maximum number of (task, node) pairs that the search may try.
         start: A feasible initial assignment. The result is at least as good.
     """
     if any(demand < 1 for demand in demands):
@@ -231,7 +231,7 @@ class _Search:
             others = self._costs[other]
             if row[there] + others[here] >= row[here] + others[there]:
                 continue
-            more = demand - self._demands[other]  # the net demand that moves from here to there
+            more = demand - self._demands[other]  # the net demand moved from ``here`` to ``there``
             if -self._room[here] <= more <= self._room[there]:
                 self._room[here] += more
                 self._room[there] -= more
@@ -243,8 +243,8 @@ class _Search:
         """Find the lexicographically first optimum. Return False if the steps run out first.
 
         This is a depth-first branch and bound over the nodes in order. A branch is pruned if its
-        lower bound exceeds the best known cost, or equals it once this search has reached that
-        cost.
+        lower bound exceeds the best known cost. Once this search has itself found a solution at
+        that cost, branches whose lower bound equals the cost are pruned too.
         """
         rows, demands = self._costs, self._demands
         count = len(rows)

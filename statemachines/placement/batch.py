@@ -3,7 +3,7 @@
 ``place_many`` first places the tasks greedily in the given order, with the policies and constraints
 of ``place_one``. Each task sees the load of those before it. If the batch is small and all its
 tasks can run without queuing, it is then optimized as an assignment problem. If tasks must queue,
-the given order is the queue order and is kept.
+the greedy placement is kept, so that they queue in the given order.
 
 The result is deterministic and independent of the order of the nodes. The work is proportional to
 tasks times nodes. For speed, costs are precomputed as linear functions of a task's size, in units
@@ -33,7 +33,7 @@ from statemachines.placement.assignment import assign
 
 _ASSIGN_CELLS_MAX: Final = 1_000
 _ASSIGN_STEPS_MAX: Final = 4_000
-"""``assign`` runs only up to this many (task, node) pairs, and for this many steps."""
+"""The limits for calling ``assign``: the number of (task, node) pairs, and the search steps."""
 
 # Costs are in units of 1e-15. These penalties exceed any real cost. In increasing order, they mark
 # nodes that the policy does not prefer, that would miss the deadline, and that cannot run the task.
@@ -55,7 +55,8 @@ def place_many(
 
     Args:
         jobs: The tasks. They must not be included in the nodes' load; see ``Node.release``.
-        nodes: All registered nodes by ID, including closed ones. They are not modified.
+        nodes: All registered nodes by ID, including closed ones (those that accept no new tasks).
+            They are not modified.
         now: The replicated time, in microseconds.
         weights: The weights of the ``balanced`` policy.
 
@@ -78,7 +79,7 @@ def place_many(
 def _rearrange(
     plan: _Plan, jobs: Sequence[Job], choice: list[int | None], spent: Sequence[int]
 ) -> None:
-    """Replace ``choice`` with an assignment without queuing, if one exists that costs no more."""
+    """Replace ``choice`` with an assignment in which no task queues, unless that costs more."""
     waited = plan.is_waited_at(choice)
     # Energy cost depends on the other tasks on a node, so a cost matrix cannot express it.
     free = [number for number, job in enumerate(jobs) if job.policy != ENERGY]
@@ -119,7 +120,8 @@ class _Curves(NamedTuple):
 class _Plan:
     """The open nodes and their planned load, as parallel lists sorted by node ID.
 
-    Reported load beyond the placed tasks is treated as constant work of size 1.
+    If a node reports more load than its placed tasks explain, the excess is treated as constant
+    work of size 1.
     """
 
     def __init__(self, nodes: Mapping[str, Node], now: int, weights: Weights) -> None:
@@ -134,7 +136,8 @@ class _Plan:
             foreign = max(0, node.reported - node.placed)
             self._room.append(node.capacity - node.placed - foreign)
             self._backlog.append(node.backlog + foreign)
-        # The queuing time on each node if it is full, raw and weighted for ``balanced``.
+        # Each node's queuing time when it is full: first unweighted, then weighted for the
+        # ``balanced`` policy.
         self._queue = [self._wait(at) for at in range(len(self._nodes))]
         self._weighted_queue = [self._weigh(wait) for wait in self._queue]
         self._capacity_min = min((node.capacity for node in self._nodes), default=0)

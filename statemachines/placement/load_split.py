@@ -17,9 +17,10 @@ from typing import Final
 from statemachines.placement import UNIT, Node, decimal
 
 STEPS_MAX: Final = 2_000
-"""The number of partial solutions that ``split_by_energy`` tries before it returns the best.
+"""The number of partial solutions that ``split_by_energy`` tries before it stops searching.
 
-This is always enough for ten distinct nodes. Identical nodes count as one.
+It then returns the best split so far. The limit is always enough to find the optimum for ten
+distinct nodes. Identical nodes count as one.
 """
 
 
@@ -188,7 +189,7 @@ class _Search:
 
     def __init__(self, load: int, nodes: Sequence[Node], steps_max: int) -> None:
         self._load = load
-        # Sort identical nodes together, so that choosing among them is only choosing a count.
+        # Sort identical nodes together, so that the search only decides how many of them to use.
         self._nodes = sorted(nodes, key=lambda node: (node.curve, node.capacity, node.id))
         self._lines = [_Line.of(node) for node in self._nodes]
         self._relaxed = [
@@ -233,7 +234,8 @@ class _Search:
     def _bound(self, chosen: tuple[bool, ...]) -> int | None:
         """Return the lower bound of a partial solution, or None if it cannot beat the best.
 
-        Its shares are saved if they are the best so far.
+        If the shares computed for the bound use the least energy so far, they become the best
+        solution.
         """
         lines = [
             *(line for line, on in zip(self._lines, chosen, strict=False) if on),

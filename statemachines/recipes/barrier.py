@@ -24,7 +24,8 @@ from statemachines.recipes.wait_queue import changed, join, keys_below
 _MET = b"met"
 """The value that releases a waiter.
 
-It is written to each waiter's key, as others may leave first.
+The value is written to each waiter's own key, because the other members of the group may leave
+before that waiter checks.
 """
 
 
@@ -64,7 +65,7 @@ class Barrier(Held):
 
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
         mine = await join(store, self._prefix, lease)
-        # Each caller lists the keys after writing its own, so the last one sees the whole group.
+        # Each caller lists the keys after writing its own, so the last caller sees the whole group.
         while True:
             present, _ = await keys_below(store, self._prefix)
             if all(item.key != mine.key for item in present):

@@ -23,7 +23,7 @@ def place(recipe: str, name: str) -> str:
 
 
 def single_key(recipe: str, name: str) -> str:
-    """Return the key of a recipe that needs only one.
+    """Return the key of a recipe that is stored in a single key.
 
     Raises:
         RequestInvalid: ``name`` cannot be part of a key.

@@ -67,7 +67,10 @@ class Held(ABC):
         """
 
     def _renewed(self) -> Renewed | None:
-        """Return a function that rewrites the keys under a new lease, or None if loss is final."""
+        """Return a function that rewrites the keys under a new lease after the old one expires.
+
+        None means that the resource is permanently lost with its lease.
+        """
         return None
 
     # --- acquiring and releasing ------------------------------------------------------------------
@@ -92,11 +95,11 @@ class Held(ABC):
             await self._attempts(waiting, until)
             return True
         except BaseException:
-            await self.release()  # KeyboardInterrupt can arrive after it was taken
+            await self.release()  # KeyboardInterrupt can arrive after the resource was acquired
             raise
 
     async def _attempts(self, store: EdgeConfigClient, until: float) -> None:
-        """Take the resource, and retry with a new lease whenever the lease ends first."""
+        """Acquire the resource. If the lease ends while waiting, retry with a new lease."""
         now = self._client.leases.now
         early_expiries, began = 0, now()
         while not await self._attempt(store):
@@ -151,7 +154,7 @@ class Held(ABC):
         try:
             await self._store.end(lease)
         except PaxosError:
-            kept.drop()  # keeps trying to revoke it in the background
+            kept.drop()  # keeps trying to revoke the lease in the background
         except BaseException as error:
             await self._wait_for(kept.drop(), error)
             raise
@@ -208,8 +211,8 @@ class Held(ABC):
         """Release the resource.
 
         Raises:
-            LeaseLost: The lease was lost during the block. In trio and asyncio, that cancels the
-                block.
+            LeaseLost: The lease was lost during the block. In trio and asyncio, losing the lease
+                also cancels the block.
         """
         assert self._body is not None
         held = False
@@ -225,7 +228,10 @@ class Held(ABC):
         return False
 
     async def _finish(self, _error: BaseException | None) -> None:
-        """Run before the release, if still held. The argument is the block's exception or None."""
+        """Run just before the resource is released, provided that it is still held.
+
+        The argument is the exception that ended the ``async with`` block, or None.
+        """
         return
 
 

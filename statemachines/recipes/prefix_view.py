@@ -22,8 +22,8 @@ async def values_below(store: EdgeConfigClient, prefix: str) -> tuple[list[Any],
 class PrefixView(Generic[T]):
     """An async iterator over a value that is derived from the keys below a prefix.
 
-    It yields the current value first, and then each different one. Changes between two iterations
-    are coalesced. It does not need to be closed.
+    It yields the current value first, and then each new value that differs from the previous one.
+    Changes between two iterations are coalesced. It does not need to be closed.
 
     Args:
         store: A client of the configuration store.

@@ -41,7 +41,7 @@ class KeptLease(Protocol):
         """Seconds until the lease is lost unless it is renewed, or 0 if it is lost."""
 
     def when_lost(self, tell: Callable[[], object]) -> None:
-        """Call ``tell`` in the client thread when the lease is lost, or now if it already is."""
+        """Call ``tell`` in the client thread when the lease is lost (at once if already lost)."""
 
     def stop(self, ended: int) -> None:
         """Stop renewing. The caller has already revoked the lease with the ID ``ended``."""
@@ -82,8 +82,10 @@ class LeaseKeeper(Protocol):
 
         Args:
             machine: The state machine.
-            attempt: Undoes a call that was cancelled, or whose outcome is unknown. Idempotent.
-            what: What it does, for the warning if the client is closed first.
+            attempt: An idempotent function that undoes a call that was cancelled or whose outcome
+                is unknown.
+            what: A description of ``attempt``. It appears in the warning that is issued if the
+                client is closed before ``attempt`` succeeds.
         """
 
 
@@ -100,7 +102,10 @@ class RecipeClient(MachineClient, Protocol):
         """The client's lease keeper."""
 
     async def wait_for_cleanup(self, cleanup: Cleanup) -> None:
-        """Wait briefly for ``cleanup``, even in a cancelled task. It continues afterwards."""
+        """Wait briefly for ``cleanup``, even in a cancelled task.
+
+        If the cleanup has not finished by then, it continues in the background.
+        """
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
         """Return a context manager that cancels its body when the lease is lost.

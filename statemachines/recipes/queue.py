@@ -1,8 +1,8 @@
 """A distributed FIFO queue whose items can be claimed under a lease.
 
-An item's key is its sequence number. A consumer claims the item by writing a leased marker key
-below it. Only the first waiting consumer watches for a free item. Every other consumer watches its
-predecessor.
+An item's key is its sequence number. A consumer claims the item by writing a marker key, attached
+to its lease, below the item's key. Only the first waiting consumer watches for a free item. Every
+other consumer watches its predecessor.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _TAKEN = "/taken"
 """The suffix of an item's claim marker, which sorts directly after the item's key."""
 
 _PAGE = 100
-"""The page size for finding the first free item, which follows the claimed ones."""
+"""The page size for scanning past the claimed items to the first unclaimed one."""
 
 
 class Taken(Fenced):
-    """A claim on a queue item, which is removed if the block ends without an error.
+    """A claim on a queue item. The item is removed if the ``with`` block ends without an error.
 
     If the block raises or the process dies, the item keeps its position and is delivered again.
 
@@ -123,7 +123,8 @@ class Taken(Fenced):
             assert self._kept is not None
             value = self.value
             await self._finish(None)
-            # No await may follow the delete. It has removed the last key of the lease.
+            # Do not await after the delete: a cancellation there would lose the item. The lease has
+            # no keys left, so it can be revoked in the background.
             self._kept.drop()
             return value
         except BaseException as error:
@@ -131,7 +132,7 @@ class Taken(Fenced):
             raise
 
     async def _undo_pop(self, error: BaseException) -> None:
-        """Leave the item in the queue, however far ``_pop`` got. May be called again."""
+        """Leave the item in the queue, no matter where ``_pop`` was interrupted. Idempotent."""
         kept = self._kept
         if kept is None:
             return
@@ -146,10 +147,12 @@ class Taken(Fenced):
 async def _restore(item: KeyValue, marker: Place, lease: int, store: EdgeConfigClient) -> None:
     """Write an item back under its key if the consumer that wrote ``marker`` deleted it.
 
-    Idempotent. It uses the history, because an outage can outlast every key of the lease.
+    This function is idempotent. It reads the key history to find out who deleted the item, because
+    the lease and all its keys may expire during an outage.
     """
-    # This deletes the marker, so a delete that is still in flight fails its condition. It is also
-    # applied after the write of an earlier attempt, which the history then shows.
+    # Revoking the lease deletes the marker, so a delete that is still in flight fails its
+    # condition. The revocation is also applied after any write by an earlier call of this function,
+    # so the history read below includes that write.
     await store.end(lease)
     changes = (await store.history(item.key, marker.revision)).events
     if any(change.type == "put" for change in changes):
@@ -157,9 +160,9 @@ async def _restore(item: KeyValue, marker: Place, lease: int, store: EdgeConfigC
     if changes:
         released = (await store.history(marker.key, marker.revision, limit=1)).events
         if released and released[0].revision != changes[0].revision:
-            return  # the marker went first: another consumer deleted the item
-    # With no changes the item is untouched, or the history was compacted. In the second case a
-    # duplicate is better than a loss.
+            return  # the marker was deleted first, so another consumer deleted the item
+    # If the history is empty, either the item is untouched or the history was compacted. After a
+    # compaction, restore the item anyway: a duplicate is better than a lost item.
     await store.transaction(
         [Condition(item.key, "revision", "==", 0)], [Put(item.key, item.value, item.content_type)]
     )
@@ -195,7 +198,7 @@ class Queue:
         return Taken(self._client, self._name, seconds=seconds, wait=wait, machine=self._machine)
 
     async def get(self, *, wait: float | None = None) -> Any:
-        """Remove and return the next value. Use ``take`` if it must survive a consumer's crash.
+        """Remove and return the next value. Use ``take`` if a consumer crash must not lose it.
 
         If the call is cancelled or raises, the item keeps its position in the queue: the client
         undoes a delete that was already sent.

@@ -51,7 +51,7 @@ class Semaphore(Fenced):
         while True:
             holders, revision = await keys_below(store, self._held)
             if len(holders) < self._places:
-                break  # only the first waiter may take a permit, so it stays free
+                break  # only the first waiter may take a permit, so the permit stays free
             await changed(store, self._held, revision)
         done = await store.transaction(
             [Condition(turn.key, "revision", "==", turn.revision)],

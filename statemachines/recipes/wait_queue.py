@@ -13,7 +13,7 @@ from statemachines.edge_config.format import BYTES
 from statemachines.recipes.fenced import Place
 
 SHARED = "shared-"
-"""The prefix of the last key segment of a waiter in shared mode."""
+"""In shared mode, the last segment of a waiter's key starts with this string."""
 
 
 async def join(

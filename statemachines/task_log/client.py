@@ -55,17 +55,18 @@ class TaskLogClient:
 
     Methods raise ``RequestInvalid`` before sending a request that can never succeed, and
     ``CommandFailed`` if the state machine rejects it. ``TaskUnknown``, ``TokenInvalid`` and
-    ``RegistrationInvalid`` are subclasses of the latter. The connection raises its own errors if
-    the cluster refuses a request or the outcome is unknown. All commands except ``claim`` and
-    ``register`` are safe to retry after an unknown outcome.
+    ``RegistrationInvalid`` are subclasses of ``CommandFailed``. The connection raises its own
+    errors if the cluster refuses a request or the outcome is unknown. All commands except ``claim``
+    and ``register`` are safe to retry after an unknown outcome.
 
     Args:
         client: The connection to the cluster.
         machine: The name under which the cluster hosts the state machine.
         limits: The task log's limits, which should match the cluster's.
-        now_us: Returns the local wall-clock time in microseconds since the Unix epoch. It is used
-            to convert relative times to timestamps for a cluster that is too old to accept them. If
-            None, such a cluster rejects them.
+        now_us: Returns the local wall-clock time in microseconds since the Unix epoch. A cluster at
+            an old feature level accepts only dates, so the client uses this clock to convert
+            relative times to dates. If ``now_us`` is None, such a cluster rejects tasks with
+            relative times.
     """
 
     def __init__(
@@ -85,8 +86,8 @@ class TaskLogClient:
     async def submit(self, tasks: Iterable[TaskSpec]) -> Submitted:
         """Submit tasks atomically; see ``task_spec`` and ``submit_command``.
 
-        If durations have to be converted with ``now_us``, resubmitting is not idempotent, because
-        the dates differ each time.
+        If the cluster accepts only dates, relative times are converted with ``now_us``.
+        Resubmitting is then not idempotent, because the dates differ each time.
         """
         specs = tuple(tasks)
         command = requests.submit_command(specs, self.limits)
@@ -122,7 +123,10 @@ class TaskLogClient:
         return responses.decode_tick(data, slot)
 
     async def retain(self, count: int, age: int = 0) -> Retention:
-        """Retain at most ``count`` finished tasks, for at most ``age`` (0 for no age limit)."""
+        """Retain at most ``count`` finished tasks, each for at most ``age`` microseconds.
+
+        An ``age`` of 0 means no time limit.
+        """
         slot, data = await self._calls.execute(requests.retain_command(count, age))
         return responses.decode_retain(data, slot)
 
@@ -145,14 +149,14 @@ class TaskLogClient:
         return responses.decode_changed(data, slot)
 
     async def drain(self, node: str, drained: bool = True) -> Changed:
-        """Stop (or resume) placing new tasks on a node. It may finish its claimed tasks."""
+        """Stop (or resume) placing new tasks on a node. The node may finish claimed tasks."""
         slot, data = await self._calls.execute(requests.drain_command(node, drained))
         return responses.decode_changed(data, slot)
 
     # --- claims ----------------------------------------------------------------------------------
 
     async def claim(self, node: str, registration: int, count: int, lease: int) -> Claimed:
-        """Claim at most ``count`` tasks that are placed on a node, for the duration ``lease``.
+        """Claim at most ``count`` tasks that are placed on a node, for ``lease`` microseconds.
 
         After an unknown outcome, tasks may have been claimed without the caller's knowledge; those
         claims expire. A cancelled call releases its tasks if the response arrives within a second.
@@ -171,7 +175,7 @@ class TaskLogClient:
     async def extend(
         self, node: str, registration: int, claims: Sequence[tuple[str, int]], lease: int
     ) -> Extended:
-        """Extend claims, given as (ID, token) pairs, to expire ``lease`` from now."""
+        """Extend claims, given as (ID, token) pairs, to expire ``lease`` microseconds from now."""
         command = requests.extend_command(node, registration, claims, lease, self.limits)
         slot, data = await self._calls.execute(command)
         extended = responses.decode_extend(data, slot)
@@ -200,8 +204,8 @@ class TaskLogClient:
     async def give_back(self, task_id: str, token: int, reason: str) -> Failed:
         """Release a claimed task that this node cannot run, so that another node can try.
 
-        This does not use up an attempt. Below feature level 3, it falls back to ``fail``, which
-        does.
+        This does not use up an attempt. Below feature level 3, however, the method falls back to
+        ``fail``, which uses up an attempt.
         """
         command = requests.give_back_command(task_id, token, reason, self.limits)
         try:

@@ -1,11 +1,13 @@
 """The task log's two replicated clocks: elapsed time and calendar (wall-clock) time.
 
-Leases, backoffs and times given as durations from the submission use elapsed time, so changing a
-wall clock cannot make them expire early or late. Dates use calendar time, and take effect at the
-first command that finds them reached.
+Leases and backoffs are measured in elapsed time, so changing a wall clock cannot make them expire
+early or late. The same holds for a start time or deadline that is given relative to the task's
+submission. A start time or deadline that is given as a date is measured in calendar time. It takes
+effect with the first command whose calendar time is at or after that date.
 
 A task's past timestamps are stored as elapsed time too. ``TaskClock.to_calendar`` converts them to
-calendar time for clients, using a short history of the calendar's jumps.
+calendar time for clients, using a short history of calendar jumps. A jump is a change in the offset
+between the two clocks, for example after the wall clocks are corrected.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from paxos.core.state_machine import Stamp
 from statemachines.task_log.format import COUNT_MAX, DONE, WAITING, Task, TaskSpec, clamp_estimate
 
 JUMPS_MAX = 1000
-"""The number of calendar jumps to retain. Earlier times use the oldest retained offset."""
+"""The number of calendar jumps to retain. Older times are converted with the oldest offset."""
 
 
 class Reading(NamedTuple):
@@ -40,8 +42,9 @@ class TaskClock:
     Attributes:
         now: The elapsed time of the current command.
         today: The calendar time of the current command.
-        dated: See ``Reading``.
-        jumps: The history of ``lead`` as sorted (elapsed time, lead) pairs. The first starts at 0.
+        dated: Whether the log has a separate calendar time. If not, the two clocks are equal.
+        jumps: The history of the offset ``lead`` (calendar time minus elapsed time), as sorted
+            (elapsed time, offset) pairs. The first pair has elapsed time 0.
     """
 
     def __init__(self) -> None:
@@ -90,7 +93,7 @@ class TaskClock:
         return 0 < deadline <= self.today
 
     def begins(self, task: Task) -> int:
-        """Return the time at which a task may first become ready, or 0 if it already may."""
+        """Return the earliest time at which a task may become ready, or 0 if that has passed."""
         begin = task.spec.not_before
         if begin < 0:
             begin = task.submitted - begin

@@ -76,7 +76,7 @@ REPLAN: Final = 13
 TICK: Final = 14
 RETAIN: Final = 15
 GIVE_BACK: Final = 16
-"""Accepted only once the log has calendar time, which implies that every replica supports it."""
+"""A command that is accepted only from feature level 3 on, when every replica supports it."""
 
 GET: Final = 32
 LIST: Final = 33
@@ -130,9 +130,9 @@ ONE_NODE: Final = 2
 WORK: Final = 3
 """Watch scopes.
 
-ONE_NODE matches changes to the node and to tasks placed on or finished by it. For WORK, ``after``
-is the node's registration, and the watch returns an empty batch as soon as a claim would return a
-task or be rejected.
+ONE_NODE matches changes to the node and to tasks placed on or finished by it. A WORK watch waits
+until the node should send a claim, and its ``after`` field holds the node's registration. It
+responds with an empty batch as soon as a claim would either get a task or be rejected.
 """
 
 TASK: Final = 1
@@ -160,8 +160,8 @@ class TaskSpec(NamedTuple):
         kind: The name of the handler that runs it. Like an ID, but at most 64 characters.
         payload: The handler's input.
         priority: From -100 to 100. Higher priorities run first.
-        not_before: The earliest date at which the task can be claimed. A negative number is a
-            duration in microseconds from the submission. Responses contain only dates.
+        not_before: The earliest date at which the task can be claimed. A negative number -N means N
+            microseconds after the task is submitted. Responses contain only dates.
         deadline: The date at which an unfinished task becomes dead. Encoded like ``not_before``.
         attempts: The maximum number of attempts, from 1 to 100.
         backoff: The wait after the first failed attempt. It doubles each time, up to
@@ -266,7 +266,9 @@ class Task(NamedTuple):
 
 
 class Node(NamedTuple):
-    """The current state of a node. Snapshots omit the last four fields, which derive from tasks.
+    """The current state of a node.
+
+    Snapshots omit the last four fields, which are computed from tasks.
 
     Attributes:
         spec: The properties that it last registered.
@@ -373,8 +375,8 @@ class TaskLogLimits:
             result.
         keep_changes: The number of revisions retained for watches.
         keep_finished: The number of finished tasks to retain, until a command changes it.
-        steps_max: The number of due timers and other follow-ups that one command processes. A tick
-            processes 1.5 times as many.
+        steps_max: The number of due timers and follow-ups (deferred work, such as reassigning a
+            task) that one command processes. A tick processes 1.5 times as many.
         evaluations_max: The number of nodes that placement evaluates in one command, across all
             tasks.
         state_bytes_max: The quota for unfinished tasks, until a command changes it.

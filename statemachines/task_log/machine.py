@@ -62,7 +62,7 @@ class TaskLog:
     """
 
     is_task_log = True
-    """In this machine the permissions ``submit`` and ``claim`` include ``read``."""
+    """Marks this state machine as one where ``submit`` and ``claim`` permissions imply ``read``."""
 
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
         if max(limits.depends_on_max, limits.labels_max) > _RECORD_ITEMS_MAX:
@@ -104,7 +104,8 @@ class TaskLog:
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command; see ``StateMachine.apply`` and ``statemachines.task_log.format``.
 
-        After the command, a limited number of due timers and other follow-ups are processed.
+        After the command, a limited number of due timers and follow-ups (deferred work, such as
+        reassigning a task) are processed.
         """
         fields = unpack_fields(command, FORMAT)
         kind = fields[1]
@@ -428,7 +429,8 @@ class TaskLog:
         record = self._check_registration(name, registration)
         until = self._clock.now + record.spec.lease
         self._rules.put_node(record._replace(load=load, until=until), notify=False)
-        # If follow-ups remain, ask the node to report again now, since no other command may come.
+        # If follow-ups remain, ask the node to report again now. Follow-ups run only during
+        # commands, and there might be no other command.
         due = self._rules.next_due() if self._rules.follow_up() else self._clock.now
         return FORMAT, self._store.revision, until, record.drained, due
 

@@ -1,9 +1,9 @@
 """The task log's table of worker nodes, with their registrations and assigned tasks.
 
-A ``Seat`` holds the tasks that are placed on or claimed under one registration. When a node lapses
-or registers again, its old seat becomes void immediately, however many tasks it holds. Those tasks
-are then reassigned in order, a few per command. Only node records are stored in snapshots;
-everything else is derived from the tasks.
+A ``Seat`` holds the tasks that are placed on or claimed under one registration. When a node's
+registration ends (lapses) or the node registers again, its old seat becomes void immediately,
+however many tasks it holds. Those tasks are then reassigned in order, a few per command. Only node
+records are stored in snapshots; everything else is derived from the tasks.
 
 Invariants:
 
@@ -57,7 +57,8 @@ class Seat:
         queue: The placed, unclaimed tasks, by ``queue_key``.
         claims: The claimed tasks, by their ``created`` revision.
         committed: The total demand of the claimed tasks.
-        place: The node's placement view, including these tasks' load. ``_NOWHERE`` if void.
+        place: The node as the placement code sees it, including the load of these tasks. It is
+            ``_NOWHERE`` if the seat is void.
     """
 
     __slots__ = ("claims", "committed", "place", "queue", "registration", "void")
@@ -157,9 +158,9 @@ class NodeTable:
     def could_run(self, spec: TaskSpec, able: dict[str, placement.Node]) -> bool:
         """Return whether any known node meets a task's constraints.
 
-        In a large fleet, this check dominates the cost of a submission. It first tries ``able``,
-        the nodes that matched earlier tasks, and then only the nodes with the task's rarest label.
-        A match is added to ``able``.
+        In a large fleet, this check dominates the cost of a submission. It therefore first tries
+        the nodes in ``able``, which matched earlier tasks. It then tries only the nodes that have
+        the task's rarest label, and adds a matching node to ``able``.
         """
         job = self.job(spec)
         if any(not placement.obstacle(job, node) for node in able.values()):
@@ -214,7 +215,8 @@ class NodeTable:
         """Add a placed or claimed task to the seat of ``task.registration``."""
         seat = self._seats.get(task.registration)
         if seat is None:
-            # Only during a restore, for a registration that had ended before the snapshot.
+            # A seat is missing only during a restore, if its registration had ended before the
+            # snapshot was taken.
             seat = self._seats[task.registration] = Seat(task.registration, _NOWHERE, True)
         if task.state == form.CLAIMED:
             seat.claims.add(task.created)

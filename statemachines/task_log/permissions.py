@@ -1,8 +1,8 @@
 """The ACL permissions that each command and query of the task log requires.
 
 A task's ACL path is its kind. The ``submit`` and ``claim`` permissions include ``read``. A worker
-needs ``claim`` on all paths, because labels determine which tasks it gets, and their kinds are not
-known before it claims them.
+needs ``claim`` on all paths, because tasks are assigned to it by label, not by kind. The kinds of
+those tasks are unknown until the worker claims them.
 """
 
 from __future__ import annotations

@@ -201,7 +201,7 @@ class TaskQueries:
         return self._changes(query, scope, name, after + 1)
 
     def _work(self, name: str, registration: int) -> Fields | None:
-        """Return a response if a claim would return a task or be rejected, else None."""
+        """Return a response if the node's next claim would get a task or be rejected, else None."""
         record = self._nodes.record(name)
         if record is not None and record.registration == registration and record.state == LIVE:
             seat = self._nodes.seat(registration)
@@ -216,7 +216,7 @@ class TaskQueries:
         return FORMAT, self._store.revision, ()
 
     def _changes(self, query: bytes, scope: int, name: str, first: int) -> Fields | None:
-        """Return the response for a watch that has seen everything before ``first``, or None."""
+        """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
         store = self._store
         if first <= store.oldest:
             raise form.compacted(first - 1, store.oldest, store.begins)

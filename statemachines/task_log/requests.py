@@ -82,9 +82,9 @@ def task_spec(
 ) -> TaskSpec:
     """Build and validate a task. ``TaskSpec`` documents the fields and their units.
 
-    ``not_before_in`` and ``deadline_in`` are durations from the submission, as an alternative to
-    the dates ``not_before`` and ``deadline``. They do not depend on any wall clock, and
-    resubmitting the task stays idempotent.
+    ``not_before_in`` and ``deadline_in`` are relative times, in microseconds after the task is
+    submitted. Use them instead of the dates ``not_before`` and ``deadline``. Relative times do not
+    depend on any wall clock, and resubmitting the task stays idempotent.
 
     Raises:
         RequestInvalid: A field is invalid.
@@ -164,7 +164,10 @@ def submit_command(tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LI
 def refusal_of_durations(
     tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> str | None:
-    """Return the error message of a log without calendar time for these tasks, or None."""
+    """Return the error message with which an older cluster would reject these tasks, or None.
+
+    Below feature level 3, the task log accepts only dates, and rejects relative times.
+    """
     try:
         validation.check_submission(tuple(map(tuple, tasks)), limits, durations=False)
     except CommandFailed as failure:
@@ -265,7 +268,10 @@ def fail_command(
     retry: bool = True,
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
-    """Build the command that records a failed attempt. Without ``retry``, the task becomes dead."""
+    """Build the command that records a failed attempt.
+
+    If ``retry`` is false, the task becomes dead.
+    """
     _check_claim(task_id, token)
     check(validation.check_reason, reason, limits)
     return _bytes(form.FAIL, task_id, token, reason, retry)
@@ -375,7 +381,10 @@ def watch_query(scope: Scope, name: str, after: int) -> bytes:
 
 
 def work_query(node: str, registration: int) -> bytes:
-    """Build a watch that returns when a claim by this node would return a task or be rejected."""
+    """Build a watch that waits until this node should send a claim.
+
+    The watch responds as soon as a claim would either get a task or be rejected.
+    """
     _check_registration(node, registration)
     return _bytes(form.WATCH, form.WORK, node, registration)
 
@@ -398,7 +407,7 @@ def _check_claim(task_id: str, token: int) -> None:
 
 
 def _moment(date: int, duration: int | None, what: str) -> int:
-    """Encode a date, or a duration from the submission, as a ``TaskSpec`` field."""
+    """Encode a date, or a time relative to the task's submission, as a ``TaskSpec`` field."""
     check(validation.check_count, date, what)
     if duration is None:
         return date

@@ -117,9 +117,9 @@ class Reported:
         revision: The current revision.
         until: The new expiry time of the registration: this command's time plus the node's lease.
         drained: Whether the node is drained.
-        next_due: When the log's next timer is due, or None if there is none. It is this command's
-            time if follow-ups remain. A due timer fires with the next command, such as another
-            report.
+        next_due: When the log's next timer is due, or None if there is none. It equals this
+            command's time if the task log still has deferred work to do. A due timer fires with the
+            next command, such as another report.
         slot: The log slot in which the command was decided.
     """
 
@@ -132,7 +132,7 @@ class Reported:
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """The revision of the change, or of the previous change if the command had no effect."""
+    """The revision that a command created, or that of the previous change if it had no effect."""
 
     revision: int
     slot: int = 0
@@ -294,7 +294,7 @@ class TaskExplanation:
     Attributes:
         revision: The task log's current revision.
         task: The task, as in a ``TaskPage``. ``task.node`` is its placement, and ``task.why`` is
-            the cost estimate at that time.
+            the cost estimate from when it was placed.
         chosen: The node that it would be placed on now, or None if no node can take it.
         candidates: The nodes that can take it now, best first.
         refused: (node, reason) for every other node.

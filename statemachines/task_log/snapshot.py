@@ -29,7 +29,10 @@ from statemachines.task_log.transitions import TaskRules
 _NAME = "task_log"
 _FORMAT = 1
 _FORMAT_DATED = 2
-"""The format with calendar time: a longer header, and the calendar's jumps before the nodes."""
+"""The snapshot format of a task log that has calendar (wall-clock) time.
+
+Its header is longer, and records of the calendar's jumps precede the node records.
+"""
 
 
 def snapshot_records(

@@ -36,7 +36,7 @@ class TaskStore:
     """All known tasks. The attributes are plain because every command reads them.
 
     Args:
-        nodes: The node table, which is notified when a task enters or leaves a seat.
+        nodes: The node table, which is notified when a task is assigned to or removed from a node.
         keep_changes: The number of changes to retain for watches.
         keep_finished: The number of finished tasks to retain.
         quota: The limits for ``state_bytes`` and ``history_bytes``.
@@ -80,8 +80,8 @@ class TaskStore:
         self._states: dict[int, KeyIndex[int]] = {state: KeyIndex() for state in form.STATES}
         self._kinds: dict[str, KeyIndex[int]] = {}
         self._places: dict[str, KeyIndex[int]] = {}  # by node
-        # By task ID: the BLOCKED tasks that wait for it, and the number of its unfinished
-        # dependents.
+        # For each task ID: the BLOCKED tasks that wait for that task, and the number of unfinished
+        # tasks that depend on it.
         self._waiting: dict[str, KeyIndex[int]] = {}
         self._needed: dict[str, int] = {}
         self.timers: KeyIndex[tuple[int, int]] = KeyIndex()
@@ -115,7 +115,7 @@ class TaskStore:
         return self.count(form.DONE) + self.count(form.DEAD) + self.count(form.CANCELLED)
 
     def waiting_for(self, task_id: str) -> int | None:
-        """Return ``created`` of the first BLOCKED task that waits for this task, or None."""
+        """Return the creation revision of the first BLOCKED task waiting for this one, or None."""
         waiting = self._waiting.get(task_id)
         return None if waiting is None else waiting.first()
 
@@ -325,7 +325,7 @@ class Capture:
     """A point-in-time view of a store that keeps changing. Read ``tasks`` only once.
 
     Args:
-        store: The live store, which supplies the tasks that have not changed since.
+        store: The live store, which supplies the tasks that have not changed since the capture.
         blocks: The ``created`` revisions of all tasks, in order.
         revision: The store's revision at the time of the capture.
 
@@ -337,7 +337,7 @@ class Capture:
         self._store = store
         self._blocks = blocks
         self._revision = revision
-        self._through = 0  # tasks have been read up to this ``created``
+        self._through = 0  # tasks have been read up to this creation revision
         self._replaced: dict[int, Task] = {}  # the captured versions of unread tasks
         self.changes = tuple(store.changes.values())
 

@@ -1,9 +1,10 @@
 """State transitions of tasks and nodes, whether a command or a timer causes them.
 
 This module also places ready tasks and runs *follow-ups*: deferred work that is spread over later
-commands. Follow-ups are found in the indexes, not queued. They reassign tasks on void or drained
-seats, unblock the dependents of finished tasks, retry the placement of unplaced tasks, and delete
-finished tasks beyond the retention limits.
+commands. There is no queue of follow-ups; each command finds them in the store's indexes.
+Follow-ups reassign the tasks of ended registrations and of drained nodes, unblock the dependents of
+finished tasks, retry the placement of unplaced tasks, and delete finished tasks beyond the
+retention limits.
 
 Invariants:
 
@@ -81,7 +82,7 @@ class TaskRules:
         self._clock = clock
         self._limits = limits
         self._steps = 0  # the follow-ups that the current command may still run
-        self._evaluations = 0  # the nodes that it may still evaluate
+        self._evaluations = 0  # the nodes that the current command may still evaluate
         self.sweep: tuple[int, int] | None = None
         self.enforces_quota = False
         # Each runs one follow-up and returns True, or returns False if it has none to run.
@@ -136,7 +137,10 @@ class TaskRules:
         return task.state < DONE and self._clock.is_late(task)
 
     def overdue(self, task: Task) -> str:
-        """Return why a claim is no longer valid, even if its timer has not fired, or ""."""
+        """Return the reason why a claim is no longer valid, or "" if it is still valid.
+
+        An expired claim is invalid even if its timer has not fired yet.
+        """
         if self.is_late(task):
             return "its deadline has passed"
         if task.until <= self._clock.now:
@@ -180,7 +184,7 @@ class TaskRules:
             self.end_registration(record)
 
     def _vacate_one(self) -> bool:
-        """Reassign one task from a void or drained seat."""
+        """Reassign one task of an ended registration or of a drained node."""
         registration = self._nodes.vacating.first()
         if registration is None:
             return False
@@ -332,8 +336,9 @@ class TaskRules:
     def _arrive(self, old: Task | None, base: Task, backoff: int, unable: str = "") -> Task:
         """Make a task WAITING, or READY and placed if a node can take it.
 
-        The node named by ``unable`` is chosen only if no other node can take the task. A task that
-        has been ready stays eligible, even if the calendar jumps back before its ``not_before``.
+        The node named by ``unable`` is chosen only if no other node can take the task. Once a task
+        has been ready, it stays eligible to run, even if calendar time jumps back to before the
+        task's ``not_before``.
         """
         has_begun = old is not None and old.state in (WAITING, READY, CLAIMED)
         until = 0 if has_begun else self._clock.begins(base)

@@ -31,7 +31,11 @@ ATTEMPTS_MAX: Final = 100
 PRIORITY_MAX: Final = 100
 ID_CHARS_MAX: Final = 128
 DURATION_MIN: Final = 1000
-"""The shortest duration from a submission, in microseconds. A value such as -1 is a bad date."""
+"""The shortest relative start time or deadline, in microseconds.
+
+Relative times are encoded as negative numbers. This minimum ensures that a value such as -1 is
+rejected as an invalid date instead of being read as a relative time.
+"""
 NAME_CHARS_MAX: Final = 64
 
 # ASCII only: Unicode's printable set grows with each version, so it could differ between replicas.
@@ -132,8 +136,8 @@ def check_task(
     Args:
         fields: The task's decoded fields.
         limits: The task log's limits.
-        durations: Whether ``not_before`` and ``deadline`` may be durations. A log without calendar
-            time accepts only dates.
+        durations: Whether ``not_before`` and ``deadline`` may be relative times. Below feature
+            level 3, the task log accepts only dates.
     """
     if type(fields) is not tuple or len(fields) != len(TaskSpec._fields):
         fail_malformed("a task has another number of fields")

@@ -184,12 +184,12 @@ class Machine(Generic[S]):
         return self._schema
 
     def replay_error(self, command: bytes, previous: dict[str, Any] | None) -> str:
-        """Return why replaying a logged command would differ from its first run, or ``""``.
+        """Return why a logged command would replay differently, or ``""`` if it would not.
 
         Args:
             command: The encoded command from the log.
-            previous: The ``command_schema`` of the code that ran last. If it is None, every
-                well-formed request other than a query is assumed to have been applied.
+            previous: The ``command_schema`` of the code that previously ran on this node. If it is
+                None, every well-formed request other than a query is assumed to have been applied.
         """
         try:
             name, fields = from_bytes(command, ITEMS_MAX)
@@ -229,8 +229,8 @@ class Machine(Generic[S]):
         """Replace the state with a snapshot.
 
         Raises:
-            ConfigurationInvalid: The snapshot has a field that this state lacks, or that has a
-                different type.
+            ConfigurationInvalid: A field in the snapshot is missing from the state class, or has a
+                different type there.
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
         found: dict[str, list[Any]] = {name: [] for name in self._parts}

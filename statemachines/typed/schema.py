@@ -4,9 +4,9 @@ A node stores the schema of its commands. When the code changes, the stored sche
 commands in the log the previous code could decode, and therefore applied.
 
 A schema is the name of a scalar type, or an object with one member: ``optional`` or ``items`` (a
-schema), ``tuple`` (a list of schemas), or ``fields``. The last maps each field name to its schema
-and its encoded default in hex, or null. A schema accepts exactly the values that
-``statemachines.typed.serialization.form_of`` decodes.
+schema), ``tuple`` (a list of schemas), or ``fields``. ``fields`` maps each field name to a pair:
+the field's schema, and its encoded default in hex (null if it has no default). A schema accepts
+exactly the values that ``statemachines.typed.serialization.form_of`` decodes.
 """
 
 from __future__ import annotations
@@ -46,7 +46,8 @@ def defaults_used(schema: Schema, plain: Any, path: str) -> dict[str, str]:
     """Validate a decoded msgpack value, and return the defaults of the fields that it omits.
 
     Raises:
-        Mismatch: The value does not match the schema. The text names the field below ``path``.
+        Mismatch: The value does not match the schema. The message gives the field's path, starting
+            with ``path``.
     """
     return dict(_defaults(schema, plain, path))
 

@@ -27,10 +27,10 @@ class WorkerEvent:
 
     Attributes:
         what: The event type. "registered": the node registered. "claimed", "done" and "failed": the
-            task log recorded that step. "lost": the claim ended before its result was accepted.
-            "refused": the task log rejected the report. "given back": this node could not run the
-            task. "unable": the node is pausing because it cannot run tasks. "cut off" and "back":
-            the cluster became unreachable or reachable.
+            task log recorded that step. "lost": the claim ended before the task's result was
+            accepted. "refused": the task log rejected the report. "given back": this node could not
+            run the task. "unable": the node is pausing because it cannot run tasks. "cut off" and
+            "back": the cluster became unreachable or reachable.
         task: The task ID, or an empty string.
         token: The claim's fencing token, or the registration for a "registered" event.
         detail: The reason, if there is one.
@@ -56,7 +56,7 @@ class WorkerEvent:
 Observer = Callable[[WorkerEvent], None]
 """An event callback.
 
-It runs synchronously in the worker, and an exception from it ends the worker.
+The callback runs synchronously in the worker. If it raises an exception, the worker stops.
 """
 
 

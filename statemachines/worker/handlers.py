@@ -15,7 +15,10 @@ from typing import Final
 import trio
 
 THREADS_MAX: Final = 64
-"""The default thread limit of an ``in_thread`` handler, including abandoned, running threads."""
+"""The default thread limit of an ``in_thread`` handler.
+
+A thread that was abandoned after its claim was lost counts toward the limit until it finishes.
+"""
 
 
 class TaskFailed(Exception):
@@ -97,7 +100,7 @@ class Work:
 
 
 Handler = Callable[[Work], Awaitable[bytes]]
-"""A function that runs one task. It is cancelled as soon as the worker learns its claim is lost."""
+"""A function that runs one task. The worker cancels it on learning that the claim is lost."""
 
 
 def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> Handler:
@@ -128,8 +131,8 @@ def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler
     running, and its result is discarded.
 
     Args:
-        executor: Any ``concurrent.futures.Executor``. The caller must shut it down after the worker
-            has ended. The worker stops if the executor no longer accepts work.
+        executor: Any ``concurrent.futures.Executor``. The caller must shut the executor down after
+            the worker has ended. The worker stops if the executor no longer accepts work.
         function: The function to run. Most executors require it to be picklable.
     """
 
@@ -164,5 +167,6 @@ async def _ended(future: Future[bytes]) -> bytes:
     try:
         return future.result()
     except CancelledError as error:
-        # Our own cancellation never gets here, so the executor was shut down or disconnected.
+        # The executor was shut down or disconnected: a cancellation by the worker never reaches
+        # this line.
         raise BrokenExecutor("it cancelled a task that it had accepted") from error

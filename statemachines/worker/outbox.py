@@ -10,8 +10,8 @@ is durable before the next one is written::
 
 Batch 0 holds the format, the owner and the reports that were pending when the file was created. It
 is durable before the file is renamed into place. Only the last batch can therefore be a torn write.
-Recovery drops it, which is safe because that write never returned. Invalid bytes followed by a
-valid batch are corruption.
+Recovery drops a torn batch, which is safe because the ``write`` call for it never returned. Invalid
+bytes followed by a valid batch are corruption.
 """
 
 from __future__ import annotations
@@ -77,10 +77,13 @@ class Outbox(Protocol):
 
     @property
     def pending(self) -> tuple[Report, ...]:
-        """The reports that were written and not yet settled, oldest first."""
+        """The stored reports that have not been settled (acknowledged), oldest first."""
 
     def write(self, reports: Sequence[Report], settled: Iterable[int] = ()) -> None:
-        """Store ``reports`` and remove the ``settled`` tokens. Blocking, and not thread-safe."""
+        """Store ``reports``, and remove the reports whose tokens are in ``settled``.
+
+        This method blocks and is not thread-safe.
+        """
 
 
 class MemoryOutbox:
@@ -91,11 +94,11 @@ class MemoryOutbox:
 
     @property
     def pending(self) -> tuple[Report, ...]:
-        """The reports that were written and not yet settled, oldest first."""
+        """The stored reports that have not been settled (acknowledged), oldest first."""
         return tuple(self._pending.values())
 
     def write(self, reports: Sequence[Report], settled: Iterable[int] = ()) -> None:
-        """Store ``reports`` and remove the ``settled`` tokens."""
+        """Store ``reports``, and remove the reports whose tokens are in ``settled``."""
         _check_new(self._pending, reports)
         _change(self._pending, reports, settled)
 
@@ -105,8 +108,8 @@ class FileOutbox:
 
     Args:
         directory: A dedicated directory. It is created if missing, and locked until ``close``.
-        owner: Identifies the cluster and node. Tokens from another cluster refer to different
-            tasks.
+        owner: Identifies the cluster and node. A file with a different owner is rejected, because
+            tokens from another cluster refer to different tasks.
         disk: The disk interface, or None for the local file system.
 
     Raises:
@@ -138,11 +141,13 @@ class FileOutbox:
 
     @property
     def pending(self) -> tuple[Report, ...]:
-        """The reports that were written and not yet settled, oldest first."""
+        """The stored reports that have not been settled (acknowledged), oldest first."""
         return tuple(self._pending.values())
 
     def write(self, reports: Sequence[Report], settled: Iterable[int] = ()) -> None:
-        """Durably store ``reports`` and remove the ``settled`` tokens. This blocks.
+        """Durably store ``reports``, and remove the reports whose tokens are in ``settled``.
+
+        This method blocks.
 
         Raises:
             OutboxFailed: This or an earlier disk operation failed. ``reports`` may or may not be
@@ -312,7 +317,10 @@ def _batch_at(data: bytes, start: int, number: int | None = None) -> bytes | Non
 
 
 def _has_batch_behind(data: bytes, start: int) -> bool:
-    """Return whether a valid batch follows ``start``, which proves earlier data was durable."""
+    """Return whether a valid batch begins at or after the offset ``start``.
+
+    Such a batch proves that the bytes before it were durable, so they cannot be a torn write.
+    """
     while (start := data.find(MAGIC, start)) >= 0:
         if _batch_at(data, start) is not None:
             return True

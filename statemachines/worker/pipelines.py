@@ -1,8 +1,8 @@
 """Helpers for running tasks: submit-and-wait calls, multi-step pipelines and data references.
 
 The task ID is the idempotency key: repeating a call with the same ID refers to the same task and
-returns the same result. Steps exchange large data through a ``DataReference``, which holds its
-location and digest. Handlers fetch the data themselves, so it never enters the task log.
+returns the same result. Steps exchange large data through a ``DataReference``, which holds the
+data's location and digest. Handlers fetch the data themselves, so it never enters the task log.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ from statemachines.task_log.responses import ChangesCompacted, TaskUnknown
 REFERENCE_FORMAT: Final = 1
 
 OnProgress = Callable[[str, bytes], None]
-"""A callback for (task ID, progress). It must not block, and its exceptions end the call."""
+"""A callback for (task ID, progress). It must not block.
+
+An exception from the callback propagates out of the call that is waiting for the task.
+"""
 
 
 class TaskOptions(TypedDict, total=False):
@@ -236,7 +239,7 @@ def edge_to_cloud(
     Args:
         process: The step that reads and reduces the data at ``source``.
         transfer: The step that fetches the reduced data into the cloud.
-        compute: The step that computes the result from it.
+        compute: The step that computes the result from the reduced data.
         source: The node that holds the data.
         raw_bytes: The size of the raw data.
         sent_bytes: The estimated size of the reduced data.

@@ -1,4 +1,4 @@
-"""Delivery of a worker's task outcomes to the task log, through the outbox.
+"""Delivery of a worker's task outcomes to the task log, through the outbox (its local store).
 
 A report is written to the outbox before it is sent, and is retried until the task log responds.
 Repeating a report has no further effect, so exactly one result is recorded.
@@ -22,7 +22,10 @@ from statemachines.worker.outbox import Done, Failed, Outbox, Report
 
 @dataclass(frozen=True, slots=True)
 class GivenBack:
-    """A report that this node could not run a task. It skips the outbox: no work can be lost."""
+    """A report that this node could not run a task.
+
+    The report is not written to the outbox, because it contains no result that a crash could lose.
+    """
 
     task: str
     token: int
@@ -109,9 +112,10 @@ class Reports:
         self._note_settled()
 
     async def _fail_refused(self, report: Report | GivenBack, why: str) -> None:
-        """Fail a task permanently because its result was rejected, as a retry's would be.
+        """Fail a task permanently after the task log has rejected its result.
 
-        The worker validates results first, so this happens only if its limits differ from the
+        The task is not retried, because the next attempt's result would be rejected too. The worker
+        validates results before sending them, so a rejection means that its limits differ from the
         cluster's.
         """
         reason = f"its result was refused: {why}"[: self._log.limits.reason_chars_max]

@@ -8,9 +8,9 @@ The task log makes that decision, rejects late results, and records each result 
 If the outcome of a claim request is unknown, any claims it made are left to expire, which costs one
 attempt each.
 
-An idle worker requests a replan while other nodes have queued tasks. The state machine cannot
-rebalance by itself within one command's work limit, and stealing tasks from another node's queue
-would bypass placement.
+While other nodes have queued tasks, an idle worker requests a replan, which redoes the placement of
+unclaimed tasks. The state machine cannot rebalance by itself within one command's work limit, and
+stealing tasks from another node's queue would bypass placement.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ ANY_KIND: Final = "*"
 
 
 class WorkerReplaced(PaxosError):
-    """Another worker has registered the same node. This one stops so that they do not compete."""
+    """Another worker has registered the same node. This worker stops to avoid competing with it."""
 
 
 class WorkerBroken(PaxosError):
@@ -146,7 +146,7 @@ class TaskWorker:
         )
         self._due_at = math.inf  # when the task log's next timer is due, on trio's clock
         self._stopped = False
-        self._idle = trio.CancelScope()  # stop() cancels waits here, never commands
+        self._idle = trio.CancelScope()  # stop() cancels this scope; it wraps waits, not commands
         self._work_wait = trio.CancelScope()  # cancelled if the registration is lost
         self._slot_freed = Notifier()
         self._work_ended = Notifier()
@@ -185,7 +185,8 @@ class TaskWorker:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 nursery.start_soon(self._reports.run)
-                # Deliver the previous process's reports first: registering invalidates its claims.
+                # Deliver the reports left by the previous process first, because registering
+                # invalidates that process's claims.
                 await self._wait_quiet()
                 await self._register()
                 nursery.start_soon(self._keep_leases)
@@ -199,7 +200,7 @@ class TaskWorker:
             raise WorkerBroken(f"an executor is broken: {self._broken}") from self._broken
 
     def _note_change(self) -> None:
-        """Wake the waiters after a task or report ends: a slot may be free, or all work done."""
+        """Wake the coroutines that wait for a free slot or for all work to end."""
         self._slot_freed.notify()
         self._work_ended.notify()
 
@@ -244,7 +245,8 @@ class TaskWorker:
     async def _register_again(self) -> None:
         """Replace a registration that has ended.
 
-        Its claims ended with it. The next lease extension detects that, and cancels their handlers.
+        The claims made under the old registration have ended too. The next lease extension detects
+        the lost claims, and cancels their handlers.
         """
         if not self._registration_in_doubt:
             await self._until_stop(self._check_not_replaced)
@@ -287,8 +289,9 @@ class TaskWorker:
                 await self._extend(registration)
             except RegistrationInvalid:
                 # Free the slots and wake the claim loop, which gets the same error and registers
-                # again. Its watch might not return by itself: a rejected command changes no state,
-                # so the log lists this node as live and idle until another command succeeds.
+                # again. The claim loop's watch might not return by itself: a rejected command
+                # changes no state, so the log lists this node as live and idle until another
+                # command succeeds.
                 if registration == self._registration:
                     for token in self._running:
                         self._lose(token)
@@ -322,8 +325,8 @@ class TaskWorker:
     async def _keep_time(self) -> None:
         """Send a heartbeat whenever a timer in the task log is due.
 
-        The task log's time advances only with commands. Without this, a retry that is due in one
-        second would wait for the next lease extension.
+        The task log's time advances only with commands. Without these heartbeats, a retry that is
+        due in one second would wait for the next lease extension.
         """
         while True:
             with trio.move_on_at(self._due_at):
@@ -430,7 +433,7 @@ class TaskWorker:
         await self._register()
 
     async def _wait_work(self, registration: int) -> None:
-        """Wait until a claim would return a task or be rejected."""
+        """Wait until this node's next claim would either get a task or be rejected."""
         with trio.CancelScope() as self._work_wait:
             await self._log.wait_work(self._node.name, registration)
 
