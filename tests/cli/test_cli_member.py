@@ -166,7 +166,7 @@ def test_added_node_that_never_appears_ends_with_4_and_is_removed_again(
     url = f"tcp://127.0.0.1:{free_base_port(1)}"
     told = three("member", "add", "--url", url, str(tmp_path / "new"), "--wait", "1")
     assert told.exit_code == 4
-    assert "has not answered" in told.stderr
+    assert "has not responded" in told.stderr
     assert "Run the command again to resume" in told.stderr
     assert parts(three)[4] == "learner"
     assert three("member", "remove", "4").exit_code == 0
