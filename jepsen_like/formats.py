@@ -1,8 +1,9 @@
 """History file formats: native JSON Lines, Jepsen's three formats, and key-value logs.
 
 Each format has a parser that turns lines into entries. Formats also differ in whether a process may
-invoke another operation after ``info``. Jepsen's documentation rules this out, but its older logs
-contain it. Accepting it is harmless, because the earlier operation simply stays open.
+invoke another operation after an ``info`` (unknown outcome). Jepsen's documentation forbids such
+invocations, but older Jepsen logs contain them. Accepting them is harmless, because the earlier
+operation stays open.
 """
 
 from __future__ import annotations

@@ -191,8 +191,8 @@ class Kinds(ParamType[tuple[str, ...]]):
     default=4.0,
     show_default=True,
     metavar="DURATION",
-    help="Timeout per operation. During faults, every third client uses one seventh of it. A"
-    " shorter timeout produces more unknown outcomes.",
+    help="Timeout per operation. During faults, a third of the clients divide this timeout by"
+    " 7. A shorter timeout produces more unknown outcomes.",
 )
 @click.option(
     "--transport",
@@ -212,7 +212,7 @@ class Kinds(ParamType[tuple[str, ...]]):
 @click.option(
     "--machine",
     metavar="MODULE:CLASS",
-    help="A state machine to use instead of the workload's. It must return the same responses.",
+    help="Replace the workload's state machine with this one. Both must give the same responses.",
 )
 @click.option("--no-report", is_flag=True, help="Do not write report.html.")
 @click.option("--json", "as_json", is_flag=True, help="Print result.json on one line.")

@@ -41,7 +41,7 @@ class DeterminismCheck:
         self._sound: list[Ask] | None = None  # the last commands that passed
 
     def before(self, run: Callable[[Scenario], Run]) -> Callable[[Scenario], Run]:
-        """Wrap ``run`` so that this check runs before it, and again if ``run`` finds a violation.
+        """Wrap the function ``run``: check determinism first, and again after any violation.
 
         The first check may miss intermittent nondeterminism, which can then show up as a violation
         of any other property.

@@ -1,7 +1,8 @@
-"""Disk and clock faults, injected through a node's fault points.
+"""Disk and clock faults, injected through test hooks in a node (fault points).
 
-An effect counts only when it is confirmed: a full disk by the node's status, a failed fsync by the
-node's exit, a slow fsync by a counter, and a clock fault by the node's clock readings.
+A fault is reported as effective only with evidence. A full disk shows in the node's status, and a
+failed fsync makes the node exit. A slow fsync increments a counter, and a clock fault shows in the
+node's clock readings.
 """
 
 from __future__ import annotations

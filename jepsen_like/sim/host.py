@@ -74,7 +74,7 @@ class Machine(StepOrder, ABC):
         self._inbox: list[Event] = []
         self._syncing = False
         self._staged = False  # records were staged since the last write attempt
-        self._released = False  # whether completed writes may have more messages to release
+        self._released = False  # whether more messages may be sendable after a completed write
         self._fail_armed = False  # an upcoming fsync will fail
         self._full_told = False  # the disk-full status last reported to the replica
 
@@ -112,7 +112,7 @@ class Machine(StepOrder, ABC):
     # --- disk ---
 
     def _write(self) -> Sequence[Send]:
-        """Return the messages that waited for now-completed writes. Start any staged write."""
+        """Return the messages whose records have become durable. Start any staged write."""
         if not self._released:
             if self._syncing or not self._staged:
                 return ()

@@ -1,8 +1,8 @@
 """A base class for state machines that store one object of a given data type per key.
 
 Requests are compact JSON of the form ``[operation, key, value]``, and responses are bare JSON
-values. A data type is two tables of pure functions. A rejected command leaves the state unchanged,
-and has the same error message on every replica.
+values. A data type consists of pure functions for its commands and its queries. A rejected command
+leaves the state unchanged, and has the same error message on every replica.
 """
 
 from __future__ import annotations

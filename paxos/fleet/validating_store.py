@@ -260,8 +260,8 @@ class ValidatingStore(EdgeConfigClient):
             # The schemas are outside this edge's scope, or the ACL denies reading them.
             return _Known((), (), 0)
         if there is None:
-            # Add no condition at an edge, because conflict resolution rules do not apply to
-            # conditional writes.
+            # There are no schemas. At an edge, add no condition: it would exempt every write from
+            # the conflict resolution rules.
             same = () if await self._is_edge() else (Condition(SCHEMAS, "revision", "==", 0),)
             return _Known((), same, 0)
         same = (Condition(SCHEMAS, "revision", "==", there.mod_revision),)

@@ -2,8 +2,8 @@
 
 Connections are grouped by address or authenticated name. When the total exceeds the limit, the
 group that buffers the most bytes loses one connection: the one that has been idle longest. A client
-that starts a frame and stalls is therefore evicted before one that keeps sending. A holder is any
-hashable value that stands for a connection.
+that starts a frame and stalls is therefore evicted before one that keeps sending. Callers identify
+a connection by any hashable value, the ``holder`` argument.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ class ReceiveBudget(Generic[Holder]):
             holder: The connection.
             size: The bytes now buffered, possibly 0.
             now: The current time.
-            is_amid_frame: Whether a frame is partially received. If not, the buffer is left over
-                from a large frame, and the timeout does not apply.
+            is_amid_frame: Whether a frame is partially received. If not, the memory is still
+                allocated from an earlier large frame, and the timeout does not apply.
             is_new_frame: Whether a frame completed since the last update. Restarts the timeout.
 
         Returns:

@@ -126,7 +126,7 @@ class KeyValue:
         create_revision: The revision at which the key was created.
         mod_revision: The revision of the last modification.
         version: The number of writes since the key was created, starting at 1.
-        time: The replicated time of the last modification, in microseconds since the Unix epoch.
+        time: The cluster's time at the last modification, in microseconds since the Unix epoch.
     """
 
     key: str

@@ -91,7 +91,7 @@ class Invariants:
     """All checkers of one run.
 
     Args:
-        configurations: The bootstrap configuration and alpha.
+        configurations: The bootstrap configuration and alpha (the reconfiguration window).
         models: Reference state machines, by name, to compare with the cluster's.
         limits: The nodes' limits.
         timing: The nodes' timing settings.
@@ -240,8 +240,7 @@ class Invariants:
     ) -> None:
         """Called after a node reads its disk.
 
-        ``survived`` are the records that it found although they were not yet known to be durable
-        when it crashed.
+        ``survived`` lists the records that were not yet fsynced at the crash but are still on disk.
         """
         self.durable(facts, survived)
         name = None if kept.snapshot is None else kept.snapshot[0]
@@ -487,5 +486,5 @@ class Invariants:
         self._recovery.recoverable()
 
     def at_stake(self) -> list[Configuration]:
-        """Return every configuration whose voters may still be needed."""
+        """Return every configuration whose voters may still be needed to recover a slot."""
         return self._recovery.at_stake()

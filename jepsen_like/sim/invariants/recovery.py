@@ -33,7 +33,7 @@ class Recovery:
         self._facts = facts
 
     def at_stake(self) -> list[Configuration]:
-        """Return every configuration whose voters may still be needed."""
+        """Return every configuration whose voters may still be needed to recover a slot."""
         governing = self._timeline.every
         needed = [
             each.configuration

@@ -63,8 +63,8 @@ def cert() -> None:
 def found(*, config_file: Path) -> None:
     """Create a CA for an existing unencrypted cluster.
 
-    For a cluster that was created without --secure. Creates a certificate authority (CA), issues
-    certificates for every node and one administrator, and adds them to cluster.toml.
+    Use this on a cluster that was created without --secure. It creates a certificate authority
+    (CA), issues certificates for every node and one administrator, and adds them to cluster.toml.
 
     Nodes still accept plaintext connections until you remove `plain = true` from cluster.toml. See
     docs/security.md for how to migrate a running cluster one node at a time.

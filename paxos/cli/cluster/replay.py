@@ -18,7 +18,7 @@ from paxos.logging.flight_recorder import read_events
 
 EXAMPLES = [
     (
-        "analyze a leader change, from the data directories or copies of them",
+        "read the data directories (or copies) to analyze a leader change",
         "paxos replay ./cluster/node-1 ./cluster/node-2 ./cluster/node-3",
     ),
     (

@@ -155,8 +155,9 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
     Creates the cluster in DIR from the backup FILE. The new cluster has its own ID and data
     directories, so it rejects nodes and clients of the old cluster.
 
-    Revisions, timestamps and slots continue from the backup. Writes acknowledged after the backup
-    are lost. Requests still in flight to the old cluster end with an unknown outcome.
+    Revision numbers, slot numbers and timestamps resume from their values in the backup. Writes
+    acknowledged after the backup are lost. Requests still in flight to the old cluster end with an
+    unknown outcome.
     """
     from paxos import cluster as cluster_file
     from paxos.operations.bootstrap import bootstrap_from

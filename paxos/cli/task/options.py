@@ -75,7 +75,7 @@ def log_options(command: Callable[..., Any]) -> Callable[..., Any]:
         default=MACHINE,
         show_default=True,
         metavar="NAME",
-        help="Name of the task log.",
+        help="Name of the state machine that holds the task queue.",
     )
     return machine(client_options(command))
 

@@ -140,7 +140,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str) -> list[st
     default="1",
     show_default=True,
     metavar="AMOUNT",
-    help="Maximum total demand of the tasks that run at once.",
+    help="Limit on the sum of the --demand values of the tasks that run at once.",
 )
 @click.option(
     "--label",

@@ -2,8 +2,8 @@
 
 A read may be served when both conditions hold (invariant 11):
 
-- A phase-2 quorum has confirmed that it has promised nothing above the leader's ballot, *in a round
-  that began after the read arrived*. A read never joins a round in progress.
+- *In a heartbeat round that began after the read arrived*, a phase-2 quorum has confirmed that it
+  has promised nothing above the leader's ballot. A read never joins a round in progress.
 - This node has applied everything that could have completed before the read: all slots that phase 1
   reported, and all slots that were decided here when the round began.
 
@@ -68,7 +68,7 @@ class ReadBarrier:
         self._requests[request.node] = request
 
     def begin(self, number: int, required: Slot) -> None:
-        """Begin a round with heartbeat ``number``, which must not have been sent earlier."""
+        """Begin a round. ``number`` must identify a heartbeat that has not been sent yet."""
         self._round, self._required = number, required
         self._readers, self._waiting = self._waiting, []
         self._asked, self._requests = self._requests, {}

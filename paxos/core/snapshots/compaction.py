@@ -25,13 +25,13 @@ class Compaction:
     """One node's durable snapshots, and the schedule for the next one.
 
     A snapshot is due when the cumulative log size passes a multiple of ``snapshot_log_bytes``, or
-    the slot number a multiple of ``snapshot_entries``. Both intervals are doubled until the byte
-    interval is at least the size of the last snapshot, which limits write amplification. All these
-    inputs are replicated.
+    when the slot number passes a multiple of ``snapshot_entries``. Both intervals are doubled until
+    the byte interval is at least the size of the last snapshot, which limits write amplification.
+    All these inputs are replicated.
 
     Args:
         limits: The snapshot intervals.
-        latest: The latest durable snapshot with state at startup, if any.
+        latest: The latest durable snapshot at startup, or None if no snapshot holds state.
         log_bytes: The cumulative log size at that snapshot.
     """
 
@@ -52,7 +52,7 @@ class Compaction:
 
     @property
     def covered(self) -> Slot:
-        """The slots up to this one are durable somewhere other than in this node's log."""
+        """The highest slot that is covered by durable snapshots, on this node or on its peers."""
         return self._covered
 
     @property
@@ -89,8 +89,8 @@ class Compaction:
     def saved(self, name: SnapshotName, slot: Slot, log_bytes: int) -> None:
         """Record a durable snapshot. ``slot`` and ``log_bytes`` are the current applied position.
 
-        This does not imply ``ended``, because a fetched snapshot may have the same slot as the one
-        being written.
+        Call ``ended`` separately. This snapshot may have come from a peer, while a local snapshot
+        of the same slot is still being written.
         """
         self.cover(name.through)
         latest = self.latest
@@ -99,9 +99,10 @@ class Compaction:
             self._aim(slot, log_bytes)
 
     def cover(self, through: Slot) -> None:
-        """Record that full voters hold the state up to ``through``.
+        """Record that full voters (not witnesses) have snapshots that cover slot ``through``.
 
-        The configurations of the later slots must be durable on this node.
+        Before this call, the membership configurations for the slots after ``through`` must be
+        durable on this node.
         """
         self._covered = max(self._covered, through)
 
@@ -142,7 +143,7 @@ def covered_by_voters(saved: Mapping[Voter, Slot], live: Iterable[Configuration]
     """Return the highest slot that a quorum of full voters has in durable snapshots.
 
     In every live configuration, the full voters whose snapshots reach that slot form a phase-2
-    quorum. A node without state may compact up to that slot, and no further.
+    quorum. A node that keeps no state machine, such as a witness, may compact only up to that slot.
 
     Args:
         saved: The slot of each voter's latest durable snapshot.
