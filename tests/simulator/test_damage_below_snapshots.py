@@ -13,7 +13,8 @@ from jepsen_like.sim.shrink import run_case
 from paxos.core.replica import Replica
 
 MARK = "unknown slot was mended by a snapshot"
-SEEDS = (6, 337, 756)
+# About one bit rot seed in 15 reaches MARK. A change to what nodes write to the log changes which.
+SEEDS = (48, 568, 657)
 
 
 def compacting(seed: int) -> Case:
