@@ -117,12 +117,12 @@ def test_long_run_that_lacks_a_sort_of_change_names_it(name: str) -> None:
 @pytest.mark.parametrize(
     ("evidence", "text"),
     [
-        (_damaged(damages=19, repaired=17), "only 19 corruptions were injected; 20 required"),
+        (_damaged(damages=19, mended=17), "only 19 corruptions were injected; 20 required"),
         (
             _damaged(inside_decided_records=9),
             "only 9 of 20 corruptions were inside decided records",
         ),
-        (_damaged(repaired=17), "only 19 of 20 corruptions were repaired or on a replaced node"),
+        (_damaged(mended=17), "only 19 of 20 corruptions were repaired or on a replaced node"),
         (replace(YEARS, seconds=30.0, details={}), "only 0 corruptions were injected; 10 required"),
     ],
 )
