@@ -59,6 +59,12 @@ From this level on, the permissions ``submit`` and ``claim`` imply ``read`` only
 """
 FEATURE_QUOTAS = 5
 """The feature level at which built-in state machines limit their state and history in bytes."""
+FEATURE_VERSIONS = 6
+"""The feature level that adds state machine versions.
+
+From this level on, replicas do not compare the text of a ``CommandFailed``, and the result of any
+other exception starts with ``CRASHED``.
+"""
 FEATURE = FEATURE_QUOTAS
 """The highest feature level that this release supports."""
 

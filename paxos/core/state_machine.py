@@ -76,6 +76,10 @@ class Stamp(_Place):
         return "calendar" in self.__dict__
 
 
+CRASHED = "unhandled exception in the state machine: "
+"""From feature level 6 on, precedes the class name of any exception but ``CommandFailed``."""
+
+
 class CommandFailed(PaxosError):
     """Raised by ``apply`` or ``query`` to reject a request with a message for the client.
 
