@@ -84,6 +84,10 @@ class SimNode(Machine):
         voter: The node's identity.
         setup: The parameters for creating replicas.
         witness: Whether the node votes without running state machines.
+
+    Attributes:
+        machines: Creates the node's state machines at each start. Replace it to deploy different
+            code, which takes effect at the next start.
     """
 
     def __init__(
@@ -101,6 +105,7 @@ class SimNode(Machine):
         self._inline_sync = world.plan.inline_sync
         self._network = network
         self._setup = setup
+        self.machines = setup.machines
         self.witness = witness
         self.configurations = setup.configurations()  # membership history; rebuilt at each start
         self._replica: Replica | None = None
@@ -220,7 +225,7 @@ class SimNode(Machine):
             return {}
         return {
             name: observed(name, machine, self.facts, self._invariants)
-            for name, machine in self._setup.machines().items()
+            for name, machine in self.machines().items()
         }
 
     def _chosen_roles(self) -> dict[str, frozenset[Role]]:

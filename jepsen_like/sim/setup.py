@@ -55,7 +55,7 @@ class NodeSetup:
         founding: The bootstrap configuration, active from slot 1.
         alpha: Maximum number of slots in flight.
         factory: Creates a node's replica at each start.
-        machines: Creates a node's state machines at each start.
+        machines: The initial value of each node's ``SimNode.machines``.
         unpack: Decodes a batch.
     """
 
