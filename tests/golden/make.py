@@ -32,7 +32,6 @@ from unittest import mock
 import pytest
 import trio
 from paxos.core.rights import Grant
-from paxos.security.identity import Role
 from statemachines.edge_config_client import EdgeConfigClient, Put
 from statemachines.task_log_client import TaskLogClient
 from statemachines.task_log_requests import node_spec, task_spec
@@ -40,7 +39,8 @@ from statemachines.task_log_requests import node_spec, task_spec
 import paxos
 from paxos import cluster, typed
 from paxos.client.access import Access
-from paxos.security import making
+from paxos.net.peer_identity import Role
+from paxos.security import certificates
 from paxos.security.authority import Authority
 from paxos.testing.processes import free_base_port, replica_processes, serve_command
 from tests.golden import inventory, make_edges, make_results, release
@@ -56,14 +56,14 @@ CENTURY_DAYS = 36_500
 
 def bootstrap(directory: Path, storage: Any, feature: int) -> cluster.ClusterFile:
     """Create a cluster whose certificates are valid from 20 years ago for more than a century."""
-    build = making._builder
+    build = certificates._builder
 
     def long_lived(c: Any, subject: Any, issuer: Any, key: Any, _days: float, *rest: Any) -> Any:
         return build(c, subject, issuer, key, CENTURY_DAYS, *rest)
 
     with (
-        mock.patch.object(making, "_builder", long_lived),
-        mock.patch.object(making, "_CLOCKS_DIFFER", datetime.timedelta(days=20 * 365)),
+        mock.patch.object(certificates, "_builder", long_lived),
+        mock.patch.object(certificates, "_CLOCKS_DIFFER", datetime.timedelta(days=20 * 365)),
     ):
         made = cluster.found(
             directory,
@@ -170,7 +170,7 @@ def main(version: str) -> None:
             record_clusters(feature, scratch)
         trio.run(make_edges.write, scratch / "edges")
         pack(scratch / "edges", release.GOLDEN / f"edges-{version}.tar.gz")
-    make_results.write(release.GOLDEN / f"results-{version}.jsonl")
+    make_results.write(release.GOLDEN / f"results-{version}.jsonl", recorded.features[-1])
 
 
 if __name__ == "__main__":

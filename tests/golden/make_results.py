@@ -18,10 +18,10 @@ from statemachines.task_log_requests import node_spec, task_spec
 from paxos import codec
 from paxos.core.messages import OpenSession, Submit
 from paxos.core.state_machine import Stamp
-from statemachines import config_copy as copy
 from statemachines import edge_config_format as config
 from statemachines import task_log_format as tasks
 from statemachines import typed
+from statemachines.config_copy import machine as copy
 from tests.golden.replay import REQUESTS_MAX, Divide, Replica
 
 SECOND = 10**6
@@ -43,7 +43,8 @@ def variants(value: Any) -> Iterator[Any]:
 class Recorder:
     """Applies commands, one per slot, and keeps each batch with its results."""
 
-    def __init__(self) -> None:
+    def __init__(self, feature: int) -> None:
+        self.feature = feature
         self.replica = Replica()
         self.lines: list[dict[str, Any]] = []
         self.time = 1000 * SECOND
@@ -58,10 +59,9 @@ class Recorder:
         payload = submission if is_raw else codec.encode_submission(submission)
         batch = (codec.name_mark(name) if name else b"") + codec.wrap_submission(payload)
         calendar = self.time if self.has_calendar else None
-        outcome = self.replica.apply(batch, self.time, calendar)
-        self.lines.append(
-            {**outcome, "stamp": self.time, "calendar": calendar, "batch": batch.hex()}
-        )
+        inputs = {"stamp": self.time, "calendar": calendar, "feature": self.feature}
+        outcome = self.replica.apply(batch, self.time, calendar, self.feature)
+        self.lines.append({**outcome, **inputs, "batch": batch.hex()})
         return b"".join(data.encode("latin-1") for _, data in outcome["results"])
 
     def send(self, machine: str, command: bytes, name: str = "") -> bytes:
@@ -272,9 +272,9 @@ def acl_errors(log: Recorder) -> None:
         log.batch(Submit(99, 1, 0, "config", (b"",)), name)
 
 
-def write(path: Path) -> None:
-    """Record the log. Refuses to replace a file."""
-    log = Recorder()
+def write(path: Path, feature: int) -> None:
+    """Record the log at a feature level. Refuses to replace a file."""
+    log = Recorder(feature)
     before_calendar(log)
     log.has_calendar = True
     for script in (executor_errors, config_errors, task_errors, acl_errors):

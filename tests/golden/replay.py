@@ -76,10 +76,10 @@ class Replica:
         }
         self._executor = Executor(self.machines, codec.unpack_batch, 100, REQUESTS_MAX)
 
-    def apply(self, batch: bytes, stamp: int, calendar: int | None) -> dict[str, Any]:
+    def apply(self, batch: bytes, stamp: int, calendar: int | None, feature: int) -> dict[str, Any]:
         """Apply the next slot; return its results, and the digest of the state after it."""
         slot = self._executor.applied_through + 1
-        applied = self._executor.apply(slot, Value(stamp, batch, calendar=calendar))
+        applied = self._executor.apply(slot, Value(stamp, batch, calendar=calendar), feature)
         sessions = [*applied.results.values(), *(applied.of_names or {}).values()]
         return {
             "results": [

@@ -1,4 +1,4 @@
-"""Edge directories that release 0.3.0 wrote: each pending write arrives once and in order."""
+"""Edge directories that earlier releases wrote: each pending write arrives once and in order."""
 
 from __future__ import annotations
 
@@ -17,10 +17,14 @@ WAIT_S = 60.0
 pytestmark = pytest.mark.costly
 
 
-@pytest.mark.parametrize("rule", ["refuse", "site-wins"])
+@pytest.mark.parametrize(
+    ("version", "rule"), [("0.3.0", "refuse"), ("0.3.0", "site-wins"), ("0.4.0", "refuse")]
+)
 @pytest.mark.parametrize("site", SITES, ids=lambda site: site.name)
-def test_pending_writes_arrive_once_and_in_order(site: Site, rule: str, tmp_path: Path) -> None:
-    release.extract(release.GOLDEN / "edges-0.3.0.tar.gz", tmp_path)
+def test_pending_writes_arrive_once_and_in_order(
+    site: Site, version: str, rule: str, tmp_path: Path
+) -> None:
+    release.extract(release.GOLDEN / f"edges-{version}.tar.gz", tmp_path)
     directory = tmp_path / "edges"
     made = release.move_to_free_ports(directory / "cluster" / "cluster.toml")
     door, end = f"{site.name}/door", f"{site.name}/end"

@@ -23,8 +23,8 @@ from tests.golden.replay import Replica
 LISTED = release.GOLDEN / "error_texts.txt"
 
 
-def recorded_log() -> list[dict[str, Any]]:
-    lines = (release.GOLDEN / "results-0.3.0.jsonl").read_text().splitlines()
+def recorded_log(version: str = "0.3.0") -> list[dict[str, Any]]:
+    lines = (release.GOLDEN / f"results-{version}.jsonl").read_text().splitlines()
     return [json.loads(line) for line in lines]
 
 
@@ -40,11 +40,12 @@ def listed(section: str = "") -> set[str]:
     }
 
 
-def test_log_of_0_3_0_gives_the_same_results_and_the_same_state() -> None:
+@pytest.mark.parametrize("version", [each.version for each in release.SINCE_0_3])
+def test_recorded_log_gives_the_same_results_and_the_same_state(version: str) -> None:
     replica = Replica()
-    for slot, line in enumerate(recorded_log(), 1):
+    for slot, line in enumerate(recorded_log(version), 1):
         batch = bytes.fromhex(line["batch"])
-        found = replica.apply(batch, line["stamp"], line["calendar"])
+        found = replica.apply(batch, line["stamp"], line["calendar"], line.get("feature", 1))
         assert found["results"] == line["results"], f"slot {slot}: {batch!r}"
         assert found["state"] == line["state"], f"slot {slot}: {batch!r}"
 

@@ -1,4 +1,4 @@
-"""Clusters that release 0.3.0 wrote, opened by this tree: every kind of state is intact."""
+"""Clusters that 0.3.0 and later wrote, opened by this tree: every kind of state is intact."""
 
 from __future__ import annotations
 
@@ -22,7 +22,12 @@ WAIT_S = 60.0
 
 each_cluster = pytest.mark.parametrize(
     ("feature", "storage"),
-    [(feature, storage) for feature in release.V0_3.features for storage in release.STORAGES],
+    [
+        (feature, storage)
+        for each in release.SINCE_0_3
+        for feature in each.features
+        for storage in release.STORAGES
+    ],
 )
 
 

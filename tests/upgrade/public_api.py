@@ -1,4 +1,4 @@
-"""The public API of release 0.3.0, as a program that prints it as JSON for the importable release.
+"""A program that prints the public API of the importable release (0.3.0 or later) as JSON.
 
 The output maps the way a program reaches each name to its arguments, or to null for a plain value.
 Names are reached by a documented import path or through a client, never by the module that defines
@@ -13,6 +13,7 @@ import inspect
 import json
 import runpy
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from pkgutil import resolve_name
 
@@ -21,6 +22,9 @@ import trio
 import paxos
 
 arguments = runpy.run_path(str(Path(__file__).with_name("surface.py")))["arguments"]
+
+IS_THIS_TREE = Path(__file__).parents[2] in Path(paxos.__file__).parents
+"""This tree may provide a name by importing it from the module that it has moved to."""
 
 EXPORTING = {"paxos": "testing.storage_suite", "transports": "", "jepsen_like": "harness report"}
 """These packages and modules are public as far as their ``__all__`` goes."""
@@ -69,6 +73,17 @@ DOCUMENTED = {
 }
 """Names in the manual and the examples. The protocol roles are pinned by running their example."""
 
+SINCE_0_4 = {
+    "paxos": """client.access cluster cluster.credentials core.acl edge.conflicts edge.site
+        operations.changes operations.live storage.base transport testing.state_machine_suite
+        testing.storage_suite testing.transport_suite blocking""",
+    "statemachines": """typed edge_config.json_client edge_config.client recipes task_log.client
+        task_log.requests task_log.responses worker.worker worker.handlers worker.outbox
+        worker.pipelines placement placement.assignment placement.load_split""",
+    "jepsen_like": "harness history checkers.linearizability checkers.state_machines report",
+}
+"""The modules that ``docs/api.md`` of 0.4.0 declares public."""
+
 OPENED = ("paxos:Client", "paxos:Node", "paxos.blocking:Client", "paxos.blocking:Config")
 """Programs get these from a function or a client, so their constructors are private."""
 
@@ -105,7 +120,24 @@ def members(path, cls):
             yield f"{path}.{name}", signature(getattr(cls, name, None))
 
 
+def exported(module):
+    """Return the names in a module's ``__all__``, or else its public classes and functions."""
+    if hasattr(module, "__all__"):
+        return module.__all__
+    return [
+        name
+        for name, value in vars(module).items()
+        if not name.startswith("_")
+        and (inspect.isclass(value) or inspect.isfunction(value))
+        and value.__module__.partition(".")[0] in SINCE_0_4
+        and (IS_THIS_TREE or value.__module__.startswith(module.__name__))
+    ]
+
+
 def import_paths():
+    for top, below in SINCE_0_4.items() if find_spec("paxos._compat") else ():
+        for module in (f"{top}.{each}" for each in below.split()):
+            yield from (f"{module}:{name}" for name in exported(import_module(module)))
     for top, below in EXPORTING.items():
         for module in (top, *(f"{top}.{each}" for each in below.split())):
             yield from (f"{module}:{n}" for n in getattr(import_module(module), "__all__", ()))

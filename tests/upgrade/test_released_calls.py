@@ -30,6 +30,12 @@ def released(release_before):
     return report_of(surface, release.environment(release_before))
 
 
+@pytest.fixture(scope="module")
+def api():
+    """Return the public API of this tree."""
+    return report_of(public_api, None)
+
+
 def takes(name, before):
     try:
         now = surface.arguments(resolve_name(name))
@@ -61,9 +67,9 @@ def test_functions_of_the_release_take_what_they_took(released):
 
 
 @pytest.mark.processes
-def test_public_api_of_0_3_0_has_its_names_and_takes_what_it_took(unpacked):
-    before = report_of(public_api, release.environment(unpacked(release.V0_3)))
-    now = report_of(public_api, None)
+@pytest.mark.parametrize("recorded", release.SINCE_0_3, ids=lambda each: each.version)
+def test_public_api_of_the_release_has_its_names_and_takes_what_it_took(unpacked, recorded, api):
+    before = report_of(public_api, release.environment(unpacked(recorded)))
     assert {
         "paxos.edge.site:open_edge",
         "paxos:typed.BlockingClient.submit",
@@ -72,9 +78,9 @@ def test_public_api_of_0_3_0_has_its_names_and_takes_what_it_took(unpacked):
         "asyncio client.queue().take",
         "paxos:RequestForbidden is a paxos:PaxosError",
     } <= before.keys()
-    assert sorted(before.keys() - now.keys()) == []
+    assert sorted(before.keys() - api.keys()) == []
     signatures = {name: had for name, had in before.items() if had is not None}
-    assert [n for n, had in signatures.items() if not (now[n] and accepts(now[n], had))] == []
+    assert [n for n, had in signatures.items() if not (api[n] and accepts(api[n], had))] == []
 
 
 @pytest.mark.processes
