@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     )
     from paxos.embedding import open_node
     from paxos.errors import (
+        CommandCrashed,
         NoReplicaReachable,
         OutcomeUnknown,
         RequestFailed,
@@ -58,6 +59,7 @@ _HOME = {
     "Client": "paxos.client.client",
     "ClusterFile": "paxos.cluster",
     "ClusterFileInvalid": "paxos.cluster",
+    "CommandCrashed": "paxos.errors",
     "CommandFailed": "paxos.core.state_machine",
     "ConfigurationInvalid": "paxos.core.errors",
     "Done": "paxos.core.client_events",
@@ -103,6 +105,7 @@ __all__ = [
     "Client",
     "ClusterFile",
     "ClusterFileInvalid",
+    "CommandCrashed",
     "CommandFailed",
     "ConfigurationInvalid",
     "Done",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
-from paxos.core.state_machine import CommandFailed
+from paxos.core.state_machine import CRASHED, CommandFailed
 
 RESULT_TOO_LARGE = "result too large to send: "
 """The prefix of the error that a replica sends for an oversized result. Clients match on it."""
@@ -28,6 +28,24 @@ class RequestFailed(CommandFailed):
         self.slot = slot
 
 
+class CommandCrashed(RequestFailed):
+    """The state machine raised an exception other than ``CommandFailed``, which is a bug in it.
+
+    Changes that the command made before the exception are kept, on every replica. ``reason`` is the
+    class name of the exception, and the replicas log its traceback. Queries and watches raise this
+    error too. A cluster below feature level 6 reports a plain ``RequestFailed`` instead.
+    """
+
+    def __init__(self, reason: str, slot: Slot) -> None:
+        super().__init__(reason, slot)
+        self.args = (
+            f"the state machine raised {reason} at slot {slot}. This is a bug in the state machine,"
+            " not a rejection: any changes that the command made before the exception are kept."
+            " The traceback is in the log of a replica that ran the request (search for 'state"
+            " machine raised')",
+        )
+
+
 class RequestForbidden(RequestFailed):
     """The cluster's ACL denies the request. Nothing was changed or disclosed.
 
@@ -41,6 +59,18 @@ class ResultTooLarge(RequestFailed):
     If the request was a command, it **was applied** at ``slot``: do not repeat it. If it was a read
     or a watch, nothing was changed.
     """
+
+
+def decode_failed(text: str, slot: Slot) -> RequestFailed:
+    """Return the exception for the text of a failed request, as a replica sent it."""
+    if text.startswith(CRASHED):
+        return CommandCrashed(text.removeprefix(CRASHED), slot)
+    return (ResultTooLarge if text.startswith(RESULT_TOO_LARGE) else RequestFailed)(text, slot)
+
+
+def encode_failed(error: RequestFailed) -> str:
+    """Return the text that a replica sent for ``error``; the inverse of ``decode_failed``."""
+    return CRASHED + error.reason if isinstance(error, CommandCrashed) else error.reason
 
 
 class RequestRefused(PaxosError):

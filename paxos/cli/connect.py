@@ -20,6 +20,7 @@ from paxos.client.client import Client
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import (
+    CommandCrashed,
     NoReplicaReachable,
     OutcomeUnknown,
     RequestForbidden,
@@ -84,6 +85,8 @@ def exit_statuses() -> Iterator[None]:
             + f" `paxos explain {error.request}` shows its outcome."
             * bool(error.request),
         ) from error
+    except CommandCrashed as error:
+        raise CommandError(Exit.REFUSED, str(error)) from error
     except CommandFailed as error:
         raise CommandError(Exit.REFUSED, f"refused: {error}") from error
     except (RequestInvalid, ConfigurationInvalid, TransportError) as error:

@@ -67,13 +67,12 @@ from paxos.core.messages import (
     StatusAnswer,
 )
 from paxos.errors import (
-    RESULT_TOO_LARGE,
     NoReplicaReachable,
     OutcomeUnknown,
     RequestFailed,
     RequestForbidden,
     RequestRefused,
-    ResultTooLarge,
+    decode_failed,
 )
 from paxos.exception_groups import plain_errors
 from paxos.net import handshake
@@ -243,8 +242,9 @@ class Client(OffersRecipes, Administers):
             The slot in which the command was applied, and the result of ``apply``.
 
         Raises:
-            CommandFailed: The state machine rejected the command (``RequestFailed``), or the
-                cluster's ACL denies it (``RequestForbidden``).
+            CommandFailed: The state machine rejected the command (``RequestFailed``) or raised
+                another exception (``CommandCrashed``), or the cluster's ACL denies the command
+                (``RequestForbidden``).
             RequestRefused: The command was not applied and never will be. It is safe to retry.
             OutcomeUnknown: The command may have been applied, or may be applied later.
         """
@@ -699,8 +699,7 @@ class Client(OffersRecipes, Administers):
             slot = outcome.slot if isinstance(outcome, Failed) else 0
             return RequestForbidden(outcome.reason, slot)
         if isinstance(outcome, Failed):
-            kind = ResultTooLarge if outcome.reason.startswith(RESULT_TOO_LARGE) else RequestFailed
-            return kind(outcome.reason, outcome.slot)
+            return decode_failed(outcome.reason, outcome.slot)
         if isinstance(outcome, Unknown):
             if outcome.request is None:
                 return OutcomeUnknown(outcome.reason)

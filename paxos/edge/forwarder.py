@@ -46,7 +46,7 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.edge.upstream import Opening
-from paxos.errors import RequestFailed, RequestRefused
+from paxos.errors import RequestFailed, RequestRefused, encode_failed
 from paxos.runtime.node import Node
 
 REACH_S = 1.0
@@ -261,9 +261,8 @@ class UpstreamForwarder:
             try:
                 self._node.answer(client, await self._answer(self._cluster, question))
             except RequestFailed as error:
-                answer = ReadAnswer(
-                    question.number, Status.FAILED, error.slot, error.reason.encode()
-                )
+                text = encode_failed(error).encode()
+                answer = ReadAnswer(question.number, Status.FAILED, error.slot, text)
                 self._node.answer(client, answer)
             except RequestRefused as error:
                 self._refuse(client, question.number, str(error))

@@ -2,7 +2,8 @@
 
 This project's own programs call ``configure``. When a node is embedded, the library configures
 nothing: events use the application's structlog configuration if there is one, and otherwise go to
-the standard ``logging`` logger "paxos", which is silent by default.
+the standard ``logging`` logger "paxos". If the application has no log handler, Python prints the
+errors to standard error, and warnings are dropped.
 
 The core never logs. A line that cannot be written is dropped and counted, so a logging failure
 never stops a node.
@@ -142,17 +143,26 @@ def logger(**fields: object) -> NodeLog:
         return NodeLog(structlog.get_logger().bind(**fields), recorder.get())
     to_logging = structlog.wrap_logger(
         _LOGGING,
-        processors=[structlog.stdlib.filter_by_level, _as_line],
+        processors=[structlog.stdlib.filter_by_level, _as_text],
         wrapper_class=structlog.stdlib.BoundLogger,
     )
     return NodeLog(to_logging.bind(**fields), recorder.get())
 
 
 _LOGGING = logging.getLogger("paxos")
-_LOGGING.addHandler(logging.NullHandler())  # keeps warnings off stderr unless logging is set up
 
 
-def _as_line(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
-    """Format an event as one line, such as ``leader changed: node=1 leader=2``."""
+def _is_wanted(record: logging.LogRecord) -> bool:
+    """Keep warnings from Python's last-resort handler: an ordinary failover causes several."""
+    return record.levelno >= logging.ERROR or _LOGGING.hasHandlers()
+
+
+_LOGGING.addFilter(_is_wanted)
+
+
+def _as_text(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
+    """Format an event as one line, such as ``leader changed: node=1``, and then any traceback."""
     text = escape(str(event.pop("event")))
-    return f"{text}: " + " ".join(f"{name}={escape(str(each))}" for name, each in event.items())
+    blocks = [escape_block(str(event.pop(name))) for name in sorted(_BLOCKS & event.keys())]
+    fields = " ".join(f"{name}={escape(str(each))}" for name, each in event.items())
+    return "\n".join([f"{text}: {fields}", *blocks])

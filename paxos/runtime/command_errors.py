@@ -36,7 +36,7 @@ class CommandErrors:
     def __init__(self, log: NodeLog) -> None:
         self._log = log
         self._refusals = LogRateLimiter(log)
-        self._kinds: set[tuple[str, type[Exception], int]] = set()
+        self._kinds: set[tuple[str, type[Exception], frozenset[tuple[str, int]]]] = set()
         self._differing: Mapping[Voter, Slot] = {}
         self._differences: Mapping[Voter, Difference] = {}
 
@@ -44,12 +44,12 @@ class CommandErrors:
         """Log an ACL denial, or an exception other than ``CommandFailed`` from a state machine.
 
         Denials are rate limited. An exception is logged once for each combination of state machine,
-        exception class and line number.
+        exception class and source lines in the traceback.
         """
         if isinstance(error, NotAllowed):
             self._refusals.warn("refused", str(error), time.monotonic(), slot=slot)
             return
-        kind = machine, type(error), _line(error.__traceback__)
+        kind = machine, type(error), _lines(error.__traceback__)
         if kind in self._kinds or len(self._kinds) == KINDS_MAX:
             return
         self._kinds.add(kind)
@@ -109,8 +109,6 @@ def difference_text(fields: Mapping[str, Any], here: NodeId, there: NodeId) -> s
     return f"{what} gave {answers}{command}"
 
 
-def _line(frames: TracebackType | None) -> int:
-    line = 0
-    while frames is not None:
-        line, frames = frames.tb_lineno, frames.tb_next
-    return line
+def _lines(frames: TracebackType | None) -> frozenset[tuple[str, int]]:
+    """Return every line of a traceback, because two bugs may end in the same library function."""
+    return frozenset((frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(frames))

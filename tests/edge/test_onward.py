@@ -28,6 +28,7 @@ from paxos.core.messages import (
     Status,
     Submit,
 )
+from paxos.core.state_machine import CRASHED
 from paxos.edge.site import open_edge
 from tests.cli.replicas import Replicas, objects, replicas, wait_until
 from tests.cli.replicas import paxos as command
@@ -44,9 +45,11 @@ class Counter:
 
     def apply(self, command: bytes, at: object) -> bytes:
         self.total += 1
-        return self.query(b"")
+        return self.query(command)
 
     def query(self, query: bytes) -> bytes:
+        if query == b"crash":
+            raise paxos.CommandFailed(CRASHED + "KeyError")
         return b"%d" % self.total
 
     def snapshot(self) -> list[bytes]:
@@ -99,6 +102,15 @@ async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(si
                 expired = await answer_to(talk, submit)
             assert {each.status for each in expired.results} == {Status.EXPIRED}
         assert (await client.read("counter", b"")).data == b"2"
+
+
+@trio_test
+async def test_bug_in_a_state_machine_through_an_edge_raises_command_crashed(site: WHERE) -> None:
+    async with site[0].up(), edge(site) as url, service.open_client([url]) as client:
+        for call in (client.submit, client.read):
+            with pytest.raises(paxos.CommandCrashed) as caught:
+                await call("counter", b"crash")
+            assert caught.value.reason == "KeyError"
 
 
 @trio_test

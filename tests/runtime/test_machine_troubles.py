@@ -159,6 +159,18 @@ def test_exceptions_of_a_state_machine_are_told_once_per_kind_with_their_traceba
     assert len(lines()) == KINDS_MAX
 
 
+def test_two_bugs_that_end_in_the_same_library_line_are_both_logged(lines) -> None:
+    troubles = CommandErrors(log_setup.logger())
+    for bug in (
+        lambda: json.loads("?"),
+        lambda: json.loads("!"),
+    ):
+        with pytest.raises(json.JSONDecodeError) as caught:
+            bug()
+        troubles.note_exception("bank", 1, caught.value)
+    assert len(lines()) == 2
+
+
 def test_refusal_for_want_of_a_right_is_told_once_and_then_counted(lines) -> None:
     troubles = CommandErrors(log_setup.logger())
     for _ in range(3):

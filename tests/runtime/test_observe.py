@@ -1,4 +1,4 @@
-"""Logging: silent inside somebody else's program, one event per line where it is set up."""
+"""Logging: through ``logging`` in an application, and one event per line once configured."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ def structlog_as_it_was() -> Iterator[None]:
     structlog.reset_defaults()
 
 
-def test_logger_before_set_up_prints_nothing(capsys: pytest.CaptureFixture[str]) -> None:
+def test_logger_with_a_log_handler_prints_nothing_itself(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     log_setup.logger(node=1).error("disk full", why="test")
     captured = capsys.readouterr()
     assert (captured.out, captured.err) == ("", "")
