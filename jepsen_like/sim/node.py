@@ -367,11 +367,7 @@ class SimNode(Machine):
         if client not in self._links:
             return
         if isinstance(message, Submit | OpenSession):
-            payload = codec.encode(message)
-            session, first = codec.submission_header(payload)
-            wrapped = codec.wrap_submission(payload)
-            named = payload[0] == codec.SUBMIT_NAMED
-            self._submissions.append(Submission(client, session, first, wrapped, named))
+            self._submissions.append(codec.read_submission(client, codec.encode(message)))
         elif isinstance(message, Read):
             self._reads.append((client, message))
         elif isinstance(message, Watch):

@@ -24,7 +24,8 @@ from paxos.codec.fields import (
 )
 from paxos.codec.packer import packer
 from paxos.core.acl import ACCESS
-from paxos.core.ids import RequestNumber, SessionId
+from paxos.core.events import Submission
+from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import (
     Malformed,
     OpenSession,
@@ -127,6 +128,19 @@ def submission_header(payload: bytes) -> tuple[SessionId, RequestNumber]:
 def wrap_submission(payload: bytes) -> bytes:
     """Wrap a submission's payload for a batch. A batch is a concatenation of these."""
     return packer.pack(payload)
+
+
+def read_submission(client: ClientId, frame: bytes) -> Submission:
+    """Return a client's encoded Submit or OpenSession in the form that ``Submitted`` takes.
+
+    Raises:
+        ProtocolError: The frame is another kind of message, or its header is truncated.
+    """
+    session, first = submission_header(frame)
+    tag = frame[0]
+    if tag not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
+        raise ProtocolError(f"a frame with tag {tag} is neither a Submit nor an OpenSession")
+    return Submission(client, session, first, packer.pack(frame), tag == SUBMIT_NAMED)
 
 
 def name_mark(name: str) -> bytes:

@@ -29,21 +29,47 @@ class Received:
         return f"{self.sender} -> {self.message}"
 
 
-@dataclass(slots=True)
-class Submission:
-    """One client frame to be appended to the log, exactly as received.
+_WRAPPED = (b"\xc4", b"\xc5", b"\xc6")
+"""The first byte of a msgpack byte string, which is how a batch delimits its submissions."""
 
-    ``session`` and ``first`` come from the frame's fixed header and are used for routing. The rest
-    is opaque. For a request to open a session, ``session`` is the client's nonce and ``first`` is
-    0.
+
+@dataclass(slots=True, init=False)
+class Submission:
+    """One client frame to be appended to the log. Create it with ``codec.read_submission``.
+
+    ``session`` and ``first`` come from the frame's fixed header and are used for routing.
+    ``payload`` is the frame, wrapped for a batch, and is opaque. For a request to open a session,
+    ``session`` is the client's nonce and ``first`` is 0.
+
+    Raises:
+        ValueError: ``payload`` is not wrapped. No replica could decode it or the rest of its batch.
     """
 
     client: ClientId
     session: SessionId
     first: RequestNumber
     payload: bytes
-    needs_name: bool = False
+    needs_name: bool
     """Whether the submission changes the ACL, and so needs the sender's name in the log."""
+
+    def __init__(
+        self,
+        client: ClientId,
+        session: SessionId,
+        first: RequestNumber,
+        payload: bytes,
+        needs_name: bool = False,
+    ) -> None:
+        if payload[:1] not in _WRAPPED:
+            raise ValueError(
+                "the payload of a Submission is not wrapped for a batch: create the Submission with"
+                " paxos.codec.read_submission(client, frame)"
+            )
+        self.client = client
+        self.session = session
+        self.first = first
+        self.payload = payload
+        self.needs_name = needs_name
 
 
 @dataclass(slots=True)

@@ -712,13 +712,10 @@ class Node(StepOrder):
     ) -> None:
         if self._forwarder is not None:
             frames = self._forwarder.take(client, frames)
-        header, wrap = codec.submission_header, codec.wrap_submission
         removed = self._removal_watcher.removal is not None  # its state is never updated again
         for frame in frames:
             if frame[:1] in _SUBMISSIONS:
-                session, first = header(frame)
-                is_named = frame[0] == codec.SUBMIT_NAMED
-                submissions.append(Submission(client, session, first, wrap(frame), is_named))
+                submissions.append(codec.read_submission(client, frame))
                 continue
             message = codec.decode_client(frame)
             if removed and isinstance(message, Read | Watch) and _is_for_any_replica(message):

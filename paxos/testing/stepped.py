@@ -12,14 +12,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
-from paxos.codec import (
-    SUBMIT_NAMED,
-    encode_submission,
-    name_mark,
-    submission_header,
-    unpack_batch,
-    wrap_submission,
-)
+from paxos.codec import encode_submission, name_mark, read_submission, unpack_batch
 from paxos.codec.snapshot import encode, read
 from paxos.core.config import Configuration, Configurations, Part
 from paxos.core.effects import (
@@ -40,7 +33,6 @@ from paxos.core.events import (
     SnapshotFetched,
     SnapshotSaved,
     SnapshotSpoilt,
-    Submission,
     Submitted,
 )
 from paxos.core.ids import ClientId, Instant, NodeId, SessionId, Slot, Voter
@@ -234,11 +226,7 @@ class Stepped:
 
     def submit(self, node: NodeId, client: ClientId, message: Submit | OpenSession) -> None:
         """Deliver a client's submission to a node."""
-        payload = encode_submission(message)
-        session, first = submission_header(payload)
-        wrapped = wrap_submission(payload)
-        named = payload[0] == SUBMIT_NAMED
-        self.handle(node, Submitted([Submission(client, session, first, wrapped, named)]))
+        self.handle(node, Submitted([read_submission(client, encode_submission(message))]))
 
     def prove(self, node: NodeId, client: ClientId, name: str) -> None:
         """Authenticate a client's connection to a node as ``name``."""

@@ -7,7 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos import codec
-from paxos.core.messages import Malformed, OpenSession, Proved, Submit
+from paxos.core.acl import ACCESS
+from paxos.core.events import Submission
+from paxos.core.messages import Malformed, OpenSession, Proved, Redirect, Submit
 from tests.codec.examples import blobs, firsts, numbers, rows, texts
 from tests.codec.test_codec_nonsense import HEADER, WRONG_SUBMISSIONS
 
@@ -127,3 +129,32 @@ def test_batch_cut_short_keeps_what_is_whole(
 
 def test_batch_of_a_noop_is_empty() -> None:
     assert codec.unpack_batch(b"") == []
+
+
+@pytest.mark.parametrize(
+    ("sent", "header", "needs_name"),
+    [
+        (GOOD, (5, 9), False),
+        (OPENING, (77, 0), False),
+        (Submit(5, 9, 8, ACCESS, (b"grant",)), (5, 9), True),
+        (Submit(5, 9, 8, "config", (bytes(300),)), (5, 9), False),
+        (Submit(5, 9, 8, "config", (bytes(70_000),)), (5, 9), False),
+    ],
+    ids=["submit", "open session", "acl", "medium", "large"],
+)
+def test_submission_read_from_a_frame_is_ready_for_a_batch(sent, header, needs_name) -> None:
+    submission = codec.read_submission(3, codec.encode(sent))
+    assert (submission.client, submission.session, submission.first) == (3, *header)
+    assert submission.needs_name is needs_name
+    assert codec.unpack_batch(submission.payload) == [sent]
+
+
+def test_submission_read_from_another_kind_of_frame_raises() -> None:
+    with pytest.raises(codec.ProtocolError, match="neither a Submit nor an OpenSession"):
+        codec.read_submission(3, codec.encode(Redirect(1)).ljust(20))
+
+
+@pytest.mark.parametrize("payload", [codec.encode(GOOD), codec.encode(OPENING), b"", b"put"])
+def test_submission_with_an_unwrapped_payload_raises_and_names_the_fix(payload: bytes) -> None:
+    with pytest.raises(ValueError, match=r"paxos\.codec\.read_submission"):
+        Submission(3, 5, 9, payload)

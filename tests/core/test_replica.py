@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 import pytest
 
 from benchmarks.call_counter import CallCounter
-from paxos.codec import unpack_batch
+from paxos.codec import unpack_batch, wrap_submission
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.catching_up import CATCH_UP_REPEAT, CATCH_UP_SWITCH_AFTER
 from paxos.core.config import Configuration, Configurations
@@ -544,14 +544,14 @@ def test_contradiction_of_a_peer_is_dropped_and_counted() -> None:
 def test_submission_to_a_follower_is_redirected_to_the_leader_once_per_client() -> None:
     cluster, leader = started()
     follower = others(cluster, leader)[0]
-    submission = Submission(7, 1, 1, b"")
+    submission = Submission(7, 1, 1, wrap_submission(b""))
     cluster.handle(follower, Submitted([submission, submission]))
     assert cluster.replies == [(follower, 7, Redirect(leader))]
 
 
 def test_submission_over_its_bound_is_refused_with_the_bound() -> None:
     cluster, leader = started(limits=Limits(submission_bytes_max=10))
-    cluster.handle(leader, Submitted([Submission(7, 1, 3, b"x" * 11)]))
+    cluster.handle(leader, Submitted([Submission(7, 1, 3, wrap_submission(b"x" * 9))]))
     ((_, _, answer),) = answers(cluster, Overloaded)
     assert isinstance(answer, Overloaded)
     assert (answer.session, answer.first, answer.retry_after_ms) == (1, 3, 0)
@@ -562,7 +562,7 @@ def test_submission_when_too_much_waits_is_refused_with_a_hint() -> None:
     cluster, leader = started(limits=Limits(pending_bytes_max=10), alpha=1)
     cluster.hold_writes(leader)
     for first in range(1, 4):
-        cluster.handle(leader, Submitted([Submission(7, 1, first, b"x" * 9)]))
+        cluster.handle(leader, Submitted([Submission(7, 1, first, wrap_submission(b"x" * 7))]))
     refused = [m for _, _, m in answers(cluster, Overloaded) if isinstance(m, Overloaded)]
     assert [(m.first, m.retry_after_ms > 0) for m in refused] == [(3, True)]
 
@@ -1106,7 +1106,9 @@ def test_reply_is_for_clients_and_send_for_nodes() -> None:
         unpack_batch,
         Instant(0.0, 0),
     )
-    effects = replica.handle(Submitted([Submission(3, 1, 1, b"")]), Instant(0.0, 0))
+    effects = replica.handle(
+        Submitted([Submission(3, 1, 1, wrap_submission(b""))]), Instant(0.0, 0)
+    )
     assert effects == [Reply(3, Redirect(0))]
 
 

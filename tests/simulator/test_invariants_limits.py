@@ -11,6 +11,7 @@ from jepsen_like.sim.invariants.leadership import HEALED_LEADERS_MAX
 from jepsen_like.sim.invariants.quorums import require_meeting
 from jepsen_like.sim.plan import draw_plan
 from jepsen_like.sim.world import STEPS_AT_ONE_INSTANT_MAX, World
+from paxos.codec import wrap_submission
 from paxos.core.ballot import BALLOT_ZERO, Ballot
 from paxos.core.config import Configuration, Configurations
 from paxos.core.events import (
@@ -132,7 +133,7 @@ def test_configuration_whose_quorums_meet_is_let_pass(phase1: int, phase2: int) 
 
 
 def hold_submissions(stage: Stage) -> None:
-    submitted = Submitted([Submission(1, 1, 1, b"123456")])
+    submitted = Submitted([Submission(1, 1, 1, wrap_submission(b"1234"))])
     stage.checks.before(stage.facts[1], submitted, stage.replica)
     stage.replica.proposer._attempt.pending.waiting_bytes = 11
     stage.checks.handled(stage.facts[1], submitted, stage.replica)
