@@ -1,0 +1,77 @@
+import contextlib
+import itertools
+import threading
+from collections.abc import Iterator, Sequence
+
+import pytest
+from own_storage import Store, StoreLog, key_of
+
+from paxos.core.messages import SnapshotName
+from paxos.storage.base import Identity, StorageFailed
+from paxos.testing import storage_suite
+from paxos.testing.storage_suite import Act, Bench
+
+
+class StoreBench(Store):
+    """A store with fault injection. Its writes are atomic, so a crash falls between two of them."""
+
+    def __init__(self, writes_left: int = 2**62) -> None:
+        super().__init__(storage_suite.IDENTITY)
+        self.identity, self.writes_left = self.owner, writes_left
+
+    def put(self, key: str, value: bytes) -> None:
+        self.count_write()
+        super().put(key, value)
+
+    def delete(self, key: str) -> None:
+        self.count_write()
+        super().delete(key)
+
+    def count_write(self) -> None:
+        self.writes_left -= 1
+        if self.writes_left == -1:
+            raise OSError("injected failure")
+
+    def open(self, expected: Identity | None = None) -> StoreLog:
+        return StoreLog(self, expected or self.identity)
+
+    def kill(self) -> None:
+        self.lock = threading.Lock()
+
+    def power_cut(self) -> None:
+        self.kill()
+
+    def crashes(self, acts: Sequence[Act]) -> Iterator[tuple[Bench, int]]:
+        for writes in itertools.count():
+            bench, done = StoreBench(writes), 0
+            with contextlib.suppress(StorageFailed):
+                storage = bench.open()
+                storage.load()
+                for act in acts:
+                    act(storage)
+                    done += 1
+            bench.writes_left = 2**62
+            bench.kill()
+            yield bench, done
+            if done == len(acts):
+                return
+
+    def spoil_snapshot(self, name: SnapshotName) -> None:
+        self.values[key_of(name)] += b"?"
+
+    def break_sync(self) -> None:
+        self.writes_left = 0
+
+    def fill(self, full: bool) -> None:
+        self.free_bytes = 0 if full else 2**40
+
+    def flips(self) -> Iterator[tuple[str, Bench]]:
+        for key, value in self.values.items():
+            bench = StoreBench()
+            bench.values = self.values | {key: bytes([value[0] ^ 1]) + value[1:]}
+            yield key, bench
+
+
+@pytest.mark.parametrize("check", storage_suite.CHECKS, ids=lambda check: check.__name__)
+def test_store_log_keeps_the_contract(check: storage_suite.Check) -> None:
+    check(StoreBench)
