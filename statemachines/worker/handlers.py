@@ -8,7 +8,7 @@ worker cancels a handler when its claim is lost.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import BrokenExecutor, CancelledError, Executor, Future
+from concurrent.futures import BrokenExecutor, Executor, Future
 from dataclasses import dataclass
 from typing import Final
 
@@ -24,8 +24,8 @@ A thread that was abandoned after its claim was lost counts toward the limit unt
 class TaskFailed(Exception):
     """Raised by a handler to fail its task. ``retry`` controls whether the task is retried.
 
-    Any other exception also fails the task, with its message as the reason, and the task is
-    retried.
+    Any other exception, including ``SystemExit``, also fails the task, with its message as the
+    reason, and the task is retried.
     """
 
     def __init__(self, reason: str, *, retry: bool = True) -> None:
@@ -103,6 +103,16 @@ Handler = Callable[[Work], Awaitable[bytes]]
 """A function that runs one task. The worker cancels it on learning that the claim is lost."""
 
 
+def describe(error: BaseException) -> str:
+    """Return the failure reason for an exception that a handler raised."""
+    if isinstance(error, BaseExceptionGroup):
+        return "; ".join(map(describe, error.exceptions))
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:  # noqa: BLE001 - a faulty ``__str__`` must not stop the worker
+        return type(error).__name__
+
+
 def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> Handler:
     """Return a handler that runs a blocking function in a thread.
 
@@ -116,10 +126,14 @@ def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> 
     """
     limiter = trio.CapacityLimiter(threads)
 
+    def call(work: Work) -> bytes:
+        try:
+            return function(work)
+        except KeyboardInterrupt as error:  # not Ctrl-C, which only the main thread receives
+            raise TaskFailed(describe(error)) from error
+
     async def handle(work: Work) -> bytes:
-        return await trio.to_thread.run_sync(
-            function, work, abandon_on_cancel=True, limiter=limiter
-        )
+        return await trio.to_thread.run_sync(call, work, abandon_on_cancel=True, limiter=limiter)
 
     return handle
 
@@ -164,9 +178,10 @@ async def _ended(future: Future[bytes]) -> bytes:
         await ended.wait()
     finally:
         future.cancel()  # no effect if the future has finished
-    try:
-        return future.result()
-    except CancelledError as error:
+    if future.cancelled():
         # The executor was shut down or disconnected: a cancellation by the worker never reaches
         # this line.
-        raise BrokenExecutor("it cancelled a task that it had accepted") from error
+        raise BrokenExecutor("it cancelled a task that it had accepted")
+    if isinstance(error := future.exception(), KeyboardInterrupt):  # the function's, not ours
+        raise TaskFailed(describe(error)) from error
+    return future.result()

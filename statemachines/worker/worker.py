@@ -33,7 +33,7 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec
 from statemachines.task_log.responses import Claim, RegistrationInvalid, TaskUnknown, TokenInvalid
 from statemachines.worker.events import RETRY_S, Contact, Notifier, Observer, WorkerEvent
-from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, Work
+from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, Work, describe
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
 from statemachines.worker.reporter import GivenBack, Reports
 
@@ -506,12 +506,15 @@ class TaskWorker:
             return GivenBack(spec.id, token, self._reason(f"the executor broke: {error}"))
         except TaskFailed as error:
             return Failed(spec.id, token, self._reason(error.reason), error.retry)
-        except Exception as error:  # noqa: BLE001 - any handler error becomes the failure reason
-            text = self._reason(f"{type(error).__name__}: {error}")
-            return Failed(spec.id, token, text, True)
-        except BaseExceptionGroup as group:
-            # The handler was cancelled and its nursery raised during cleanup. Drop those errors.
-            raise group.subgroup(_is_no_failure) or group from None
+        except BaseException as error:  # even SystemExit ends only the attempt
+            if _interrupts(error):
+                raise
+            if isinstance(error, BaseExceptionGroup) and (
+                interrupts := error.subgroup(_interrupts)
+            ):
+                # The handler's nursery raised other errors during cleanup. Drop those errors.
+                raise interrupts from None
+            return Failed(spec.id, token, self._reason(describe(error)), True)
         return Done(spec.id, token, result)
 
     def _reason(self, text: str) -> str:
@@ -562,8 +565,11 @@ class TaskWorker:
             run.scope.cancel()
 
 
-def _is_no_failure(error: BaseException) -> bool:
-    return not isinstance(error, Exception | BaseExceptionGroup)
+def _interrupts(error: BaseException) -> bool:
+    """Return whether ``error`` is Ctrl-C, or the cancellation of the current task."""
+    if isinstance(error, trio.Cancelled):
+        return trio.current_effective_deadline() == -math.inf
+    return isinstance(error, KeyboardInterrupt)
 
 
 def _pieces(claims: Sequence[tuple[str, int]], most: int) -> Iterator[tuple[tuple[str, int], ...]]:

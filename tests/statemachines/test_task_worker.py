@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from concurrent.futures import BrokenExecutor, ThreadPoolExecutor
+import asyncio
+from concurrent.futures import BrokenExecutor, CancelledError, ThreadPoolExecutor
 from itertools import pairwise
 
 import pytest
@@ -306,6 +307,63 @@ def test_worker_whose_handler_fails_reports_the_reason(
         assert stage.told("failed") == ["a"] * attempts
 
     on_virtual_time(scenario)
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise ValueError("no text")
+
+
+@pytest.mark.parametrize("where", ["coroutine", "nursery", "thread", "executor"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        SystemExit,
+        asyncio.CancelledError,
+        CancelledError,
+        GeneratorExit,
+        BaseException,
+        KeyboardInterrupt,
+        Unprintable,
+    ],
+)
+def test_worker_whose_handler_raises_anything_fails_the_attempt_and_continues(
+    where: str, kind: type[BaseException]
+) -> None:
+    def blocking(_: object) -> bytes:
+        raise kind(0)
+
+    async def coroutine(work: Work) -> bytes:
+        return blocking(work)
+
+    async def nursery(work: Work) -> bytes:
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(coroutine, work)
+            tasks.start_soon(coroutine, work)
+        return b""
+
+    async def scenario() -> None:
+        stage = Stage()
+        await stage.log.submit([task_spec("a", "work", attempts=1), task_spec("b", "echo", b"up")])
+        with ThreadPoolExecutor(1) as executor:
+            handler = {
+                "coroutine": coroutine,
+                "nursery": nursery,
+                "thread": in_thread(blocking),
+                "executor": in_executor(executor, blocking),
+            }[where]
+            worker = stage.worker({"work": handler, "echo": echo}, slots=1)
+            dead, done = await work_until_finished(stage, worker, "a", "b")
+        assert (dead.state, done.result) == (form.DEAD, b"up!")
+        assert kind.__name__ in dead.reason
+
+    if kind is KeyboardInterrupt and where in {"coroutine", "nursery"}:
+        # Ctrl-C is raised in whichever coroutine is running, and must stop the worker.
+        with pytest.raises((KeyboardInterrupt, BaseExceptionGroup)) as raised:
+            on_virtual_time(scenario)
+        assert raised.type is kind or raised.group_contains(kind)
+    else:
+        on_virtual_time(scenario)
 
 
 def test_worker_whose_executor_breaks_stops_and_says_so() -> None:
