@@ -24,7 +24,12 @@ if TYPE_CHECKING:
     from paxos.cluster.machines import MachineInvalid
     from paxos.connect import node_status, open_client
     from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
-    from paxos.core.errors import ConfigurationInvalid, InvariantBroken, PaxosError
+    from paxos.core.errors import (
+        ConfigurationInvalid,
+        InvariantBroken,
+        MachineIncompatible,
+        PaxosError,
+    )
     from paxos.core.state_machine import (
         Batched,
         CommandFailed,
@@ -34,6 +39,7 @@ if TYPE_CHECKING:
         Stamp,
         StateMachine,
         Timed,
+        Versioned,
         Watchable,
     )
     from paxos.embedding import open_node
@@ -67,6 +73,7 @@ _HOME = {
     "Guarded": "paxos.core.state_machine",
     "InvariantBroken": "paxos.core.errors",
     "LeaseLost": "statemachines.common.errors",
+    "MachineIncompatible": "paxos.core.errors",
     "MachineInvalid": "paxos.service",
     "Need": "paxos.core.state_machine",
     "NoReplicaReachable": "paxos.errors",
@@ -86,6 +93,7 @@ _HOME = {
     "Timed": "paxos.core.state_machine",
     "TransportError": "paxos.transport",
     "Unknown": "paxos.core.client_events",
+    "Versioned": "paxos.core.state_machine",
     "Watchable": "paxos.core.state_machine",
     "memory_cluster": "paxos.service",
     "node_status": "paxos.service",
@@ -113,6 +121,7 @@ __all__ = [
     "Guarded",
     "InvariantBroken",
     "LeaseLost",
+    "MachineIncompatible",
     "MachineInvalid",
     "Need",
     "NoReplicaReachable",
@@ -132,6 +141,7 @@ __all__ = [
     "Timed",
     "TransportError",
     "Unknown",
+    "Versioned",
     "Watchable",
     "blocking",
     "memory_cluster",

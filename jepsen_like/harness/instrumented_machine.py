@@ -16,8 +16,9 @@ from typing import NamedTuple
 from jepsen_like.harness import properties
 from jepsen_like.harness.invariant import Invariant
 from jepsen_like.harness.properties import Asked, Broken, beside, keep, shown
-from paxos.core.executor import describe_failure, even_recursion_limit
+from paxos.core.executor import even_recursion_limit
 from paxos.core.ids import Slot
+from paxos.core.results import describe_failure
 from paxos.core.state_machine import (
     CommandFailed,
     Stamp,

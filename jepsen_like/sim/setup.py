@@ -90,7 +90,7 @@ class Observed:
         try:
             result = self._machine.apply(command, at)
         except Exception as error:
-            self._runs(self._facts, self._name, at, command, describe(error), True)
+            self._runs(self._facts, self._name, at, command, describe(error, at), True)
             raise
         self._runs(self._facts, self._name, at, command, result, False)
         return result
@@ -148,7 +148,7 @@ class ObservedTogether(Observed):
         given = self._batched.apply_all(commands, at)
         for position, (command, data) in enumerate(zip(commands, given, strict=True), at.position):
             failed = isinstance(data, Exception)
-            told = describe(data) if isinstance(data, Exception) else data
+            told = describe(data, at) if isinstance(data, Exception) else data
             self._runs(self._facts, self._name, at.moved_to(position), command, told, failed)
         return given
 

@@ -96,6 +96,8 @@ from paxos.core.messages import (
     StatusAnswer,
     StatusRequest,
     Submit,
+    Support,
+    Supports,
     TakeOver,
     TakeSnapshot,
     TransferLeader,
@@ -348,6 +350,24 @@ def _decode_decided(payload: bytes) -> Decided:
     return Decided(first, tuple(map(check_value, items)), check_integer(decided_through))
 
 
+def _encode_supports(m: Supports) -> bytes:
+    return b"".join((b"\x33", packer.pack((m.wants_answer,)), pack_items(m.machines)))
+
+
+def _decode_supports(payload: bytes) -> Supports:
+    (wants_answer,), items = read_fields_and_items(payload)
+    return Supports(check_truth(wants_answer), tuple(map(_support, items)))
+
+
+def _support(found: Wire) -> Support:
+    if type(found) is not tuple:
+        raise wrong_field("the versions of a state machine", found)
+    machine, oldest, newest, schema = found
+    return Support(
+        check_text(machine), check_positive(oldest), check_positive(newest), check_bytes(schema)
+    )
+
+
 # --- snapshot transfer, to replicas and clients -------------------------------------------------
 
 
@@ -469,6 +489,7 @@ _ENCODE: dict[type[Message], Callable[[Any], bytes]] = {
     Heartbeat: _encode_heartbeat,
     HeartbeatAnswer: _encode_heartbeat_answer,
     Decided: _encode_decided,
+    Supports: _encode_supports,
     SnapshotRequest: _encode_snapshot_request,
     SnapshotChunk: _encode_snapshot_chunk,
     OpenSession: encode_open_session,
@@ -504,6 +525,7 @@ _DECODE_PEER: dict[int, Callable[[bytes], PeerMessage]] = {
     0x16: _decode_heartbeat,
     0x17: _decode_heartbeat_answer,
     0x19: _decode_decided,
+    0x33: _decode_supports,
     0x1C: _decode_snapshot_request,
     0x1D: _decode_snapshot_chunk,
 }

@@ -13,6 +13,7 @@ from paxos.codec.fields import (
     NIL,
     ProtocolError,
     Wire,
+    check_bytes,
     check_integer,
     check_positive,
     check_text,
@@ -23,10 +24,12 @@ from paxos.codec.fields import (
     wrong_field,
 )
 from paxos.codec.packer import packer
+from paxos.core import versions
 from paxos.core.acl import ACCESS
 from paxos.core.events import Submission
 from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import (
+    Activate,
     Malformed,
     OpenSession,
     Proved,
@@ -152,7 +155,7 @@ def name_mark(name: str) -> bytes:
     return packer.pack(check_text_length(name))
 
 
-def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved]:
+def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Proved | Activate]:
     """Return the submissions of a decided batch, in order. Never raises.
 
     Every replica must get the same result, even for invalid input. A submission with an invalid
@@ -161,7 +164,7 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
     """
     payloads, whole = _payloads(commands)
     unpacker = new_unpacker(len(commands))
-    found: list[Submit | OpenSession | Malformed | Proved] = []
+    found: list[Submit | OpenSession | Malformed | Proved | Activate] = []
     is_named = False
     for payload in payloads:
         if type(payload) is str:
@@ -169,8 +172,12 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
             is_named = True
             continue
         if type(payload) is not bytes:
-            whole = False
-            break
+            entry = _activation(payload)
+            if entry is None:
+                whole = False
+                break
+            found.append(entry)
+            continue
         try:
             found.append(_submission(payload, unpacker))
         except DECODE_ERRORS:
@@ -229,6 +236,15 @@ def _submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
     if tag == OPEN_SESSION:
         return decode_open_session(payload)
     raise ProtocolError("not a submission")
+
+
+def _activation(item: Wire) -> Activate | None:
+    """Decode an item of a batch that ``versions.for_batch`` wrote, or return None."""
+    try:
+        (data,) = item if type(item) is tuple else ()
+        return versions.decode(check_bytes(data))
+    except DECODE_ERRORS:
+        return None
 
 
 def _malformed(payload: bytes) -> Malformed:

@@ -65,7 +65,7 @@ FEATURE_VERSIONS = 6
 From this level on, replicas do not compare the text of a ``CommandFailed``, and the result of any
 other exception starts with ``CRASHED``.
 """
-FEATURE = FEATURE_QUOTAS
+FEATURE = FEATURE_VERSIONS
 """The highest feature level that this release supports."""
 
 NODES_MAX = 99

@@ -29,6 +29,13 @@ class ConfigurationInvalid(PaxosError):
     """A configuration is unsafe or malformed. The message gives the reason."""
 
 
+class MachineIncompatible(ConfigurationInvalid):
+    """This code cannot run a state machine as the cluster did, so the node stops.
+
+    The node's data is intact. The message gives the difference and the fix.
+    """
+
+
 class InvariantBroken(PaxosError):
     """An internal invariant is violated. The node can no longer be trusted and must stop."""
 

@@ -7,29 +7,40 @@ Invariants:
 
 - Slots are applied without gaps (invariant 5).
 - Replicas have equal states at equal slots (invariant 6). An exception from a command becomes that
-  command's result, identically on every replica. Only ``MemoryError`` propagates.
+  command's result, identically on every replica. Only ``MemoryError`` and
+  ``MachineIncompatible`` propagate, because they depend on the node.
 - Each request is applied at most once, however often it is retried (invariant 9).
 """
 
 from __future__ import annotations
 
 import sys
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from hashlib import blake2b
 from itertools import chain, groupby, repeat
-from operator import attrgetter, itemgetter
-from typing import NoReturn, cast
+from operator import attrgetter
+from typing import cast
 
 from paxos.core.acl import ACCESS, Did, NotAllowed, no_rights, plain
 from paxos.core.authorizer import Authorizer
-from paxos.core.config import FEATURE_FIRST, FEATURE_OWNERS, Governing
+from paxos.core.config import FEATURE_FIRST, FEATURE_OWNERS, FEATURE_VERSIONS, Governing
 from paxos.core.divergence.recent_results import RecentResults
-from paxos.core.errors import ConfigurationInvalid, InvariantBroken, ensure
+from paxos.core.divergence.snapshot_digests import SnapshotDigest, SnapshotDigests, omits_texts
+from paxos.core.errors import ConfigurationInvalid, InvariantBroken, MachineIncompatible, ensure
 from paxos.core.ids import RequestNumber, SessionId, Slot
-from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit
+from paxos.core.messages import Activate, Malformed, OpenSession, Proved, Result, Status, Submit
 from paxos.core.replicated_clock import Moment
+from paxos.core.results import (
+    Applied,
+    chain_results,
+    describe_failure,
+    only_bytes,
+    refuse_result,
+    result_pieces,
+    wrong_type,
+)
 from paxos.core.sessions import Session, SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import (
@@ -42,8 +53,9 @@ from paxos.core.state_machine import (
     batched,
 )
 from paxos.core.value import Value
+from paxos.core.versions import VERSIONS, Versions, incompatible
 
-Submissions = Iterable[Submit | OpenSession | Malformed | Proved]
+Submissions = Iterable[Submit | OpenSession | Malformed | Proved | Activate]
 
 Unpack = Callable[[bytes], Submissions]
 """Decodes a batch into submissions. It is injected because the core does not import the codec."""
@@ -51,6 +63,9 @@ Unpack = Callable[[bytes], Submissions]
 
 Note = Callable[[str, Slot, Exception], None]
 """A callback for unexpected exceptions and permission errors: (machine name, slot, exception)."""
+
+OnResults = Callable[[Slot, list[bytes]], None]
+"""A callback that receives each batch's slot and its ``result_pieces``."""
 
 Apply = Callable[[bytes, Stamp], object]
 """A state machine's ``apply``. It should return bytes, but user code may return anything."""
@@ -61,27 +76,6 @@ _new_result: Callable[[tuple[int, int, int, bytes]], Result] = partial(tuple.__n
 
 # Cached, because enum member lookups are slow.
 _DONE, _FAILED = Status.DONE, Status.FAILED
-
-
-@dataclass(slots=True)
-class Applied:
-    """The output of applying one value: results by session, and opened sessions by nonce.
-
-    If the log names a submission's sender, the submission's results are in ``of_names`` instead of
-    ``results``, so that only that client receives them.
-    """
-
-    results: dict[SessionId, list[Result]] = field(default_factory=dict)
-    opened: list[tuple[int, SessionId]] = field(default_factory=list)
-    of_names: dict[tuple[SessionId, str], list[Result]] | None = None
-
-    def of(self, session: SessionId, name: str) -> list[Result]:
-        """Return the result list for a session and sender. ``name`` is empty if anonymous."""
-        if not name:
-            return self.results.setdefault(session, [])
-        if self.of_names is None:
-            self.of_names = {}
-        return self.of_names.setdefault((session, name), [])
 
 
 NOTHING_APPLIED = Applied()
@@ -109,7 +103,6 @@ _SAME_MACHINES_HINT = (
 )
 
 _RESULTS_BYTES = 8  # the length of the digest prefix kept for each slot
-_data_of = itemgetter(3)  # Result.data
 _BYTES_ONLY = {bytes}
 
 
@@ -125,7 +118,11 @@ class Executor:
     Attributes:
         note: A replaceable callback for unexpected state machine exceptions and permission errors.
             It does not affect results.
+        on_results: An optional callback for the results of each batch.
         rights: The ACL.
+        versions: The versions of the state machines.
+        snapshot_digests: The digests of the snapshots that were written or restored, from feature
+            level 6 on.
     """
 
     def __init__(
@@ -137,8 +134,12 @@ class Executor:
     ) -> None:
         self.note: Note = _note_nothing
         ensure(SESSIONS not in machines, "a state machine needs a name")
-        ensure(ACCESS not in machines, f"no state machine can be named {ACCESS}")
+        for reserved in (ACCESS, VERSIONS):
+            ensure(reserved not in machines, f"no state machine can be named {reserved}")
+        self.on_results: OnResults | None = None
         self._machines = dict(sorted(machines.items()))
+        self.versions = Versions(self._machines)
+        self.snapshot_digests = SnapshotDigests()
         self._watchable = {n: m for n, m in self._machines.items() if isinstance(m, Watchable)}
         self._batched = {n: batched(m) for n, m in self._machines.items()}
         self._stirring = {n: m for n, m in self._machines.items() if isinstance(m, Stirring)}
@@ -165,6 +166,11 @@ class Executor:
     def applied_through(self) -> Slot:
         """The state reflects exactly the slots up to and including this one."""
         return self._applied_through
+
+    @property
+    def has_started(self) -> bool:
+        """Whether any batch was applied, in this cluster or the one that it was restored from."""
+        return bool(self._results_digest)
 
     @property
     def time(self) -> int:
@@ -226,7 +232,7 @@ class Executor:
         return self._unpack(value.commands)
 
     def recent_results_at(self, slot: Slot) -> list[bytes]:
-        """Return a slot's results in the format of ``chain_results``, if they are still kept."""
+        """Return a slot's results in the format of ``result_pieces``, if they are still kept."""
         return self._recent.beginning_with(b"%d [" % slot)
 
     def apply(self, slot: Slot, value: Value, feature: int = FEATURE_FIRST) -> Applied:
@@ -248,12 +254,17 @@ class Executor:
             self._advance(value.stamp, value.calendar)
             limit = even_recursion_limit()
             try:
+                if not self._results_digest:
+                    self.versions.start(self._unpack(value.commands), self._stamp(0))
                 if self._timed and self._has_calendar:
                     self._pass_time(slot)
                 applied = self._apply_batch(slot, value)
             finally:
                 sys.setrecursionlimit(limit)
-            self._results_digest = chain_results(self._results_digest, slot, applied, self._recent)
+            pieces = result_pieces(slot, applied, feature < FEATURE_VERSIONS)
+            self._results_digest = chain_results(self._results_digest, pieces, self._recent)
+            if self.on_results is not None:
+                self.on_results(slot, pieces)
         elif value.commands:
             self._note_changer(slot, value)
         self._note_results()
@@ -289,13 +300,13 @@ class Executor:
             try:
                 due = machine.due()
                 if due is not None and due <= time:
-                    machine.pass_time(self._stamp(0))
+                    machine.pass_time(self._stamp(0, name))
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - it fails identically on every replica
                 self.note(name, slot, error)
 
-    def _stamp(self, position: int) -> Stamp:
+    def _stamp(self, position: int, machine: str = "") -> Stamp:
         """Return the stamp for a position in the slot that is being applied."""
         time, calendar = self._moment
         at = _new_stamp((self._applied_through, position, time))
@@ -303,7 +314,20 @@ class Executor:
             at.calendar = calendar
         if self.rights.feature >= FEATURE_OWNERS:
             at.feature = self.rights.feature
+        if machine in self.versions.active:
+            at.version = self.versions.of(machine)
         return at
+
+    def rehearse(self, machine: str, version: int) -> Exception | None:
+        """Try a typed state machine's migration on a copy of its state, and return any error."""
+        described = self.versions.described(machine)
+        assert described is not None
+        try:
+            described.rehearse(version, self._stamp(0, machine))
+        except Exception as error:  # noqa: BLE001 - logged, and shown in the status
+            self.note(machine, self._applied_through, error)
+            return error
+        return None
 
     def _apply_batch(self, slot: Slot, value: Value) -> Applied:
         applied = Applied()
@@ -316,6 +340,8 @@ class Executor:
             elif isinstance(submission, Proved):
                 name = submission.name
                 continue
+            elif isinstance(submission, Activate):
+                self.versions.activate(submission, self._stamp(position))
             else:
                 failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
                 applied.of(submission.session, name).append(failed)
@@ -384,9 +410,12 @@ class Executor:
             governing,
             calendar if self._has_calendar else None,
         )
-        sections = [(SESSIONS, iter(self._sessions.capture()))]
+        digest = SnapshotDigest(head) if omits_texts(governing) else None
+        hash_ = None if digest is None else digest.sessions.update
+        sections = [(SESSIONS, iter(self._sessions.capture(hash_)))]
         if self.rights.grants:
             sections.append((ACCESS, self.rights.capture(self._sessions.owners())))
+        sections.append((VERSIONS, iter(self.versions.capture())))
         sections += [(name, _chunks(machine)) for name, machine in self._machines.items()]
 
         def parts() -> Iterator[SnapshotPart]:
@@ -394,7 +423,12 @@ class Executor:
                 for chunk in chunks:
                     yield SnapshotPart(section, chunk)
 
-        return Snapshot(head, parts)
+        def hashed_parts() -> Iterator[SnapshotPart]:
+            assert digest is not None
+            yield from digest.passing(parts())
+            self.snapshot_digests.add(head.through, digest)
+
+        return Snapshot(head, parts if digest is None else hashed_parts)
 
     def release_snapshot(self) -> None:
         """Free the resources of the latest snapshot, which will not be read to the end."""
@@ -410,6 +444,8 @@ class Executor:
         Raises:
             ConfigurationInvalid: The snapshot has different state machines. The state is now
                 unusable.
+            MachineIncompatible: The code cannot run the snapshot's versions. The state is now
+                unusable.
             InvariantBroken: The snapshot is malformed. The state is now unusable.
         """
         parts = iter(snapshot.parts())
@@ -417,8 +453,14 @@ class Executor:
         if first is None:
             return False
         head = snapshot.head
-        missing = {SESSIONS: None, ACCESS: None, **dict.fromkeys(self._machines)}
-        for section, of_section in groupby(chain((first,), parts), key=attrgetter("section")):
+        digest = SnapshotDigest(head)
+        self.versions.restore(())
+        missing = dict.fromkeys((SESSIONS, ACCESS, *self._machines))
+        parts = digest.passing(chain((first,), parts))
+        for section, of_section in groupby(parts, key=attrgetter("section")):
+            if section == VERSIONS:  # it precedes the state machines
+                self.versions.restore(part.chunk for part in of_section)
+                continue
             if section not in (SESSIONS, ACCESS) and section not in self._machines:
                 raise ConfigurationInvalid(
                     f"the snapshot at slot {head.through} holds state of {section!r}, which this"
@@ -428,10 +470,15 @@ class Executor:
             text = f"the snapshot at slot {head.through} holds {section!r} twice"
             ensure(section in missing, text)
             del missing[section]
+            self._adopt(section, head)
             self._restore_section(section, (part.chunk for part in of_section))
         ensure(SESSIONS not in missing, f"the snapshot at slot {head.through} has no sessions")
         for name in missing:
+            self._adopt(name, head)
             self._restore_nothing(name, head.through)
+        if omits_texts(head.governing):
+            deque(self._sessions.chunks(digest.sessions.update), maxlen=0)
+            self.snapshot_digests.add(head.through, digest)
         self._applied_through = head.through
         self.rights.feature = min(
             (each.configuration.feature for each in head.governing), default=FEATURE_FIRST
@@ -443,6 +490,11 @@ class Executor:
         self._recent = RecentResults()
         self._note_results()
         return True
+
+    def _adopt(self, section: str, head: SnapshotHead) -> None:
+        """Switch a state machine to a snapshot's version. Before the first batch, it has none."""
+        if section in self._machines and head.results_digest:
+            self.versions.adopt(section, head.through)
 
     def _restore_nothing(self, name: str, through: Slot) -> None:
         """Restore a state machine that has no chunks in the snapshot.
@@ -489,11 +541,14 @@ class Executor:
         time, calendar = self._moment
         told = f"{self._applied_through} {time}"
         total.update((f"{told} {calendar}" if self._has_calendar else told).encode())
-        for chunk in self._sessions.chunks():
+        with_texts = self.rights.feature < FEATURE_VERSIONS
+        for chunk in self._sessions.chunks(None if with_texts else total.update):
             room -= len(chunk)
             if room < 0:
                 return b""
-            total.update(chunk)
+            if with_texts:
+                total.update(chunk)
+        total.update(b"".join(self.versions.capture()))
         if self.rights.grants:
             total.update(b"".join(self.rights.capture(self._sessions.owners())))
         for name, machine in self._machines.items():
@@ -537,6 +592,7 @@ class Executor:
                 return position + len(made)
         apply, (time, calendar) = self._apply_of(submit.machine, name), self._moment
         has_calendar, feature = self._has_calendar, self.rights.feature
+        version = self.versions.of(submit.machine) if self.versions.active else 1
         for request, command in enumerate(submit.commands, submit.first):
             if request <= acked_through:
                 continue
@@ -556,12 +612,16 @@ class Executor:
                         at.feature = feature
                         if authorizer is not None:
                             at.caller = plain(name)
+                        if version > 1:
+                            at.version = version
                     given = apply(command, at)
                     data = given if isinstance(given, bytes) else refuse_result(given)
                     status = _DONE
                 except MemoryError:
                     # This is not deterministic across replicas, so this node must stop.
                     raise
+                except MachineIncompatible as error:
+                    raise incompatible(submit.machine, slot, str(error)) from None
                 except Exception as error:  # noqa: BLE001 - the exception becomes the result
                     status, data = _FAILED, self._failure(submit.machine, error)
                 result = results[request] = _new_result((request, status, slot, data))
@@ -589,7 +649,7 @@ class Executor:
         ):
             return []
         slot = self._applied_through
-        given = machine.apply_all(commands, self._stamp(position))
+        given = machine.apply_all(commands, self._stamp(position, submit.machine))
         try:
             if set(map(type, given)) == _BYTES_ONLY:
                 done = zip(requests, repeat(_DONE), repeat(slot), given)
@@ -610,7 +670,7 @@ class Executor:
         slot = self._applied_through
         if isinstance(given, bytes | bytearray | memoryview):
             return Result(request, _DONE, slot, bytes(given))
-        error = given if isinstance(given, Exception) else _wrong_type(given)
+        error = given if isinstance(given, Exception) else wrong_type(given)
         return Result(request, _FAILED, slot, self._failure(machine, error))
 
     def _no_session(self, session_id: SessionId, name: str) -> tuple[Status, bytes]:
@@ -628,7 +688,7 @@ class Executor:
     def _failure(self, machine: str, error: Exception) -> bytes:
         if not isinstance(error, CommandFailed) or isinstance(error, NotAllowed):
             self.note(machine, self._applied_through, error)
-        return describe_failure(error)
+        return describe_failure(error, self.rights.feature)
 
     def _apply_of(self, machine: str, name: str) -> Apply:
         if machine in self._machines:
@@ -666,26 +726,6 @@ def _note_nothing(_machine: str, _slot: Slot, _error: Exception) -> None:
     pass
 
 
-def chain_results(before: bytes, slot: Slot, applied: Applied, recent: RecentResults) -> bytes:
-    """Extend the results digest with one batch, and store the batch's results in ``recent``.
-
-    This runs for every batch, so it avoids Python-level loops over results. For that reason, the
-    digest covers only the data of each result, not its status. Statuses are compared only through
-    snapshots.
-    """
-    pieces = [b"%d %r" % (slot, applied.opened)]
-    for session, results in applied.results.items():
-        pieces.append(b"%d %d" % (session, len(results)))
-        pieces.extend(map(_data_of, results))
-    if applied.of_names is not None:
-        for (session, name), results in applied.of_names.items():
-            pieces.append(b"%d %d %s" % (session, len(results), name.encode()))
-            pieces.extend(map(_data_of, results))
-    joined = b"\0".join(pieces)
-    recent.add(pieces, joined)
-    return blake2b(b"%b\0%b" % (before, joined), digest_size=16).digest()
-
-
 def even_recursion_limit() -> int:
     """Set the recursion limit to ``RECURSION_ROOM`` frames from here. Return the old limit.
 
@@ -701,28 +741,3 @@ def even_recursion_limit() -> int:
         depth = int(str(error).partition("recursion depth ")[2].partition(":")[0])
         sys.setrecursionlimit(depth + RECURSION_ROOM)
     return before
-
-
-def only_bytes(result: object) -> bytes:
-    """Return a state machine's result, or raise CommandFailed if it is not bytes."""
-    return result if isinstance(result, bytes) else refuse_result(result)
-
-
-def refuse_result(result: object) -> NoReturn:
-    """Raise CommandFailed for a state machine result that is not bytes."""
-    raise _wrong_type(result)
-
-
-def _wrong_type(result: object) -> CommandFailed:
-    return CommandFailed(f"the state machine returned {type(result).__qualname__}, not bytes")
-
-
-def describe_failure(error: Exception) -> bytes:
-    """Return the deterministic result text for an exception from a state machine.
-
-    Only CommandFailed guarantees a deterministic message. Other exceptions are reduced to their
-    class name.
-    """
-    if isinstance(error, CommandFailed):
-        return str(error).encode(errors="backslashreplace")
-    return type(error).__qualname__.encode()

@@ -9,6 +9,7 @@ Between replicas:
 - SnapshotRequest -> SnapshotChunk
 - Settle -> Settled
 - BarrierRequest -> BarrierAnswer
+- Supports -> Supports, if it wants an answer
 - TakeOver and GaveResults, which have no response
 
 Between a client and a replica:
@@ -401,6 +402,27 @@ class GaveResults:
         return f"GaveResults({self.slot} position={self.position})"
 
 
+class Support(NamedTuple):
+    """The versions of a state machine that a node's code supports, and its schemas if typed."""
+
+    machine: str
+    oldest: int
+    newest: int
+    schema: bytes
+
+
+@dataclass(slots=True)
+class Supports:
+    """The sender's typed and versioned state machines. Any other supports only version 1."""
+
+    wants_answer: bool
+    machines: tuple[Support, ...]
+
+    def __str__(self) -> str:
+        listed = " ".join(f"{m.machine}={m.oldest}..{m.newest}" for m in self.machines)
+        return f"Supports({listed}){'?' if self.wants_answer else ''}"
+
+
 PeerMessage = (
     Prepare
     | Promise
@@ -421,6 +443,7 @@ PeerMessage = (
     | BarrierRequest
     | BarrierAnswer
     | GaveResults
+    | Supports
 )
 
 # --- between a client and a replica -------------------------------------------------------------
@@ -489,6 +512,22 @@ class Proved:
 
     def __str__(self) -> str:
         return f"Proved({self.name})"
+
+
+class Activate(NamedTuple):
+    """The leader's entry in a batch that sets a state machine's version and schema.
+
+    ``epoch`` is 0 in a new cluster's first batch, and otherwise one above that of the entry in
+    force. It is never sent by itself.
+    """
+
+    machine: str
+    epoch: int
+    version: int
+    schema: bytes
+
+    def __str__(self) -> str:
+        return f"Activate({self.machine} #{self.epoch} version {self.version})"
 
 
 @dataclass(slots=True)

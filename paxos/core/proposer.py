@@ -89,6 +89,7 @@ class Attempt:
             slots are decided.
         is_due: Whether a state machine timer has expired, which requires a batch, even an empty
             one.
+        preamble: The activation entries that each new batch starts with.
     """
 
     pending: ProposalQueue
@@ -110,6 +111,7 @@ class Attempt:
     change: Change | None = None
     changer: str = ""
     is_due: bool = False
+    preamble: bytes = b""
 
 
 class Proposer:
@@ -395,6 +397,18 @@ class Proposer:
         """
         attempt = self._attempt
         attempt.is_due = not attempt.in_flight and self._clock.time(latest_stamp, now) >= due
+
+    @property
+    def has_preamble(self) -> bool:
+        """Whether new batches start with activation entries."""
+        return bool(self._attempt.preamble)
+
+    def set_preamble(self, entries: bytes, is_urgent: bool) -> None:
+        """Start each new batch with ``entries``. If urgent, do not wait for a command."""
+        attempt = self._attempt
+        attempt.preamble = entries
+        if entries and is_urgent and not attempt.in_flight:
+            attempt.is_due = True
 
     def propose(self, decided_through: Slot, latest_stamp: int, now: Instant) -> list[Accept]:
         """Assign values to slots, as far as the alpha window and the promises allow.
@@ -692,10 +706,10 @@ class Proposer:
         if self._me in configuration.quorums.voters:
             attempt.unwritten = slot
             self._clock.read(self._me, now.wall, now)
-        batch, commands = None, b""
+        batch, commands = None, attempt.preamble
         if attempt.pending.waiting_bytes:
             batch = attempt.pending.take(now.monotonic)
-            commands = b"".join(batch.submissions)
+            commands += b"".join(batch.submissions)
         voters = configuration.quorums.voters
         if configuration.feature < FEATURE_CALENDAR:
             return Value(self._clock.stamp(voters, latest_stamp, now), commands), batch

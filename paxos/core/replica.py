@@ -15,6 +15,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, refusal
+from paxos.core.activation import Activation, MachineStatus
 from paxos.core.administration import Administration
 from paxos.core.agreement import Agreement, Learned
 from paxos.core.ballot import BALLOT_ZERO, Ballot
@@ -50,7 +51,7 @@ from paxos.core.events import (
     WatchCancelled,
     WatchRequested,
 )
-from paxos.core.executor import ANY_SIZE, Executor, Unpack
+from paxos.core.executor import ANY_SIZE, Executor, OnResults, Unpack
 from paxos.core.ids import ClientId, Instant, NodeId, SessionId, Slot, Voter
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING, Limits, Timing
 from paxos.core.messages import (
@@ -82,6 +83,7 @@ from paxos.core.messages import (
     SnapshotOffer,
     SnapshotRequest,
     Status,
+    Supports,
     TakeOver,
     TakeSnapshot,
 )
@@ -127,6 +129,7 @@ class ReplicaStatus:
             differ.
         differences: The first command with a different result on each such node, if known. Empty in
             a cluster with ACLs.
+        machines: The versions of each typed or versioned state machine.
     """
 
     node: NodeId
@@ -151,6 +154,7 @@ class ReplicaStatus:
     differs: Mapping[NodeId, Slot] = field(default_factory=dict)
     differences: Mapping[NodeId, Difference] = field(default_factory=dict)
     waiting: Waiting | None = None
+    machines: Mapping[str, MachineStatus] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,6 +190,10 @@ class Replica:
         limits: Size and count limits.
         timing: Timeouts and intervals.
         roles: The roles of this node.
+        on_results: Receives the results of each batch, also during the replay at startup.
+
+    Raises:
+        MachineIncompatible: The code cannot run a state machine as the log requires.
     """
 
     def __init__(
@@ -201,6 +209,7 @@ class Replica:
         limits: Limits = DEFAULT_LIMITS,
         timing: Timing = DEFAULT_TIMING,
         roles: frozenset[Role] = ALL_ROLES,
+        on_results: OnResults | None = None,
     ) -> None:
         self._me = me
         self._configurations = configurations
@@ -218,6 +227,9 @@ class Replica:
         proposes = Role.PROPOSER in roles
         self.elector = Elector(me, configurations, timing, rng, proposes, now, accepts)
         self.executor = Executor(machines, unpack, limits.sessions_max, limits.session_requests_max)
+        self.executor.on_results = on_results
+        self.executor.rights.feature = configurations.at(1).feature
+        self.activation = Activation(me, self.agreement, self.elector, self.executor)
         self.snapshots = Snapshots(
             me if self._executes else None,
             self.agreement,
@@ -293,6 +305,7 @@ class Replica:
             BarrierRequest: self._on_barrier_request,
             BarrierAnswer: self._on_barrier_answer,
             GaveResults: self.snapshots.on_results,
+            Supports: self._on_supports,
         }
 
     # --- public interface ---
@@ -306,6 +319,7 @@ class Replica:
 
         Raises:
             InvariantBroken: An internal invariant is violated, and the node must stop.
+            MachineIncompatible: The code cannot apply a decided slot, and the node must stop.
         """
         effects = self.take(event, now)
         effects.extend(self.execute(now))
@@ -442,6 +456,7 @@ class Replica:
             pending_bytes=self.proposer.pending_bytes,
             dropped=dict(self._dropped),
             waiting=self.waiting(now),
+            machines=self.activation.status(),
             **self._membership_status(now),
         )
 
@@ -575,7 +590,7 @@ class Replica:
 
     def _on_catch_up(self, sender: Voter, m: CatchUp, now: Instant, out: list[Effect]) -> None:
         values, through = self.agreement.decided_above(m.after), self.learner.decided_through
-        if values:
+        if values and not self.snapshots.replaces_log(m.after):
             out.append(Send(sender.node, Decided(m.after + 1, values, through)))
         else:
             self.snapshots.offer(sender, m.after, out)
@@ -647,6 +662,8 @@ class Replica:
         elif phase is Phase.LEADING:
             self.elector.progressed(now)
             self.proposer.owe_notice(through, now)
+            if self.proposer.has_preamble:
+                self._plan_activation(now)
         if self._opened:
             out.extend([Reply(client, opened) for client, opened in self._opened])
             self._opened = []
@@ -712,6 +729,7 @@ class Replica:
     def _try_to_lead(self, now: Instant, out: list[Effect]) -> None:
         if self.agreement.start_leading(self.executor.moment, now):
             self.elector.led(now)
+            self._plan_activation(now)
             self._send_heartbeats(now, out)
 
     def _send_heartbeats(
@@ -732,6 +750,16 @@ class Replica:
         )
         out.extend(heartbeats)
         self.proposer.told(through)
+
+    # --- state machine versions ---
+
+    def _on_supports(self, sender: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
+        self.activation.on_supports(sender, m, out)
+        self._plan_activation(now)
+
+    def _plan_activation(self, now: Instant) -> None:
+        if self.activation.is_needed and self.proposer.leading:
+            self.activation.plan(self.administration.is_idle, now)
 
     # --- follower reads ---
 
@@ -867,6 +895,7 @@ class Replica:
         self.peer_logs.connected(event.peer)
         self.elector.runs(event.peer, event.python)
         self.administration.connected(event.peer, event.feature)
+        self.activation.connected(event.peer, event.feature, out)
         out.extend(self.agreement.resend_to(event.peer))
 
     def _on_peer_disconnected(
@@ -874,6 +903,8 @@ class Replica:
     ) -> None:
         self.elector.handle_disconnected(event.peer, now)
         self.administration.disconnected(event.peer)
+        self.activation.disconnected(event.peer)
+        self._plan_activation(now)
         if self.reads.barrier.in_round:
             self._send_heartbeats(now, out)  # the barrier may be waiting for this peer, so ask all
         reached = sorted(voter for voter in self.elector.reached(now) if voter != event.peer)
@@ -890,6 +921,9 @@ class Replica:
                 out.extend(self.administration.hand_over(now))
                 if (due := self.executor.due) is not None:
                     self.proposer.pass_time(due, self.executor.time, now)
+                if self.activation.is_needed:
+                    self.activation.ask(now, out)
+                    self._plan_activation(now)
         elif self.proposer.notice_due(now):
             self._send_heartbeats(now, out, event.log_end)
         out.extend(self.agreement.resend(now))

@@ -12,18 +12,22 @@ from __future__ import annotations
 
 import struct
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import repeat
 from operator import attrgetter
 
 from paxos.core.errors import ensure
 from paxos.core.ids import RequestNumber, SessionId
 from paxos.core.messages import Result
+from paxos.core.results import comparable
 
 _TABLE = struct.Struct(">QQ")  # last ID, session count
 _SESSION = struct.Struct(">QQQ")  # ID, acked_through, result count
 _RESULT = struct.Struct(">QBQQ")  # request, status, slot, length of the data that follows
 _owner_of = attrgetter("owner")
+
+Hash = Callable[[bytes], object]
+"""Receives a table's contents without error texts, while the table is encoded."""
 
 CHUNK_BYTES = 64 * 1024
 """A chunk is emitted when it reaches this size. The value is part of the snapshot format."""
@@ -130,14 +134,14 @@ class SessionTable:
                 self._capture.keep(session_id, session)
         return session
 
-    def chunks(self) -> Iterator[bytes]:
+    def chunks(self, hash_: Hash | None = None) -> Iterator[bytes]:
         """Yield the encoded table. Equal tables yield equal bytes.
 
         The table must not change during the iteration. Use ``capture`` if it might.
         """
-        return encode_table(self._last_id, self._sessions, {})
+        return encode_table(self._last_id, self._sessions, {}, hash_)
 
-    def capture(self) -> Iterable[bytes]:
+    def capture(self, hash_: Hash | None = None) -> Iterable[bytes]:
         """Return a copy-on-write snapshot of the table, as chunks that can be read once.
 
         It costs one reference per session, plus a copy of each session that is used before the
@@ -145,7 +149,7 @@ class SessionTable:
         """
         if self._capture is not None:
             self._capture.is_latest = False
-        self._capture = Capture(self, self._last_id, dict(self._sessions))
+        self._capture = Capture(self, self._last_id, dict(self._sessions), hash_)
         return self._capture
 
     def release(self, capture: Capture | None = None) -> None:
@@ -186,9 +190,14 @@ class Capture:
     """A copy-on-write snapshot of a session table. Iterate over it only once."""
 
     def __init__(
-        self, table: SessionTable, last_id: SessionId, sessions: dict[SessionId, Session]
+        self,
+        table: SessionTable,
+        last_id: SessionId,
+        sessions: dict[SessionId, Session],
+        hash_: Hash | None,
     ) -> None:
         self._table = table
+        self._hash = hash_
         self._last_id = last_id
         self._sessions = sessions
         self._kept: dict[SessionId, Session] = {}
@@ -200,23 +209,33 @@ class Capture:
             self._kept[session_id] = session.copy()
 
     def __iter__(self) -> Iterator[bytes]:
-        for chunk in encode_table(self._last_id, self._sessions, self._kept):
+        for chunk in encode_table(self._last_id, self._sessions, self._kept, self._hash):
             ensure(self.is_latest, "an earlier capture of the session table is still being read")
             yield chunk
         self._table.release(self)
 
 
 def encode_table(
-    last_id: SessionId, sessions: Mapping[SessionId, Session], kept: Mapping[SessionId, Session]
+    last_id: SessionId,
+    sessions: Mapping[SessionId, Session],
+    kept: Mapping[SessionId, Session],
+    hash_: Hash | None = None,
 ) -> Iterator[bytes]:
     """Yield a table's chunks. A session in ``kept`` overrides the one in ``sessions``."""
     chunk = bytearray(_TABLE.pack(last_id, len(sessions)))
+    if hash_ is not None:
+        hash_(bytes(chunk))
     for session_id, present in sessions.items():
         session = kept.get(session_id, present)
         # Sort by request number, so that a restored session encodes to the same bytes.
         results = sorted(session.results.values())
         chunk += _SESSION.pack(session_id, session.acked_through, len(results))
+        if hash_ is not None:
+            hash_(_SESSION.pack(session_id, session.acked_through, len(results)))
         for request, status, slot, data in results:
+            if hash_ is not None:
+                compared = comparable(status, data)
+                hash_(_RESULT.pack(request, status, slot, len(compared)) + compared)
             chunk += _RESULT.pack(request, status, slot, len(data))
             chunk += data
             if len(chunk) >= CHUNK_BYTES:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from paxos.core.config import FEATURE_FIRST
-from paxos.core.errors import PaxosError
+from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Slot
 
 
@@ -45,11 +45,13 @@ class Stamp(_Place):
         feature: The cluster's feature level at this slot. Levels below 5 are reported as 1.
         caller: The authenticated name of the client. It is empty unless the cluster has ACLs and
             is at feature level 5 or higher.
+        version: The version of the state machine that is in force; see ``Versioned``.
     """
 
     calendar: int
     feature: int = FEATURE_FIRST
     caller: str = ""
+    version: int = 1
 
     def __new__(cls, slot: Slot, position: int, time: int, calendar: int | None = None) -> Stamp:
         """Create a stamp, for example in a test."""
@@ -70,6 +72,12 @@ class Stamp(_Place):
         made.__dict__.update(self.__dict__)
         return made
 
+    def at_version(self, version: int) -> Stamp:
+        """Return the same stamp with another state machine version."""
+        made = self.moved_to(self.position)
+        made.version = version
+        return made
+
     @property
     def has_calendar(self) -> bool:
         """Whether ``calendar`` is separate from ``time``, as it is from feature level 3 on."""
@@ -83,9 +91,9 @@ CRASHED = "unhandled exception in the state machine: "
 class CommandFailed(PaxosError):
     """Raised by ``apply`` or ``query`` to reject a request with a message for the client.
 
-    The message is a replicated result, so it must be deterministic. Any other exception also fails
-    the command, but only its class name is reported, because its message may differ between
-    replicas.
+    Every replica must reject the same commands. From feature level 6 on, replicas do not compare
+    the message, so a new release may reword it. Any other exception also fails the command, but
+    only its class name is reported.
     """
 
 
@@ -269,3 +277,94 @@ class Numbered(Protocol):
         call. The argument ``least`` is the current time in microseconds since the Unix epoch, which
         exceeds any realistic counter.
         """
+
+
+@runtime_checkable
+class Versioned(Protocol):
+    """Optional interface for a state machine whose behavior or state changes between releases.
+
+    A new version takes effect at one slot on all replicas, once every member supports it. Until
+    then the new code must behave exactly like the old code, and write the same snapshots.
+    ``Stamp.version`` is the version in force. ``restore`` must accept the snapshots of every
+    supported version.
+
+    Two more members are optional:
+
+    - ``migrate(at)`` converts the state to ``at.version``. It is called once for each version, in
+      order, and must be deterministic. If it raises, the node stops.
+    - ``oldest_version`` is the oldest version that the code still supports, by default 1. A new
+      instance is at that version, so a new cluster runs the later migrations on an empty state.
+    """
+
+    @property
+    def machine_version(self) -> int:
+        """The newest version that this code supports. Versions count from 1."""
+
+
+def supported_versions(machine: object) -> tuple[int, int]:
+    """Return the oldest and the newest version that a state machine's code supports.
+
+    Raises:
+        ConfigurationInvalid: They are not integers with 1 <= oldest <= newest.
+    """
+    if not isinstance(machine, Versioned):
+        return 1, 1
+    oldest, newest = getattr(machine, "oldest_version", 1), machine.machine_version
+    if type(oldest) is not int or type(newest) is not int or not 1 <= oldest <= newest < 2**31:
+        raise ConfigurationInvalid(
+            f"{type(machine).__qualname__} has oldest_version {oldest!r} and machine_version"
+            f" {newest!r}; they must be integers with 1 <= oldest_version <= machine_version"
+        )
+    return oldest, newest
+
+
+def migrate(machine: object, before: int, version: int, at: Stamp) -> None:
+    """Run a state machine's migrations from version ``before`` to ``version``."""
+    step = getattr(machine, "migrate", None)
+    if step is not None:
+        for each in range(before + 1, version + 1):
+            step(at.at_version(each))
+
+
+def start_at_newest(machine: object) -> int:
+    """Bring a new state machine that runs without a node to its newest version, and return that."""
+    oldest, newest = supported_versions(machine)
+    if not isinstance(machine, Described):
+        migrate(machine, oldest, newest, Stamp(0, 0, 0))
+    return newest
+
+
+@runtime_checkable
+class Described(Versioned, Protocol):
+    """The internal interface of typed state machines, whose commands and state have a schema.
+
+    A new instance is at its newest version. Schemas are opaque to the core.
+    """
+
+    def describe(self) -> bytes:
+        """Return the schemas of all supported versions."""
+
+    def common_schema(
+        self, version: int, described: Sequence[bytes], active: bytes, may_widen: bool
+    ) -> bytes | None:
+        """Return the schema of ``version`` that all members support, or None if they conflict.
+
+        Args:
+            version: The version.
+            described: The result of ``describe`` on each member that has reported.
+            active: The schema in force for this version, or empty if there is none.
+            may_widen: Whether the result may accept commands that ``active`` does not.
+        """
+
+    def adopt(self, version: int, schema: bytes) -> None:
+        """Run ``version``, and accept only what ``schema`` does. Without a schema, accept all.
+
+        Raises:
+            MachineIncompatible: This code differs from the schema.
+        """
+
+    def rehearse(self, version: int, at: Stamp) -> None:
+        """Run the migrations to ``version`` on a copy of the state, and raise their error."""
+
+    def disabled(self) -> Sequence[str]:
+        """Return the commands and fields that this code knows, but the adopted schema lacks."""

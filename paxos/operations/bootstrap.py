@@ -36,6 +36,7 @@ from paxos.core.messages import SnapshotName
 from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
 from paxos.core.state_machine import Numbered, StateMachine
+from paxos.core.versions import VERSIONS, Versions
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import ADMINISTRATOR, DIRECTORY, FIRST_SETTINGS, Authority
 
@@ -155,13 +156,18 @@ def _initial_parts(
 ) -> Iterator[SnapshotPart]:
     """Yield the parts of the initial snapshot. Newly added state machines start empty."""
     machines = load_machines(cluster.machines)
-    ahead = sorted(machines)
+    ahead, versions = sorted(machines), Versions(machines)
     known = _without_sessions(state, rights, cluster.tls is not None)
     for section, parts in groupby(known, key=attrgetter("section")):
         while ahead and ahead[0] < section:
             name = ahead.pop(0)
             yield from _state(name, machines[name])
-        if ahead and ahead[0] == section:
+        if section == VERSIONS:
+            versions.restore(part.chunk for part in parts)
+            yield from (SnapshotPart(VERSIONS, chunk) for chunk in versions.capture())
+        elif ahead and ahead[0] == section:
+            if state.head.results_digest:  # before the first batch, no version is in force
+                versions.adopt(section, state.head.through)
             yield from _skip_issued_numbers(section, machines[ahead.pop(0)], parts)
         else:
             yield from parts

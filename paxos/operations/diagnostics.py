@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS
+from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
 from paxos.net.handshake import MUST_BE_THE_SAME, WENT_BACK
+from paxos.operations.machine_versions import machine_versions
 from paxos.operations.status import NodeAnswer, differing
 
 QUOTA_WARNING = 0.8
@@ -37,7 +38,12 @@ def findings(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> list
         document: The result of ``status.cluster_document``.
         answers: The node responses from which the document was built.
     """
-    found = [*_of_cluster(document, answers), *_of_limits(document), *_of_nodes(answers)]
+    found = [
+        *_of_cluster(document, answers),
+        *_of_limits(document),
+        *_of_versions(document),
+        *_of_nodes(answers),
+    ]
     return sorted(found, key=lambda each: not each.is_urgent)
 
 
@@ -94,6 +100,36 @@ def _of_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
                 + (" and refuses new data" if is_full else ""),
                 f"delete data, or raise the quota: `paxos quota --machine {machine} --state SIZE`",
                 is_urgent=is_full,
+            )
+
+
+def _of_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+    """Report state machine versions and commands that are deployed but not yet in force."""
+    feature = (document["configuration"] or {}).get("feature", FEATURE_VERSIONS)
+    for machine in machine_versions(document):
+        name, version = machine.name, machine.latest["version"]
+        is_behind = version is not None and version < machine.newest
+        if feature < FEATURE_VERSIONS:
+            yield Diagnostic(
+                f"state machine {name} runs version 1, without typed timers or permissions and"
+                f" unprotected against mixed code, because the cluster is at feature level"
+                f" {feature}",
+                "upgrade every node, then run `paxos upgrade` before you change the state machine",
+            )
+        elif is_behind and machine.migration_error:
+            yield Diagnostic(
+                f"state machine {name} stays at version {version}, because its migration fails on"
+                f" a copy of the state: {machine.migration_error}",
+                "correct the migration and deploy it; the leader's log has the traceback",
+                is_urgent=True,
+            )
+        elif is_behind or machine.latest["disabled"]:
+            waiting = [f"version {machine.newest}"] * is_behind + machine.latest["disabled"]
+            down = ", ".join(map(str, machine.unreachable))
+            yield Diagnostic(
+                f"state machine {name}: not in force yet: {', '.join(waiting)}",
+                "deploy the same code on every member"
+                + (f", and start or remove node {down}" if down else ""),
             )
 
 

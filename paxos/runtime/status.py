@@ -126,6 +126,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -
         **_membership_fields(replica, shell),
         **_snapshot_fields(replica, shell),
         "quotas": {name: usage._asdict() for name, usage in shell.quotas.items()},
+        "machines": {name: each._asdict() for name, each in replica.machines.items()},
         "is_edge": shell.is_edge,
         "certificate": _certificate_fields(shell.url),
         "cpu_s": time.process_time(),

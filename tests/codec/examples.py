@@ -56,6 +56,8 @@ from paxos.core.messages import (
     StatusAnswer,
     StatusRequest,
     Submit,
+    Support,
+    Supports,
     TakeOver,
     TakeSnapshot,
     TransferLeader,
@@ -180,6 +182,12 @@ MESSAGES_AGES: tuple[Message, ...] = (
 
 MESSAGES_4: tuple[Message, ...] = (FindRequest(4, 17, 42), GaveResults(8, b"digests!", 3, b"x"))
 """What the fourth added."""
+
+MESSAGES_6: tuple[Message, ...] = (
+    Supports(True, (Support("inv", 1, 2, b"{}"),)),
+    Supports(False, ()),
+)
+"""The messages of feature level 6."""
 
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)
 """Records of format 3."""
@@ -313,6 +321,11 @@ messages_1: st.SearchStrategy[Message] = st.one_of(
     st.builds(StatusRequest, numbers),
     st.builds(FindRequest, numbers, numbers, numbers),
     st.builds(GaveResults, positives, blobs, numbers, blobs),
+    st.builds(
+        Supports,
+        st.booleans(),
+        st.lists(st.builds(Support, texts, positives, positives, blobs), max_size=3).map(tuple),
+    ),
     st.builds(SessionOpened, numbers, numbers),
     st.builds(Results, numbers, rows(results)),
     st.builds(Redirect, numbers),

@@ -9,10 +9,11 @@ import pytest
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
 from paxos.core.config import Change, Configuration, Governing
 from paxos.core.errors import InvariantBroken
-from paxos.core.executor import Applied, Executor
+from paxos.core.executor import Executor
 from paxos.core.ids import Voter
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit
 from paxos.core.quorum import Quorums
+from paxos.core.results import Applied
 from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS
 from paxos.core.state_machine import CommandFailed, Need, Stamp

@@ -662,7 +662,8 @@ def test_heartbeats_and_answers_say_what_the_state_is() -> None:
     assert isinstance(answer, HeartbeatAnswer)
     latest = world.replicas[1].snapshots.latest
     assert latest is not None
-    assert answer.snapshot == StateDigest(10, latest.digest)
+    assert latest.through == 10
+    assert answer.snapshot == StateDigest(10, world.replicas[2].executor.snapshot_digests.get(10))
     assert answer.results.slot == world.replicas[1].executor.applied_through
 
 

@@ -46,6 +46,8 @@ SNAPSHOT = Snapshot(SnapshotHead(50, 0, 0, b"", (Governing(1, SECOND),)), tuple)
         (m.Promise(B, 0, 5, 4, 0, 0, ()), "Promise(3.1 0<..5 decided=4 [])"),
         (m.Accept(B, 2, NOOP, 1), "Accept(3.1 2=noop decided=1)"),
         (m.Proved("anna"), "Proved(anna)"),
+        (m.Supports(True, (m.Support("inv", 1, 2, b"{}"),)), "Supports(inv=1..2)?"),
+        (m.Activate("inv", 3, 2, b"{}"), "Activate(inv #3 version 2)"),
         (m.GaveResults(8, b"", 3, b"x"), "GaveResults(8 position=3)"),
         (m.FindRequest(4, 17, 42), "FindRequest(#4 s17 42)"),
         (e.ClientProved(4, "anna", b""), "c4 is anna"),

@@ -28,6 +28,7 @@ from paxos.core.messages import (
     GaveResults,
     Heartbeat,
     Message,
+    Supports,
 )
 from paxos.core.records import Record
 from paxos.core.value import Value
@@ -51,7 +52,7 @@ for line in sys.stdin:
         print("refused:", error, flush=True)
 """
 
-LATER = (BarrierRequest, BarrierAnswer, FreshRead, FreshAnswer, FindRequest, GaveResults)
+LATER = (BarrierRequest, BarrierAnswer, FreshRead, FreshAnswer, FindRequest, GaveResults, Supports)
 """Messages that later features added: nobody sends them before, nor to whom knows less."""
 
 Echo = subprocess.Popen[str]

@@ -16,8 +16,9 @@ from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.requests import request_of
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.workload.registers import REGISTERS, SEPARATOR, operation
+from paxos.core.config import FEATURE_VERSIONS
 from paxos.core.ids import Slot
-from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, pass_time
+from paxos.core.state_machine import CRASHED, CommandFailed, Stamp, StateMachine, pass_time
 
 
 class Ran(NamedTuple):
@@ -35,11 +36,12 @@ class Ran(NamedTuple):
         return f"{self.machine} {self.command!r} at {place} {outcome} {self.result!r}"
 
 
-def describe(error: Exception) -> bytes:
+def describe(error: Exception, at: Stamp) -> bytes:
     """Return the result that every replica must derive from a state machine's exception."""
     if isinstance(error, CommandFailed):
         return str(error).encode()
-    return type(error).__qualname__.encode()
+    prefix = CRASHED if at.feature >= FEATURE_VERSIONS else ""
+    return f"{prefix}{type(error).__qualname__}".encode()
 
 
 class StateMachines:
@@ -113,7 +115,7 @@ class StateMachines:
         try:
             result, failed = model.apply(ran.command, ran.at), False
         except Exception as error:  # noqa: BLE001 - a careless state machine may raise anything
-            result, failed = describe(error), True
+            result, failed = describe(error, ran.at), True
         text = "{}, but the model returns {!r}"
         require((result, failed) == (ran.result, ran.failed), 6, text, ran, result)
 

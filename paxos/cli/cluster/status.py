@@ -25,11 +25,13 @@ from paxos.cli.output import (
     Marked,
     bytes_text,
     print_json,
+    print_line,
     print_table,
     warn,
 )
 from paxos.net.urls import troubles_text
 from paxos.operations.diagnostics import Diagnostic, different_states, findings
+from paxos.operations.machine_versions import machine_versions
 from paxos.operations.status import cluster_document
 from paxos.security.credentials import warning
 
@@ -64,6 +66,7 @@ def status(target: Target, check: bool) -> None:
     slot counts as decided if any responding replica reports it so. "snapshot" is the slot of the
     replica's latest snapshot. Replicas with the same "applied" slot must have the same digest (a
     hash of the state). Members that joined after the cluster file was written are included.
+    The versions of typed and versioned state machines follow the table.
 
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
     Exits with status 7 if replica states have diverged.
@@ -104,6 +107,8 @@ def _print_for_people(document: dict[str, Any], found: Sequence[Diagnostic]) -> 
         warn(f"this command: {own}", TROUBLE)
     rows = [_row(node) for node in document["nodes"]]
     print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", SPARE)
+    for machine in machine_versions(document):
+        print_line(str(machine))
 
 
 def _row(node: dict[str, Any]) -> list[str]:

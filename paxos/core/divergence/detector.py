@@ -17,6 +17,9 @@ from paxos.core.messages import NO_DIGEST, SnapshotName, StateDigest
 SNAPSHOTS_COMPARED = 4
 """The number of recent snapshot digests to keep for each node, including this one."""
 
+NOT_COMPUTED = b"\0"
+"""Stands for the digest of a snapshot that a node stores but has neither written nor restored."""
+
 HALVINGS_MAX = 256
 """The number of comparisons after which an outvoted node stops, even in mid-bisection.
 
@@ -66,6 +69,8 @@ class Divergence:
 
     def saved(self, name: SnapshotName) -> None:
         """Record this node's new durable snapshot, and compare it with the peers' snapshots."""
+        if name.digest == NOT_COMPUTED:
+            return
         _remember(self._mine, name.through, name.digest)
         for voter, theirs in self._theirs.items():
             self._compare_snapshots(voter, theirs)
@@ -78,7 +83,7 @@ class Divergence:
         Returns:
             Whether the sender's state is known to differ.
         """
-        if snapshot.slot:
+        if snapshot.slot and snapshot.digest != NOT_COMPUTED:
             theirs = self._theirs.setdefault(voter, {})
             if theirs.get(snapshot.slot) != snapshot.digest:
                 _remember(theirs, snapshot.slot, snapshot.digest)

@@ -24,7 +24,7 @@ class RecentResults:
     """The results of the latest slots.
 
     Each slot is stored as a list of byte strings, called *pieces*. A piece is either a header or
-    the result of one command; see ``chain_results``.
+    the result of one command; see ``result_pieces``.
     """
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class RecentResults:
         self._older = bytearray(), array("I")
 
     def add(self, pieces: Sequence[bytes], joined: bytes) -> None:
-        """Store one slot's pieces. The first piece identifies the slot; see ``chain_results``."""
+        """Store one slot's pieces. The first piece identifies the slot; see ``result_pieces``."""
         try:
             self._lengths += array("I", [*map(len, pieces), _END])
         except OverflowError:

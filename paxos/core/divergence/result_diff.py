@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from paxos.core.executor import Submissions
 from paxos.core.ids import RequestName, SessionId, Slot, Voter
-from paxos.core.messages import GaveResults, Malformed, OpenSession, Proved, Submit
+from paxos.core.messages import Activate, GaveResults, Malformed, OpenSession, Proved, Submit
 
 DIGEST_BYTES = 8
 
@@ -66,7 +66,7 @@ class _Exchange:
 
     slot: Slot
     results: list[bytes]
-    submissions: list[Submit | OpenSession | Malformed | Proved]
+    submissions: list[Submit | OpenSession | Malformed | Proved | Activate]
     position: int = 0  # of the first differing result, once known
     said: int = 0  # messages sent
     told: int = 0  # messages sent with this node's result
@@ -83,7 +83,7 @@ class Differences:
     """The result comparisons with all diverging peers.
 
     Args:
-        results_at: Returns a slot's results in the format of ``chain_results``, or an empty list if
+        results_at: Returns a slot's results in the format of ``result_pieces``, or an empty list if
             they are no longer kept.
         submissions_at: Returns the submissions in a slot, or none if they are no longer kept.
     """

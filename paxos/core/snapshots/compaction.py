@@ -66,13 +66,13 @@ class Compaction:
 
     # --- scheduling ---
 
-    def is_due(self, slot: Slot, log_bytes: int) -> bool:
+    def is_due(self, slot: Slot, log_bytes: int, is_forced: bool = False) -> bool:
         """Whether to take a snapshot at ``slot``. Call this once after applying each slot.
 
         A due snapshot is skipped while another is being saved, or while a peer is fetching an older
         snapshot that the new one would replace.
         """
-        if slot < self._due_slot and log_bytes < self._due_bytes:
+        if slot < self._due_slot and log_bytes < self._due_bytes and not is_forced:
             return False
         self._aim(slot, log_bytes)
         latest = self._names[-1].through if self._names else 0

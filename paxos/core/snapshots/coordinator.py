@@ -12,8 +12,8 @@ have in their own snapshots. A witness never serves snapshots.
 from __future__ import annotations
 
 from paxos.core.agreement import Agreement, Learned
-from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_RESULTS
-from paxos.core.divergence.detector import Divergence
+from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_RESULTS, FEATURE_VERSIONS
+from paxos.core.divergence.detector import NOT_COMPUTED, Divergence
 from paxos.core.divergence.result_diff import Difference, Differences
 from paxos.core.effects import Effect, Reply, SaveSnapshot, Send, ServeSnapshot
 from paxos.core.errors import StatesDiffer, ensure
@@ -108,7 +108,7 @@ class Snapshots:
         if not self._executes:
             self._compaction.cover(recovered.compacted_through)
         self._fetcher = Fetcher(CHUNK_RETRY_TIMEOUTS * timing.election_timeout_s)
-        self._divergence = Divergence(executing, name)
+        self._divergence = Divergence(executing, None if name is None else self._compared(name))
         self._differences = Differences(executor.recent_results_at, self._submissions_at)
 
     # --- state ---
@@ -143,7 +143,18 @@ class Snapshots:
     def digest(self) -> StateDigest:
         """The digest of the latest durable snapshot, for heartbeats and their responses."""
         latest = self._compaction.latest
-        return NO_DIGEST if latest is None else StateDigest(latest.through, latest.digest)
+        if latest is None:
+            return NO_DIGEST
+        return StateDigest(latest.through, self._compared(latest).digest)
+
+    def _compared(self, name: SnapshotName) -> SnapshotName:
+        """Return a snapshot's name with the digest that replicas compare."""
+        digest = self._executor.snapshot_digests.get(name.through)
+        if digest is not None:
+            return name._replace(digest=digest)
+        if self._configurations.at(name.through + 1).feature >= FEATURE_VERSIONS:
+            return name._replace(digest=NOT_COMPUTED)
+        return name
 
     def results(self, to: Voter | None) -> StateDigest:
         """Return the results digest for a heartbeat, or for a response to ``to``."""
@@ -158,7 +169,9 @@ class Snapshots:
         """Capture a snapshot if one is due. The state and configurations must include ``slot``."""
         if not self._is_on(slot):
             return
-        if self._compaction.is_due(slot, self._executor.log_bytes):
+        # After a migration, replicas compare their states at once, and the old code can be deleted.
+        has_migrated = self._executor.versions.migrated_at == slot
+        if self._compaction.is_due(slot, self._executor.log_bytes, has_migrated):
             self._taken = self._executor.snapshot(self._configurations.recorded(slot))
 
     def flush(self, out: list[Effect]) -> None:
@@ -251,6 +264,14 @@ class Snapshots:
 
     # --- serving ---
 
+    def replaces_log(self, after: Slot) -> bool:
+        """Whether a peer that needs the slots above ``after`` should get a snapshot instead.
+
+        Slots before an activation may need a version or a command that the peer's code has dropped.
+        """
+        latest = self._compaction.latest
+        return latest is not None and self._executor.versions.changed_between(after, latest.through)
+
     def offer(self, peer: Voter, after: Slot, out: list[Effect]) -> None:
         """Offer the latest snapshot to a peer that requested compacted slots."""
         latest = self._compaction.latest
@@ -336,7 +357,7 @@ class Snapshots:
     def _keep(self, name: SnapshotName) -> None:
         executor = self._executor
         self._compaction.saved(name, executor.applied_through, executor.log_bytes)
-        self._divergence.saved(name)
+        self._divergence.saved(self._compared(name))
 
     # --- heartbeats and divergence ---
 

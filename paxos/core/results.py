@@ -1,0 +1,109 @@
+"""The results of commands: their grouping by session, their error texts, and their digest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from operator import itemgetter
+from typing import NoReturn
+
+from paxos.core.config import FEATURE, FEATURE_VERSIONS
+from paxos.core.divergence.recent_results import RecentResults
+from paxos.core.ids import SessionId, Slot
+from paxos.core.messages import Result
+from paxos.core.state_machine import CRASHED, CommandFailed
+
+REJECTED = b"<rejected with CommandFailed>"
+"""Replaces an error text in digests, from feature level 6 on. It must never change."""
+
+_CRASHED = CRASHED.encode()
+_status_of = itemgetter(1)  # Result.status, which is 0 for success
+_data_of = itemgetter(3)  # Result.data
+
+
+@dataclass(slots=True)
+class Applied:
+    """The output of applying one value: results by session, and opened sessions by nonce.
+
+    If the log names a submission's sender, the submission's results are in ``of_names`` instead of
+    ``results``, so that only that client receives them.
+    """
+
+    results: dict[SessionId, list[Result]] = field(default_factory=dict)
+    opened: list[tuple[int, SessionId]] = field(default_factory=list)
+    of_names: dict[tuple[SessionId, str], list[Result]] | None = None
+
+    def of(self, session: SessionId, name: str) -> list[Result]:
+        """Return the result list for a session and sender. ``name`` is empty if anonymous."""
+        if not name:
+            return self.results.setdefault(session, [])
+        if self.of_names is None:
+            self.of_names = {}
+        return self.of_names.setdefault((session, name), [])
+
+
+def result_pieces(slot: Slot, applied: Applied, with_texts: bool) -> list[bytes]:
+    """Return the byte strings that represent a batch's results in the results digest.
+
+    The first piece identifies the slot. Each session then has a header and one piece per result.
+    This runs for every batch, so it avoids Python-level loops over successful results.
+
+    Args:
+        slot: The slot of the batch.
+        applied: Its results.
+        with_texts: Whether error texts are included, as they are below feature level 6.
+    """
+    pieces = [b"%d %r" % (slot, applied.opened)]
+    for session, results in applied.results.items():
+        pieces.append(b"%d %d" % (session, len(results)))
+        pieces.extend(_compared(results, with_texts))
+    if applied.of_names is not None:
+        for (session, name), results in applied.of_names.items():
+            pieces.append(b"%d %d %s" % (session, len(results), name.encode()))
+            pieces.extend(_compared(results, with_texts))
+    return pieces
+
+
+def _compared(results: list[Result], with_texts: bool) -> Iterable[bytes]:
+    if with_texts or not any(map(_status_of, results)):
+        return map(_data_of, results)
+    return [comparable(status, data) for _, status, _, data in results]
+
+
+def comparable(status: int, data: bytes) -> bytes:
+    """Return a result as replicas compare it: with ``REJECTED`` in place of an error text."""
+    return REJECTED if status and not data.startswith(_CRASHED) else data
+
+
+def chain_results(before: bytes, pieces: list[bytes], recent: RecentResults) -> bytes:
+    """Extend the results digest with one batch, and store the batch's results in ``recent``."""
+    joined = b"\0".join(pieces)
+    recent.add(pieces, joined)
+    return blake2b(b"%b\0%b" % (before, joined), digest_size=16).digest()
+
+
+def only_bytes(result: object) -> bytes:
+    """Return a state machine's result, or raise CommandFailed if it is not bytes."""
+    return result if isinstance(result, bytes) else refuse_result(result)
+
+
+def refuse_result(result: object) -> NoReturn:
+    """Raise CommandFailed for a state machine result that is not bytes."""
+    raise wrong_type(result)
+
+
+def wrong_type(result: object) -> CommandFailed:
+    """Return the error for a state machine result that is not bytes."""
+    return CommandFailed(f"the state machine returned {type(result).__qualname__}, not bytes")
+
+
+def describe_failure(error: Exception, feature: int = FEATURE) -> bytes:
+    """Return the result text for an exception from a state machine, at a feature level.
+
+    An exception other than CommandFailed is reduced to its class name, because its message may
+    differ between replicas.
+    """
+    if isinstance(error, CommandFailed):
+        return str(error).encode(errors="backslashreplace")
+    return (_CRASHED if feature >= FEATURE_VERSIONS else b"") + type(error).__qualname__.encode()
