@@ -452,9 +452,11 @@ class Client(OffersRecipes, Administers):
             return done.slot, done.data
         raise self._error_of(call)
 
-    async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
+    async def execute_or_undo(
+        self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
+    ) -> tuple[Slot, bytes]:
         """Like ``execute``, but undo the command on cancellation; see ``UndoingClient``."""
-        return await execute_or_undo(lambda ask: ask(self), machine, command, undo)
+        return await execute_or_undo(lambda ask: ask(self), machine, command, undo, timeout)
 
     async def query(
         self,

@@ -29,10 +29,10 @@ InClient = Callable[[Callable[["Client"], Awaitable[Any]]], Awaitable[Any]]
 
 
 async def execute_or_undo(
-    in_client: InClient, machine: str, command: bytes, undo: Undo
+    in_client: InClient, machine: str, command: bytes, undo: Undo, timeout_s: float | None = None
 ) -> tuple[Slot, bytes]:
     """Implement ``UndoingClient.execute_or_undo`` for trio, asyncio and plain threads."""
-    request = _Request(machine, command, undo)
+    request = _Request(machine, command, undo, timeout_s)
     try:
         done: Done = await in_client(request.send)
         return done.slot, done.data
@@ -47,17 +47,20 @@ async def execute_or_undo(
 class _Request:
     """An undoable command. ``send`` and ``abandon`` run in the client's loop, in either order."""
 
-    def __init__(self, machine: str, command: bytes, undo: Undo) -> None:
+    def __init__(self, machine: str, command: bytes, undo: Undo, timeout_s: float | None) -> None:
         self._machine = machine
         self._command = command
         self._undo = undo
+        self._timeout_s = timeout_s
         self._tokens: Sequence[int] = ()
         self._outcome: Outcome | None = None
         self._answered = trio.Event()
 
     async def send(self, client: Client) -> Done:
         await trio.lowlevel.checkpoint_if_cancelled()
-        self._tokens = client.begin_commands(self._machine, [self._command], self._note, None)
+        self._tokens = client.begin_commands(
+            self._machine, [self._command], self._note, self._timeout_s
+        )
         await self._answered.wait()
         assert self._outcome is not None
         if isinstance(self._outcome, Done):

@@ -99,6 +99,14 @@ class KeyIndex(Generic[Key]):
         """Return the smallest key, or None if the set is empty."""
         return self._blocks[0][0] if self._blocks else None
 
+    def below(self, key: Key) -> tuple[int, Key | None]:
+        """Return the number of keys that are less than ``key``, and the greatest of them."""
+        at = bisect_left(self._lasts, key)
+        count = sum(map(len, self._blocks[:at]))
+        if at < len(self._blocks) and (position := bisect_left(self._blocks[at], key)):
+            return count + position, self._blocks[at][position - 1]
+        return count, self._lasts[at - 1] if at else None
+
     def scan(self, start: Key | None = None) -> Iterator[Key]:
         """Yield the keys from ``start`` on, in order. The set must not change during the scan."""
         first = 0 if start is None else bisect_left(self._lasts, start)

@@ -38,13 +38,16 @@ from statemachines.edge_config.lease_requests import (
     LeaseRenewed,
     LeaseState,
     LeasesUnavailable,
+    Position,
     decode_given_up,
     decode_granted,
     decode_lease,
+    decode_position,
     decode_renewed,
     end_command,
     grant_command,
     lease_query,
+    position_query,
     renew_command,
 )
 from statemachines.edge_config.requests import (
@@ -272,6 +275,14 @@ class EdgeConfigClient:
         """Return a lease's TTL and attached keys."""
         slot, data = await self._calls.query(lease_query(lease), level)
         return decode_lease(data, slot)
+
+    async def position(self, key: str, holders: str | None = None) -> Position:
+        """Locate a recipe's key in its wait queue, with a session read.
+
+        :meta private:
+        """
+        _, data = await self._calls.query(position_query(key, holders), "session")
+        return decode_position(data)
 
     async def compact(self, revision: int) -> RetentionResult:
         """Discard history before ``revision``."""

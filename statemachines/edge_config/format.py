@@ -25,6 +25,7 @@ follows::
     SINCE, prefixes, after                                        -> through, items
     NAMES, prefix, start, limit, revision                         -> revision, names, next key
     DIGEST, prefix, start, stop, revision                         -> revision, digest, next key
+    POSITION, key, prefix or nil               -> revision, keys ahead, predecessor, length
 
 ``statemachines.common.quota`` defines one more command and query, QUOTA.
 
@@ -32,6 +33,10 @@ SINCE returns all changes in ``(after, through]`` to keys that match one of the 
 it returns immediately; as a watch it waits for a change. NAMES returns (key, revision, size) for
 each key. DIGEST returns a hash of the items that RANGE would return. At an edge, these three
 queries exclude pending writes.
+
+POSITION locates a key in its wait queue; see ``statemachines.edge_config.wait_queues``. The number
+of keys ahead is nil if the key is absent. The length is that of a second queue, named by the
+prefix. Nodes before release 0.5.0 reject this query as unknown.
 
 A condition is (key, field, comparison, operand). An operation is (PUT, key, value, content_type)
 with an optional lease ID, (DELETE, key) or (GET, key). A transaction returns one result per
@@ -78,6 +83,7 @@ SINCE: Final = 16
 NAMES: Final = 17
 DIGEST: Final = 18
 ADD: Final = 19
+POSITION: Final = 20
 
 DIGITS_MAX: Final = 600
 """The maximum number of digits that ADD accepts.
@@ -91,6 +97,8 @@ _WHOLE_NUMBER: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
 
 UNKNOWN_COMMAND: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
+
+UNKNOWN_QUERY: Final = "malformed: unknown query"
 
 VALUE: Final = 0
 REVISION: Final = 1

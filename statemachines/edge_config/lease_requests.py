@@ -1,4 +1,4 @@
-"""Lease requests and responses of the configuration store.
+"""Lease and wait queue requests and responses of the configuration store.
 
 These functions only encode and decode. ``EdgeConfigClient`` sends the requests.
 """
@@ -85,6 +85,23 @@ class LeaseState:
         return self.seconds is not None
 
 
+@dataclass(frozen=True, slots=True)
+class Position:
+    """A key's position in its wait queue.
+
+    Attributes:
+        revision: The store's current revision.
+        ahead: The number of older keys that block this one. None if the key does not exist.
+        predecessor: The newest of those keys.
+        holders: The number of keys in the second queue that the query named, or 0.
+    """
+
+    revision: int
+    ahead: int | None
+    predecessor: str | None
+    holders: int
+
+
 def grant_command(seconds: float, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bytes:
     """Build the command that creates a lease with a TTL of ``seconds``.
 
@@ -111,6 +128,16 @@ def end_command(lease: int) -> bytes:
 def lease_query(lease: int) -> bytes:
     """Build the query for a lease's TTL and keys."""
     return request(FORMAT, form.LEASE, lease)
+
+
+def position_query(key: str, holders: str | None = None) -> bytes:
+    """Build the query for a key's ``Position``. ``holders`` is the prefix of a queue to count."""
+    return request(FORMAT, form.POSITION, key, holders)
+
+
+def decode_position(data: bytes) -> Position:
+    """Decode the response to ``position_query``."""
+    return Position(*answer_fields(data, 4, FORMAT, _MACHINE))
 
 
 def decode_granted(data: bytes, slot: int = 0) -> LeaseGranted:

@@ -104,6 +104,7 @@ class EdgeConfig:
             form.SINCE: self._since,
             form.NAMES: self._names,
             form.DIGEST: self._digest,
+            form.POSITION: self._position,
             QUOTA: self._usage,
         }
 
@@ -534,6 +535,18 @@ class EdgeConfig:
         lease = self._leases.get(fields[2])
         length = None if lease is None else lease.length
         return FORMAT, self._store.revision, length, self._leases.keys(fields[2])
+
+    def _position(self, fields: Fields) -> Fields:
+        expect_fields(fields, 4)
+        _, _, key, other = fields
+        form.check_key(key, self._limits)
+        store, length = self._store, 0
+        if other is not None:
+            form.check_pattern(other, self._limits)
+            length = store.queues.length(other)
+        present = store.live(key)
+        found = (None, None) if present is None else store.queues.ahead(key, present[CREATED])
+        return FORMAT, store.revision, *found, length
 
     def _since(self, fields: Fields) -> Fields:
         prefixes, _, after = self._decode_since(fields)

@@ -27,6 +27,7 @@ from typing import Final
 
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES
+from statemachines.edge_config.wait_queues import QUEUED, WaitQueues
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
 """One version of a key, in the layout that responses and snapshots also use.
@@ -86,6 +87,7 @@ class MvccStore:
             previous cluster.
         state_bytes: The ``version_bytes`` of all current keys.
         history_bytes: The ``version_bytes`` of all overwritten and deleted versions in the log.
+        queues: The current keys of recipes, in order of creation.
     """
 
     def __init__(
@@ -99,6 +101,10 @@ class MvccStore:
         self.state_bytes = sum(map(version_bytes, self.latest.values()))
         self.history_bytes = 0
         self._index = KeyIndex(list(self.latest))
+        self.queues = WaitQueues()
+        for key, version in self.latest.items():
+            if QUEUED in key:
+                self.queues.add(key, version[CREATED])
         self.log: dict[int, tuple[Change, ...]] = {}
         self._staged: tuple[Change, ...] = ()  # written at revision + 1, not yet committed
         self._deleted = 0  # keys whose newest version is a deletion
@@ -137,6 +143,8 @@ class MvccStore:
             latest[key] = version
             self._deleted += 1
             self._deletions.append(version)
+            if QUEUED in key and before is not None:
+                self.queues.remove(key, before[CREATED])
         else:
             version = self._write(key, value, content_type, time, before)
         self._staged += ((version, before),)
@@ -166,6 +174,8 @@ class MvccStore:
                 self._index.add(key)
             else:
                 self._deleted -= 1
+            if QUEUED in key:
+                self.queues.add(key, created)
         else:
             key, _, _, created, _, count, _ = before  # all versions share one key string
             count += 1

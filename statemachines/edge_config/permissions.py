@@ -85,6 +85,12 @@ def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Itera
         expect_fields(fields, 8 if kind == form.RANGE else 6)
         form.check_pattern(fields[2], limits)
         yield Need("read", _whole(fields[2]))
+    elif kind == form.POSITION:
+        expect_fields(fields, 4)
+        yield Need("read", _whole(_key(fields, limits)))
+        if fields[3] is not None:
+            form.check_pattern(fields[3], limits)
+            yield Need("read", _whole(fields[3]))
     elif kind == form.WATCH:
         expect_fields(fields, 5)
         _, _, pattern, exact, _ = fields

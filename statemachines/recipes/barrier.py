@@ -8,6 +8,7 @@ from contextlib import suppress
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import (
     Condition,
+    Delete,
     EdgeConfigClient,
     KeySummary,
     LeaseEnded,
@@ -16,8 +17,9 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS
 from statemachines.recipes import SECONDS
+from statemachines.recipes.deadline import Unanswered
 from statemachines.recipes.key_layout import place
-from statemachines.recipes.lease_holder import Held
+from statemachines.recipes.lease_holder import Held, LeaseLostInDoubt
 from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import changed, join, keys_below
 
@@ -32,7 +34,8 @@ before that waiter checks.
 class Barrier(Held):
     """A reusable barrier. ``acquire`` returns once a group of ``size`` callers has arrived.
 
-    A caller that dies while waiting is no longer counted after its lease expires.
+    A caller that dies while waiting is no longer counted after its lease expires. A caller that was
+    only paused returns if it was counted, and otherwise arrives again.
 
     Args:
         client: The client to use.
@@ -42,6 +45,8 @@ class Barrier(Held):
         wait: The maximum time to wait for the group, in seconds. None waits indefinitely.
         machine: The state machine name of the configuration store.
     """
+
+    _outlives_lease = True
 
     def __init__(
         self,
@@ -64,17 +69,50 @@ class Barrier(Held):
         self._size = size
 
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
-        mine = await join(store, self._prefix, lease)
+        key = (await join(store, self._prefix, lease)).key
+        try:
+            await self._gather(store, key)
+        except LeaseLost:
+            if not await self._was_counted(store, key):
+                raise
+        except Unanswered:
+            raise
+        except TimeoutError:
+            # Leave atomically, so that the others cannot pass with a caller that has given up.
+            left = await store.transaction([Condition(key, "version", "==", 1)], [Delete(key)])
+            if left.succeeded or not await self._was_counted(store, key):
+                raise
+
+    async def _gather(self, store: EdgeConfigClient, key: str) -> None:
+        """Release every complete group, and wait until the waiter with ``key`` is released."""
         # Each caller lists the keys after writing its own, so the last caller sees the whole group.
         while True:
             present, _ = await keys_below(store, self._prefix)
-            if all(item.key != mine.key for item in present):
-                raise LeaseLost("the lease ended while waiting at the barrier")
             waiting = [item for item in present if item.version == 1]
-            if len(waiting) < self._size:
+            if len(waiting) < self._size or all(item.key != key for item in waiting):
                 break
             await self._open(store, waiting[: self._size])
-        await _met(store, mine.key, mine.revision)
+        await _met(store, key)
+
+    async def _was_counted(self, store: EdgeConfigClient, key: str) -> bool:
+        """Return whether a waiter was released, even if its key has been deleted since.
+
+        Raises:
+            LeaseLostInDoubt: The key's history was compacted.
+        """
+        changes = (await store.history(key)).events
+        if not changes:
+            raise LeaseLostInDoubt(
+                f"the lease expired at {self._what}, and this caller may have been counted"
+            )
+        return any(change.value == _MET for change in changes)
+
+    async def _pass(self) -> None:
+        """Wait for the group, and leave without waiting long for the cluster."""
+        await self.acquire()
+        kept, self._kept = self._kept, None
+        assert kept is not None
+        await self._wait_for(kept.drop(), None)
 
     async def _open(self, store: EdgeConfigClient, group: Sequence[KeySummary]) -> None:
         """Release a group, unless a member has left or another caller has already released it."""
@@ -89,7 +127,7 @@ class Barrier(Held):
             )
 
 
-async def _met(store: EdgeConfigClient, key: str, after: int) -> None:
+async def _met(store: EdgeConfigClient, key: str) -> None:
     """Wait until the waiter with ``key`` is released.
 
     Raises:
@@ -108,6 +146,4 @@ async def meet(
     client: RecipeClient, name: str, size: int, *, seconds: float, wait: float | None
 ) -> None:
     """Wait until ``size`` callers have arrived; see ``Barrier``."""
-    barrier = Barrier(client, name, size, seconds=seconds, wait=wait)
-    await barrier.acquire()
-    await barrier.release()
+    await Barrier(client, name, size, seconds=seconds, wait=wait)._pass()

@@ -14,15 +14,19 @@ from types import TracebackType
 from typing import Self
 
 from paxos.core.errors import PaxosError
-from statemachines.common.client import Level
 from statemachines.common.errors import LeaseLost
 from statemachines.common.requests import check_seconds
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes import SECONDS
+from statemachines.recipes.deadline import DeadlineClient, Unanswered
 from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient, Renewed
 
 EARLY_EXPIRIES_MAX = 10
 """Acquisition fails after this many consecutive leases have each expired within a second."""
+
+
+class LeaseLostInDoubt(LeaseLost):
+    """The lease ended during an attempt that may have taken effect, so it must not be repeated."""
 
 
 class Held(ABC):
@@ -35,6 +39,9 @@ class Held(ABC):
         wait: The maximum time to wait for the resource, in seconds. None waits indefinitely.
         machine: The state machine name of the configuration store.
     """
+
+    _outlives_lease = False
+    """Whether ``_take`` has a lasting effect, so that it must not be repeated once it returns."""
 
     def __init__(
         self,
@@ -81,7 +88,8 @@ class Held(ABC):
         If this raises, the resource is not held.
 
         Raises:
-            TimeoutError: The resource was not available within ``wait`` seconds.
+            TimeoutError: The resource was not available, or the cluster did not respond, within
+                ``wait`` seconds.
             LeaseLost: The lease is shorter than the cluster's response time.
         """
         if self._busy:
@@ -90,13 +98,18 @@ class Held(ABC):
             )
         self._busy = True
         until = math.inf if self._wait is None else self._client.leases.now() + self._wait
-        waiting = EdgeConfigClient(_DeadlineClient(self._client, until, self._what), self._machine)
         try:
-            await self._attempts(waiting, until)
+            await self._attempts(self._store_within(self._wait), until)
             return True
         except BaseException:
             await self.release()  # KeyboardInterrupt can arrive after the resource was acquired
             raise
+
+    def _store_within(self, wait: float | None) -> EdgeConfigClient:
+        """Return a store client whose requests share a deadline, ``wait`` seconds from now."""
+        if wait is None:
+            return self._store
+        return EdgeConfigClient(DeadlineClient(self._client, wait, self._what), self._machine)
 
     async def _attempts(self, store: EdgeConfigClient, until: float) -> None:
         """Acquire the resource. If the lease ends while waiting, retry with a new lease."""
@@ -115,28 +128,28 @@ class Held(ABC):
     async def _attempt(self, store: EdgeConfigClient) -> bool:
         leases = self._client.leases
         sent = leases.now()
-        lease = (await self._store.grant(self._seconds)).lease
+        lease = (await store.grant(self._seconds)).lease
         kept = leases.keep(self._machine, lease, self._seconds, sent, self._renewed())
         try:
             await self._take(store, lease)
-            if kept.lost:
+            if kept.lost and not self._outlives_lease:
                 kept.drop()
                 return False
             self._kept = kept
             return True
-        except (LeaseLost, LeaseEnded):
+        except (LeaseLost, LeaseEnded) as error:
             kept.drop()
+            if isinstance(error, LeaseLostInDoubt):
+                raise
             return False
-        except Exception:
-            await self._end(kept)  # leave the wait queue before raising
-            raise
         except BaseException as error:
-            await self._wait_for(kept.drop(), error)
+            await self._wait_for(kept.drop(), error)  # leave the wait queue before raising
             raise
 
-    async def _wait_for(self, cleanup: Cleanup, error: BaseException) -> None:
+    async def _wait_for(self, cleanup: Cleanup, error: BaseException | None) -> None:
         """Wait briefly for the cleanup after ``error``, so that the next call sees its effect."""
-        if not isinstance(error, GeneratorExit):  # a coroutine that is being closed cannot await
+        # A coroutine that is being closed cannot await, and a silent cluster cannot clean up.
+        if not isinstance(error, GeneratorExit | Unanswered):
             with suppress(PaxosError):  # the client is closed; the caller raises ``error``
                 await self._client.wait_for_cleanup(cleanup)
 
@@ -233,38 +246,3 @@ class Held(ABC):
         The argument is the exception that ended the ``async with`` block, or None.
         """
         return
-
-
-class _DeadlineClient:
-    """A client wrapper whose watches raise ``TimeoutError`` at a deadline.
-
-    Args:
-        client: The client to wrap.
-        until: The deadline, on the clock of ``client.leases``.
-        what: A description of the awaited resource, for the error message.
-    """
-
-    def __init__(self, client: RecipeClient, until: float, what: str) -> None:
-        self._client = client
-        self._until = until
-        self._what = what
-
-    async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
-        return await self._client.execute(machine, command)
-
-    async def query(
-        self, machine: str, query: bytes, level: Level = "linearizable"
-    ) -> tuple[int, bytes]:
-        return await self._client.query(machine, query, level)
-
-    async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
-        if self._until == math.inf:
-            return await self._client.watch_once(machine, query)
-        left = self._until - self._client.leases.now()
-        if left > 0:
-            try:
-                return await self._client.watch_once(machine, query, timeout=left)
-            except PaxosError:
-                if self._client.leases.now() < self._until:
-                    raise
-        raise TimeoutError(f"timed out waiting for {self._what}") from None

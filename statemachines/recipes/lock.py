@@ -48,7 +48,7 @@ class Lock(Fenced):
 
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
         self._place = await join(store, self._prefix, lease, *self._owner, shared=self._shared)
-        await wait_for_turn(store, self._prefix, self._place)
+        await wait_for_turn(store, self._place)
 
 
 class Election(Lock):

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from typing import Protocol
 
-from statemachines.common.client import MachineClient
+from statemachines.common.client import Level, MachineClient, Undo
 from statemachines.edge_config.client import EdgeConfigClient
 
 Renewed = Callable[[EdgeConfigClient, int], Awaitable[object]]
@@ -89,8 +89,40 @@ class LeaseKeeper(Protocol):
         """
 
 
+class Applied(Protocol):
+    """The result of a command."""
+
+    @property
+    def slot(self) -> int:
+        """The slot in which the command was applied."""
+
+    @property
+    def data(self) -> bytes:
+        """The response."""
+
+
 class RecipeClient(MachineClient, Protocol):
-    """A client that supports leases."""
+    """A client that supports leases and per-request timeouts."""
+
+    async def submit(
+        self, machine: str, command: bytes, *, timeout: float | None = None
+    ) -> Applied:
+        """Like ``execute``, with a timeout in seconds."""
+
+    async def execute_or_undo(
+        self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
+    ) -> tuple[int, bytes]:
+        """Like ``UndoingClient.execute_or_undo``, with a timeout in seconds."""
+
+    async def read(
+        self,
+        machine: str,
+        query: bytes,
+        *,
+        level: Level = "linearizable",
+        timeout: float | None = None,
+    ) -> tuple[int, bytes]:
+        """Like ``query``, with a timeout in seconds."""
 
     async def watch_once(
         self, machine: str, query: bytes, *, timeout: float | None = None

@@ -2,7 +2,8 @@
 
 An item's key is its sequence number. A consumer claims the item by writing a marker key, attached
 to its lease, below the item's key. Only the first waiting consumer watches for a free item. Every
-other consumer watches its predecessor.
+other consumer watches its predecessor. The order of consumers only ensures fairness, so a consumer
+whose deadline has passed claims a free item out of turn.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient
 from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain, stored
 from statemachines.recipes import SECONDS
+from statemachines.recipes.deadline import Unanswered
 from statemachines.recipes.fenced import Fenced, Place
 from statemachines.recipes.key_layout import place
 from statemachines.recipes.protocols import RecipeClient
@@ -25,6 +27,12 @@ _TAKEN = "/taken"
 
 _PAGE = 100
 """The page size for scanning past the claimed items to the first unclaimed one."""
+
+_CONTENDED_S = 0.25
+"""How long a consumer that lost a race for an item waits for its turn before it tries again.
+
+Without this pause, n consumers that are out of turn would make n * n / 2 attempts.
+"""
 
 
 class Taken(Fenced):
@@ -64,11 +72,16 @@ class Taken(Fenced):
 
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
         turn = await join(store, self._waiting, lease)
-        await wait_for_turn(store, self._waiting, turn)
+        await _turn_or_deadline(store, turn)
+        contended = False
         while True:
             item, revision = await self._first_free(store)
             if item is None:
                 await changed(store, self._items, revision)
+                continue
+            if contended:
+                contended = False
+                await _turn_or_deadline(self._store_within(_CONTENDED_S), turn)
                 continue
             done = await store.transaction(
                 [
@@ -86,6 +99,7 @@ class Taken(Fenced):
                 return
             if found is None:
                 raise LeaseLost("the lease ended before there was an item")
+            contended = True
 
     async def _first_free(self, store: EdgeConfigClient) -> tuple[str | None, int]:
         """Return the key of the first unclaimed item (or None), and the revision of the scan."""
@@ -105,11 +119,13 @@ class Taken(Fenced):
         return last, revision
 
     async def _finish(self, error: BaseException | None) -> None:
-        if error is not None:
-            return
+        if error is None:
+            await self._delete(self._store)
+
+    async def _delete(self, store: EdgeConfigClient) -> None:
         assert self._place is not None
         assert self._item is not None
-        done = await self._store.transaction(
+        done = await store.transaction(
             [Condition(self._place.key, "revision", "==", self._place.revision)],
             [Delete(self._item.key), Delete(self._place.key)],
         )
@@ -118,11 +134,12 @@ class Taken(Fenced):
 
     async def _pop(self) -> Any:
         """Take the next item, delete it and return its value. If this raises, the item stays."""
+        store = self._store_within(self._wait)
         try:
             await self.acquire()
             assert self._kept is not None
             value = self.value
-            await self._finish(None)
+            await self._delete(store)
             # Do not await after the delete: a cancellation there would lose the item. The lease has
             # no keys left, so it can be revoked in the background.
             self._kept.drop()
@@ -142,6 +159,16 @@ class Taken(Fenced):
         self._kept = None
         kept.drop()
         await self._wait_for(cleanup, error)
+
+
+async def _turn_or_deadline(store: EdgeConfigClient, turn: Place) -> None:
+    """Wait until ``turn`` is the first waiter, or until the deadline of ``store``."""
+    try:
+        await wait_for_turn(store, turn)
+    except Unanswered:
+        raise
+    except TimeoutError:
+        return
 
 
 async def _restore(item: KeyValue, marker: Place, lease: int, store: EdgeConfigClient) -> None:

@@ -6,16 +6,18 @@ from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient, Put
 from statemachines.edge_config.format import BYTES
 from statemachines.recipes import SECONDS
+from statemachines.recipes.deadline import Unanswered
 from statemachines.recipes.fenced import Fenced, Place
 from statemachines.recipes.key_layout import place
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import changed, join, keys_below, wait_for_turn
+from statemachines.recipes.wait_queue import changed, gone, join, position
 
 
 class Semaphore(Fenced):
     """A distributed semaphore. Each holder has one of a fixed number of permits.
 
-    Only the first waiter watches for a free permit. Every other waiter watches its predecessor.
+    A waiter takes a permit if enough remain for all earlier waiters. Otherwise the first waiter
+    watches for a free permit, and every other waiter watches its predecessor.
 
     Args:
         client: The client to use.
@@ -46,13 +48,16 @@ class Semaphore(Fenced):
 
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
         turn = await join(store, self._waiting, lease)
-        await wait_for_turn(store, self._waiting, turn)
+        try:
+            while not await self._admitted(store, turn, wait=True):
+                pass
+        except Unanswered:
+            raise
+        except TimeoutError:
+            # Permits may have become free while a stalled predecessor kept this waiter asleep.
+            if not await self._admitted(store, turn, wait=False):
+                raise
         key = f"{self._held}{lease}"
-        while True:
-            holders, revision = await keys_below(store, self._held)
-            if len(holders) < self._places:
-                break  # only the first waiter may take a permit, so the permit stays free
-            await changed(store, self._held, revision)
         done = await store.transaction(
             [Condition(turn.key, "revision", "==", turn.revision)],
             [Delete(turn.key), Put(key, b"", BYTES, lease=lease)],
@@ -60,3 +65,17 @@ class Semaphore(Fenced):
         if not done.succeeded:
             raise LeaseLost("the lease ended while waiting for the semaphore")
         self._place = Place(key, done.revision)
+
+    async def _admitted(self, store: EdgeConfigClient, turn: Place, *, wait: bool) -> bool:
+        """Return whether a permit is free. If none is and ``wait`` is set, wait for a change.
+
+        The permit stays free, because every later waiter counts this one.
+        """
+        found = await position(store, turn, self._held)
+        if found.holders + (found.ahead or 0) < self._places:
+            return True
+        if wait and found.predecessor is None:
+            await changed(store, self._held, found.revision)
+        elif wait and found.predecessor is not None:
+            await gone(store, found.predecessor, found.revision)
+        return False

@@ -2,18 +2,19 @@
 
 Each waiter writes a leased key below a common prefix, and the key's creation revision is its
 position. Revisions only increase, so a waiter that sees no predecessor stays first while its key
-exists. Each waiter watches only its predecessor, which avoids a thundering herd.
+exists. Each waiter watches only its predecessor, which avoids a thundering herd. The store
+finds that predecessor, so a waiter's cost does not depend on the length of the queue.
 """
 
 from __future__ import annotations
 
+from paxos.core.state_machine import CommandFailed
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient, KeySummary, RevisionCompacted
-from statemachines.edge_config.format import BYTES
+from statemachines.edge_config.format import BYTES, UNKNOWN_QUERY
+from statemachines.edge_config.lease_requests import Position
+from statemachines.edge_config.wait_queues import SHARED, queue_of
 from statemachines.recipes.fenced import Place
-
-SHARED = "shared-"
-"""In shared mode, the last segment of a waiter's key starts with this string."""
 
 
 async def join(
@@ -30,30 +31,49 @@ async def join(
     return Place(key, (await store.put(key, value, content_type, lease=lease)).revision)
 
 
-async def wait_for_turn(store: EdgeConfigClient, prefix: str, mine: Place) -> None:
+async def wait_for_turn(store: EdgeConfigClient, mine: Place) -> None:
     """Wait until ``mine`` has no predecessor. A shared waiter ignores shared predecessors.
 
     Raises:
         LeaseLost: The waiter's key was deleted.
     """
-    shares = is_shared(prefix, mine.key)
-    while True:
-        present, revision = await keys_below(store, prefix)
-        if all(item.key != mine.key for item in present):
-            raise LeaseLost("the lease ended while waiting in the queue")
-        before = [
-            item
-            for item in present
-            if item.create_revision < mine.revision and not (shares and is_shared(prefix, item.key))
-        ]
-        if not before:
-            return
-        await _gone(store, before[-1].key, revision)
+    while (found := await position(store, mine)).predecessor is not None:
+        await gone(store, found.predecessor, found.revision)
 
 
-def is_shared(prefix: str, key: str) -> bool:
-    """Return whether ``key`` belongs to a waiter in shared mode."""
-    return key.startswith(SHARED, len(prefix))
+async def position(store: EdgeConfigClient, mine: Place, holders: str | None = None) -> Position:
+    """Locate ``mine`` in its queue, and count the keys below ``holders`` at the same revision.
+
+    Raises:
+        LeaseLost: The waiter's key was deleted.
+    """
+    try:
+        found = await store.position(mine.key, holders)
+    except CommandFailed as failure:
+        if str(failure) != UNKNOWN_QUERY:
+            raise
+        found = await _position_by_listing(store, mine, holders)
+    if found.ahead is None:
+        raise LeaseLost("the lease ended while waiting in the queue")
+    return found
+
+
+async def _position_by_listing(
+    store: EdgeConfigClient, mine: Place, holders: str | None
+) -> Position:
+    """Compute a position from the list of all waiters, for a node before release 0.5.0."""
+    prefix, shared = queue_of(mine.key)
+    present, revision = await keys_below(store, prefix)
+    if all(item.key != mine.key for item in present):
+        return Position(revision, None, None, 0)
+    before = [
+        item.key
+        for item in present
+        if item.create_revision < mine.revision and not (shared and queue_of(item.key)[1])
+    ]
+    # A waiter that takes a permit between the two reads is counted twice, which is safe.
+    held = [] if holders is None else (await keys_below(store, holders))[0]
+    return Position(revision, len(before), before[-1] if before else None, len(held))
 
 
 async def keys_below(store: EdgeConfigClient, prefix: str) -> tuple[list[KeySummary], int]:
@@ -79,7 +99,7 @@ async def changed(store: EdgeConfigClient, prefix: str, after: int) -> None:
         pass  # the caller checks again
 
 
-async def _gone(store: EdgeConfigClient, key: str, after: int) -> None:
+async def gone(store: EdgeConfigClient, key: str, after: int) -> None:
     """Wait for the deletion of ``key`` after revision ``after``. This may wake spuriously."""
     try:
         async for event in store.watch(key, after=after, exact=True):

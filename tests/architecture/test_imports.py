@@ -75,6 +75,7 @@ LINES = (
             "paxos.core.config.FEATURE_QUOTAS",
             "paxos.core.errors",
             "paxos.core.state_machine",
+            "paxos.errors",  # recipes tell a request that timed out from one that was rejected
             "paxos.input",
             "statemachines",
         ),

@@ -42,6 +42,14 @@ class Faulty(OffersRecipes):
             self.delayed.append(command)
         return await self._request(lambda: self._port.execute(machine, command))
 
+    async def submit(self, machine: str, command: bytes, **named: Any) -> Any:
+        if self._left == 0 and self._moment == "in flight":
+            self.delayed.append(command)
+        return await self._request(lambda: self._port.submit(machine, command, **named))
+
+    async def read(self, *arguments: Any, **named: Any) -> Any:
+        return await self._request(lambda: self._port.read(*arguments, **named))
+
     async def query(self, *arguments: Any) -> Any:
         return await self._request(lambda: self._port.query(*arguments))
 

@@ -9,7 +9,9 @@ import pytest
 import trio
 
 import paxos
+from statemachines.edge_config import format as form
 from statemachines.recipes.lock import Lock
+from statemachines.recipes.semaphore import Semaphore
 from tests.client.ways import MACHINES
 
 
@@ -19,6 +21,7 @@ class Watched:
     def __init__(self, client: Any) -> None:
         self._client = client
         self.watches = 0
+        self.bytes_read = 0
         self.unheard = 0
         """The answer to this command from now on is lost; 0: none."""
 
@@ -29,12 +32,26 @@ class Watched:
         self.watches += 1
         return await self._client.watch_once(*arguments, **named)
 
+    async def query(self, *arguments: Any) -> Any:
+        answer = await self._client.query(*arguments)
+        self.bytes_read += len(answer[1])
+        return answer
+
     async def execute(self, machine: str, command: bytes) -> Any:
         answer = await self._client.execute(machine, command)
         self.unheard -= 1
         if self.unheard == 0:
             raise paxos.OutcomeUnknown("no answer in time")
         return answer
+
+
+class Listing(Watched):
+    """A client of a node without the position query. It lists all waiters, as release 0.4.0 did."""
+
+    async def query(self, machine: str, query: bytes, level: str) -> Any:
+        if query[2] == form.POSITION:
+            query = query[:2] + b"\x7f" + query[3:]  # unknown to this node too
+        return await super().query(machine, query, level)
 
 
 def run(scenario: Any) -> None:
@@ -78,6 +95,63 @@ def test_lock_serves_in_order_and_wakes_only_the_next() -> None:
         assert [number for number, _ in served] == list(range(20))
         assert served == sorted(served, key=lambda each: each[1])
         assert watched.watches == 20  # each for the end of the one before it
+
+    run(scenario)
+
+
+RECIPES = {
+    "lock": lambda client, _number: Lock(client, "it"),
+    "shared lock": lambda client, number: Lock(client, "it", shared=number % 4 > 0),
+    "semaphore": lambda client, _number: Semaphore(client, "it", 1),
+}
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_ten_times_the_waiters_read_at_most_fifteen_times_the_bytes(recipe: str) -> None:
+    read = []
+
+    async def scenario(client: Any) -> None:
+        watched = Watched(client)
+
+        async def contend(number: int) -> None:
+            async with RECIPES[recipe](watched, number):
+                pass
+
+        for waiters in (8, 80):
+            watched.bytes_read = 0
+            async with trio.open_nursery() as nursery, RECIPES[recipe](client, 0):
+                for number in range(waiters):
+                    nursery.start_soon(contend, number)
+                await until_waiting(client, "", waiters + 1)
+            read.append(watched.bytes_read)
+
+    run(scenario)
+    assert 0 < read[1] <= 15 * read[0]
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_waiters_that_list_and_waiters_that_look_up_share_one_queue(recipe: str) -> None:
+    async def scenario(client: Any) -> None:
+        served: list[int] = []
+        inside: set[int] = set()
+
+        def is_shared(number: int) -> bool:
+            return recipe == "shared lock" and number % 4 > 0
+
+        async def contend(number: int) -> None:
+            async with RECIPES[recipe](Listing(client) if number % 3 else client, number):
+                inside.add(number)
+                served.append(number)
+                await client.read_barrier()
+                assert inside == {number} or all(map(is_shared, inside))
+                inside.remove(number)
+
+        async with trio.open_nursery() as nursery, RECIPES[recipe](client, 0):
+            for number in range(16):
+                nursery.start_soon(contend, number)
+                await until_waiting(client, "", number + 2)
+        turns = [(n // 4, 1) if is_shared(n) else (n // 4, n % 4) for n in served]
+        assert (len(turns), turns) == (16, sorted(turns))
 
     run(scenario)
 

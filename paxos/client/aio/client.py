@@ -129,10 +129,16 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         done: Done = await self._outcome(commands_to(machine, None), command)
         return done.slot, done.data
 
-    async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
+    async def execute_or_undo(
+        self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
+    ) -> tuple[Slot, bytes]:
         """Like ``execute``, but undo the command on cancellation; see ``UndoingClient``."""
         return await execute_or_undo(
-            lambda ask: self._outcome(NOWHERE, b"", partial(Call, ask)), machine, command, undo
+            lambda ask: self._outcome(NOWHERE, b"", partial(Call, ask)),
+            machine,
+            command,
+            undo,
+            timeout,
         )
 
     async def query(

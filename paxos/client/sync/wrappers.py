@@ -22,6 +22,7 @@ from paxos.core.ids import Slot
 if TYPE_CHECKING:
     from paxos.client.leases import Leases
     from paxos.client.sync.client import Client
+    from paxos.core.client_events import Done
     from statemachines.common.client import Undo
     from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient
 
@@ -37,17 +38,34 @@ class AsyncAdapter:
     def __init__(self, client: Client) -> None:
         self._client = client
 
+    async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
+        """Call ``Client.submit``."""
+        return self._client.submit(machine, command, timeout=timeout)
+
+    async def read(
+        self,
+        machine: str,
+        query: bytes,
+        *,
+        level: LevelName = "linearizable",
+        timeout: float | None = None,
+    ) -> tuple[Slot, bytes]:
+        """Call ``Client.read``."""
+        return self._client.read(machine, query, level=level, timeout=timeout)
+
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Call ``Client.execute``."""
         return self._client.execute(machine, command)
 
-    async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[Slot, bytes]:
+    async def execute_or_undo(
+        self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
+    ) -> tuple[Slot, bytes]:
         """Like ``execute``, but undo the command on an interrupt; see ``UndoingClient``."""
 
         async def in_client(ask: Ask) -> Any:
             return self._client._client_thread().outcome(NOWHERE, b"", partial(Call, ask))
 
-        return await execute_or_undo(in_client, machine, command, undo)
+        return await execute_or_undo(in_client, machine, command, undo, timeout)
 
     async def query(
         self,

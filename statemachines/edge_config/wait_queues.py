@@ -1,0 +1,58 @@
+"""An index of the recipes' wait queues, which finds a waiter's predecessor without a scan.
+
+Recipes keep their keys below the segment ``@``. Such keys with the same parent form a queue, in
+order of creation. Their names carry no order, because clients of every release must agree on the
+key layout. The index is derived from the current keys, so snapshots do not contain it.
+"""
+
+from __future__ import annotations
+
+from statemachines.common.key_index import KeyIndex
+
+QUEUED = "/@/"
+"""Only keys that contain this string are indexed."""
+
+SHARED = "shared-"
+"""In shared mode, the last segment of a waiter's key starts with this string."""
+
+
+def queue_of(key: str) -> tuple[str, bool]:
+    """Return the prefix of a key's queue, and whether the key is a waiter in shared mode."""
+    parent, slash, name = key.rpartition("/")
+    return parent + slash, name.startswith(SHARED)
+
+
+class WaitQueues:
+    """The existing keys that contain ``QUEUED``, by queue, mode and creation revision."""
+
+    def __init__(self) -> None:
+        self._queues: dict[tuple[str, bool], KeyIndex[tuple[int, str]]] = {}
+
+    def add(self, key: str, created: int) -> None:
+        """Add a key that was created at revision ``created``."""
+        self._queues.setdefault(queue_of(key), KeyIndex()).add((created, key))
+
+    def remove(self, key: str, created: int) -> None:
+        """Remove a key that was added with the same arguments."""
+        queue = self._queues[name := queue_of(key)]
+        queue.remove((created, key))
+        if not queue:
+            del self._queues[name]
+
+    def length(self, prefix: str) -> int:
+        """Return the number of keys in a queue."""
+        return sum(len(self._queues.get((prefix, shared), ())) for shared in (False, True))
+
+    def ahead(self, key: str, created: int) -> tuple[int, str | None]:
+        """Return the number of older keys that block ``key``, and the newest of them.
+
+        Shared waiters do not block each other.
+        """
+        prefix, shared = queue_of(key)
+        count, nearest = 0, []
+        for mode in (False,) if shared else (False, True):
+            if queue := self._queues.get((prefix, mode)):
+                older, newest = queue.below((created, ""))
+                count += older
+                nearest += [] if newest is None else [newest]
+        return count, max(nearest)[1] if nearest else None

@@ -1,0 +1,105 @@
+"""The deadline of a recipe call, which applies to every request that the call makes.
+
+The client retries a request across failovers until its timeout. Giving each request the time that
+the call has left therefore makes the call outlast a shorter outage, and end during a longer one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestRefused
+from statemachines.common.client import Level, Undo
+from statemachines.recipes.protocols import RecipeClient
+
+CALL_S_MIN = 2.0
+"""The time that a call with a shorter ``wait`` still has to connect and get its responses."""
+
+REQUEST_S_MIN = 1.0
+"""The time that a request still has at the deadline, when a call takes what is available."""
+
+
+class Unanswered(TimeoutError):
+    """The cluster did not respond before the deadline.
+
+    Each subclass is also the error of the request that failed, so callers can catch either.
+    """
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), self.args, self.__dict__
+
+
+class _Refused(RequestRefused, Unanswered):
+    __reduce__ = Unanswered.__reduce__
+
+
+class _Unreachable(NoReplicaReachable, Unanswered):
+    __reduce__ = Unanswered.__reduce__
+
+
+class _Unknown(OutcomeUnknown, Unanswered):
+    __reduce__ = Unanswered.__reduce__
+
+
+class DeadlineClient:
+    """A client wrapper whose requests raise ``TimeoutError`` at a deadline.
+
+    Args:
+        client: The client to wrap.
+        wait: The seconds from now until the deadline.
+        what: A description of the awaited resource, for the error message.
+    """
+
+    def __init__(self, client: RecipeClient, wait: float, what: str) -> None:
+        self._client = client
+        self._now = client.leases.now
+        self._until = self._now() + max(0.0, wait)
+        self._requests_until = max(self._until, self._now() + CALL_S_MIN)
+        self._timed_out = f"timed out waiting for {what}"
+
+    async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
+        """Submit a command; see ``MachineClient``."""
+        with self._request() as timeout:
+            done = await self._client.submit(machine, command, timeout=timeout)
+        return done.slot, done.data
+
+    async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[int, bytes]:
+        """Submit a command that is undone on cancellation; see ``UndoingClient``."""
+        if not hasattr(type(self._client), "execute_or_undo"):  # as in ``Calls.execute_or_undo``
+            return await self.execute(machine, command)
+        with self._request() as timeout:
+            return await self._client.execute_or_undo(machine, command, undo, timeout=timeout)
+
+    async def query(
+        self, machine: str, query: bytes, level: Level = "linearizable"
+    ) -> tuple[int, bytes]:
+        """Run a query; see ``MachineClient``."""
+        with self._request() as timeout:
+            return await self._client.read(machine, query, level=level, timeout=timeout)
+
+    async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
+        """Wait for a watch event until the deadline; see ``MachineClient``."""
+        if (left := self._until - self._now()) > 0:
+            try:
+                return await self._client.watch_once(machine, query, timeout=left)
+            except RequestRefused:
+                if self._now() < self._until:
+                    raise
+        raise TimeoutError(self._timed_out)
+
+    @contextmanager
+    def _request(self) -> Iterator[float]:
+        """Provide a request's timeout, and convert the error that ends the request at that time."""
+        began = self._now()
+        timeout = max(self._requests_until - began, REQUEST_S_MIN)
+        try:
+            yield timeout
+        except (RequestRefused, OutcomeUnknown) as error:
+            if self._now() < self._until:
+                raise
+            text = f"{self._timed_out}: {error}"
+            if isinstance(error, OutcomeUnknown):
+                raise _Unknown(text, error.request) from None
+            kind = _Unreachable if isinstance(error, NoReplicaReachable) else _Refused
+            raise kind(text) from None
