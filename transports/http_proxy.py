@@ -7,7 +7,9 @@ proxy password is sent only to the proxy, and never appears in a message.
 from __future__ import annotations
 
 import base64
+import ipaddress
 import os
+import re
 from dataclasses import dataclass, field
 from functools import partial
 from urllib.parse import unquote, urlsplit
@@ -18,8 +20,12 @@ from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
 
-ENVIRONMENT = ("HTTPS_PROXY", "https_proxy")
+ENVIRONMENT = ("https_proxy", "HTTPS_PROXY")
 """The environment variables that name a proxy. They apply to TLS connections to other machines."""
+
+_BYPASS_ENVIRONMENT = ("no_proxy", "NO_PROXY")
+_WITH_PORT = re.compile(r"(\[.*\]|[^:]*):([0-9]+)").fullmatch
+_LOOPBACK = re.compile(r"(.*\.)?localhost|127(\.[0-9]+){1,3}").fullmatch
 
 ANSWER_BYTES_MAX = 16 * 1024
 """Maximum size of the response to a CONNECT request."""
@@ -68,27 +74,63 @@ def dialler(named: str) -> address.Dial:
         named: The proxy URL. If empty, the environment is checked.
 
     Raises:
-        TransportError: The proxy URL is invalid.
+        TransportError: ``named`` is invalid.
     """
-    source = "connect_proxy"
-    if not named:
-        source = next(filter(os.environ.get, ENVIRONMENT), "")
-        named = os.environ.get(source, "")
-    if not named:
+    if named:
+        try:
+            return partial(_dial, parse_proxy(named))
+        except ValueError as error:
+            raise TransportError(
+                f"connect_proxy is not the URL of an HTTP proxy: {error}"
+            ) from None
+    variable = next(filter(os.environ.get, ENVIRONMENT), "")
+    if not variable:
         return address.dial
     try:
-        return partial(_dial, parse_proxy(named))
+        return partial(_dial, parse_proxy(os.environ[variable]))
     except ValueError as error:
-        raise TransportError(f"{source} is not the URL of an HTTP proxy: {error}") from None
+        # The variable may be meant for other programs, so only connections that need it fail.
+        return partial(_dial_if_bypassed, f"{variable} is not the URL of an HTTP proxy: {error}")
 
 
 async def _dial(proxy: Proxy, url: str, where: Address, timeout_s: float) -> trio.SocketStream:
-    from urllib.request import proxy_bypass  # slow to import, and rarely needed
-
-    is_here = where.host in ("localhost", "::1") or where.host.startswith("127.")
-    if is_here or proxy_bypass(f"{where.host}:{where.port}"):
+    if _is_bypassed(where):
         return await address.dial(url, where, timeout_s)
     return await dial_by(proxy, url, where, timeout_s)
+
+
+async def _dial_if_bypassed(
+    problem: str, url: str, where: Address, timeout_s: float
+) -> trio.SocketStream:
+    if _is_bypassed(where):
+        return await address.dial(url, where, timeout_s)
+    raise TransportError(f"{url}: {problem}, or add {where.host} to NO_PROXY to connect directly")
+
+
+def _is_bypassed(where: Address) -> bool:
+    """Return whether to dial directly. NO_PROXY is read as curl reads it, plus ``host:port``."""
+    host = where.host.lower().removesuffix(".")
+    listed = next(filter(None, map(os.environ.get, _BYPASS_ENVIRONMENT)), "")
+    if _LOOPBACK(host) or listed.strip() == "*":
+        return True
+    for entry in ("::1", *listed.lower().replace(",", " ").split()):
+        pattern, port = found.groups() if (found := _WITH_PORT(entry)) else (entry, None)
+        if port in (None, str(where.port)) and _matches(pattern, host):
+            return True
+    return False
+
+
+def _matches(pattern: str, host: str) -> bool:
+    """Match an address against a network, or a name against a domain. Nothing is resolved."""
+    try:
+        ip = ipaddress.ip_address(host)
+    except ValueError:
+        domain = pattern.strip(".")
+        return bool(domain) and f".{host}".endswith(f".{domain}")
+    try:
+        return ip in ipaddress.ip_network(re.sub(r"[][]", "", pattern), strict=False)
+    except ValueError:
+        return False  # the entry is a host name
 
 
 async def dial_by(proxy: Proxy, url: str, where: Address, timeout_s: float) -> trio.SocketStream:

@@ -118,17 +118,10 @@ def test_proxy_is_shown_without_its_password() -> None:
 
 
 @pytest.mark.parametrize("text", ["https://u:secret@a:1", "http://u:secret@:1", "u:secret@a:b"])
-def test_proxy_that_makes_no_sense_is_refused_without_its_password(
-    text: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_proxy_that_makes_no_sense_is_refused_without_its_password(text: str) -> None:
     with pytest.raises(TransportError, match="connect_proxy is not the URL") as caught:
         transports.transport_for("tcp://a:1", proxy=text)
     assert "secret" not in str(caught.value)
-    monkeypatch.setenv("HTTPS_PROXY", text)
-    with pytest.raises(TransportError, match="HTTPS_PROXY is not the URL") as caught:
-        transports.transport_for("wss://a:1")
-    assert "secret" not in str(caught.value)
-    assert transports.transport_for("tcp://a:1")  # it counts for encrypted connections only
 
 
 @pytest.mark.parametrize("host", ["b\xfccher.example", "no host"])
