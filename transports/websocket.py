@@ -279,7 +279,7 @@ class ProvenWebSocketChannel(WebSocketChannel):
         return self._session.authenticate(self, super().receive_nowait())
 
     def expel(self, why: str) -> None:
-        """Close the channel because the peer's credentials were revoked, and wake the poller."""
+        """Close the channel because the peer's credentials are invalid, and wake the poller."""
         self._end(why)
         self._changed.set()
 

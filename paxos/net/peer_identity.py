@@ -7,6 +7,7 @@ cluster file. Invariant: a certificate maps to exactly one identity, or is rejec
 
 from __future__ import annotations
 
+import re
 import ssl
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -20,6 +21,8 @@ NAME_CHARS_MAX = 64
 
 _NAME_MARKS = frozenset("._-@+")
 _NODE = "node "
+_IP_PATTERN = re.compile(r"[0-9*]+(\.[0-9*]*)+|[0-9a-f*]*(:[0-9a-f*]*)+", re.I).fullmatch
+_COMMON_NAME = "commonName"
 
 
 class Role(Enum):
@@ -40,9 +43,10 @@ class Identity:
     Attributes:
         role: The role, or None if the certificate is not accepted.
         name: A node's ID, or the name that was assigned.
-        ends: When the certificate expires, in seconds since the Unix epoch.
+        ends: When the first certificate in its chain expires, in seconds since the Unix epoch.
         fault: Why the certificate is not accepted, or empty if it is.
         token: The hash of the token, if one was presented instead of a certificate.
+        expiring_ca: The name of the CA whose certificate expires at ``ends``, if any.
     """
 
     role: Role | None
@@ -50,6 +54,7 @@ class Identity:
     ends: float
     fault: str = ""
     token: str = ""
+    expiring_ca: str = ""
 
     def __str__(self) -> str:
         return f"{self.role.value} {self.name}" if self.role else self.name
@@ -122,26 +127,20 @@ def parse_identity(text: str) -> tuple[Role, str]:
         ) from error
 
 
-def identify(
-    certificate: Mapping[str, Any],
-    cluster: str,
-    names: Mapping[str, str],
-    revoked: Mapping[str, str],
-) -> Identity:
-    """Return the identity of a certificate. Its ``fault`` is set if it is not accepted.
+def identify(certificate: Mapping[str, Any], cluster: str, names: Mapping[str, str]) -> Identity:
+    """Return the identity that a certificate names. Its ``fault`` is set unless there is just one.
 
     Args:
         certificate: An already verified certificate, from ``ssl.SSLSocket.getpeercert``.
         cluster: The cluster ID, or empty to accept any cluster.
         names: Maps names from an external CA to identities. A key may have one ``*`` wildcard.
-        revoked: The revoked certificates, by serial number.
     """
     ends = ssl.cert_time_to_seconds(certificate["notAfter"])
     carried = list(_names(certificate))
     found: dict[tuple[Role, str], None] = {}
     fault = ""
-    for name in carried:
-        if name.startswith(f"{SCHEME}://"):
+    for kind, name in carried:
+        if kind == "URI" and name.startswith(f"{SCHEME}://"):
             theirs, _, rest = name.removeprefix(f"{SCHEME}://").partition("/")
             word, _, own = rest.partition("/")
             if cluster and theirs != cluster:
@@ -149,10 +148,8 @@ def identify(
             elif word in {role.value for role in Role}:
                 found[Role(word), own] = None
         else:
-            found |= dict.fromkeys(_mapped(name, names))
-    called = carried[0] if carried else "unnamed peer"
-    if serial(certificate) in revoked:
-        return Identity(None, called, ends, "its certificate was revoked")
+            found |= dict.fromkeys(_mapped(kind, name, names))
+    called = carried[0][1] if carried else "unnamed peer"
     if len(found) == 1:
         ((role, name),) = found
         return Identity(role, name, ends)
@@ -161,30 +158,41 @@ def identify(
         return Identity(
             None, called, ends, f"its certificate maps to {many}; only one identity is allowed"
         )
+    listed = ", ".join(name for _, name in carried) or "there is none"
     fault = fault or (
-        f"no name in its certificate ({', '.join(carried) or 'there is none'}) maps to an identity:"
+        f"no name in its certificate ({listed}) maps to an identity:"
         " add one to [tls.names] in cluster.toml"
     )
     return Identity(None, called, ends, fault)
 
 
-def serial(certificate: Mapping[str, Any]) -> str:
-    """Return a certificate's serial number in the form that the revocation list uses."""
-    return str(certificate["serialNumber"]).lower().lstrip("0")
-
-
-def _names(certificate: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the subject alternative names, or the common name if there are none."""
+def _names(certificate: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the type and text of each subject alternative name (SAN), or else the common name."""
     alternative = certificate.get("subjectAltName", ())
-    for _, name in alternative:
-        yield str(name)
+    for kind, name in alternative:
+        yield kind, str(name)
     if not alternative:
         for part in certificate.get("subject", ()):
-            yield from (str(value) for key, value in part if key == "commonName")
+            yield from ((key, str(value)) for key, value in part if key == _COMMON_NAME)
 
 
-def _mapped(name: str, names: Mapping[str, str]) -> Iterator[tuple[Role, str]]:
+def _san_type(pattern: str) -> str:
+    """Return the type of SAN that a pattern is written for, as the ``ssl`` module names it.
+
+    A CA validates each type by its own rules, so a URI that ends in a domain proves nothing about
+    that domain.
+    """
+    if _IP_PATTERN(pattern):
+        return "IP Address"
+    if ":" in pattern or "/" in pattern:
+        return "URI"
+    return "email" if "@" in pattern else "DNS"
+
+
+def _mapped(kind: str, name: str, names: Mapping[str, str]) -> Iterator[tuple[Role, str]]:
     for pattern, meaning in names.items():
+        if kind not in (_COMMON_NAME, _san_type(pattern)):
+            continue
         start, star, end = pattern.lower().partition("*")
         lower = name.lower()
         fits = lower.startswith(start) and lower.endswith(end) and len(lower) >= len(start + end)

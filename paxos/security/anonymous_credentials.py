@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from paxos.net import handshake
 from paxos.net.peer_identity import Identity, Role
+from paxos.security.chain import validate
 
 if TYPE_CHECKING:
     from paxos.security.credentials import Expelled
@@ -41,7 +42,7 @@ class AnonymousCredentials:
         """Return the server's identity, as a proxy. TLS has already verified the host name."""
         names = [str(name) for _, name in certificate.get("subjectAltName", ())]
         ends = ssl.cert_time_to_seconds(certificate["notAfter"])
-        return Identity(Role.PROXY, ", ".join(names), ends)
+        return validate(Identity(Role.PROXY, ", ".join(names), ends), certificate, {}, None)
 
     def shown_token(self, _frame: bytes) -> Mapping[str, Any]:
         """Return an empty mapping, because only listeners receive tokens."""

@@ -14,23 +14,21 @@ import math
 import ssl
 import time
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from importlib import import_module
-from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, Protocol
 from weakref import WeakSet
 
 from paxos.net import handshake
 from paxos.net.peer_identity import Identity, Role, identify
+from paxos.security.chain import validate
+from paxos.security.contexts import load_contexts
 from paxos.security.reloading import Reloading
 from paxos.security.revocation import read_revoked
-from paxos.security.settings import CredentialFiles, CredentialsInvalid
+from paxos.security.settings import CredentialFiles
 from paxos.security.tokens import shown_in
-
-if TYPE_CHECKING:
-    pass
-
 
 LOOK_INTERVAL_S = 1.0
 """Minimum interval between checks of the files for changes."""
@@ -49,7 +47,7 @@ listening: dict[str, Credentials] = {}
 
 
 class Expelled(Protocol):
-    """A channel that can be closed when its peer's certificate is revoked."""
+    """A channel that can be closed when its peer's credentials become invalid."""
 
     @property
     def who(self) -> Identity:
@@ -64,12 +62,6 @@ class Expelled(Protocol):
 
     def expel(self, why: str) -> None:
         """Close the channel and wake its poller."""
-
-
-class _Loaded(NamedTuple):
-    listening: ssl.SSLContext
-    dialling: ssl.SSLContext
-    own: Mapping[str, Any]
 
 
 class Credentials:
@@ -91,11 +83,13 @@ class Credentials:
         self._files = files
         self._looked = time.monotonic()
         paths = (files.certificate, files.key, files.authority)
-        self._tls = Reloading(paths, partial(_load, files))
+        self._tls = Reloading(paths, partial(load_contexts, files))
         self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
         self._channels: WeakSet[Expelled] = WeakSet()
-        self._checked = self._revoked.value, self.tokens
-        """The revocation list and tokens against which all channels were last checked."""
+        self._checked = self._revoked.value, self._trusted, self.tokens
+        """The revocation list, CAs and tokens against which all channels were last checked."""
+        self._next_expiry = math.inf
+        """When the first certificate of a channel expires, in seconds since the Unix epoch."""
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
         """Return the TLS context for a new connection."""
@@ -109,9 +103,9 @@ class Credentials:
         return loaded.listening
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
-        """Return the peer's identity, taking the current revocations and tokens into account.
+        """Return the peer's identity, validated against the current time, files and tokens.
 
-        ``certificate`` is a peer certificate, or the result of ``shown_token``.
+        ``certificate`` is the result of ``peer_certificate`` or of ``shown_token``.
         """
         if not certificate:
             return Identity(None, "unknown client", math.inf, "peer presented no certificate")
@@ -123,7 +117,7 @@ class Credentials:
                 return Identity(None, "unknown client", math.inf, why)
             return Identity(Role.CLIENT, name, math.inf, token=token)
         self._refresh()
-        return self._identity(certificate)
+        return self._peer(certificate)
 
     def shown_token(self, frame: bytes) -> Mapping[str, Any]:
         """Return a stand-in certificate if a connection's first frame is a token, else ``{}``."""
@@ -145,18 +139,21 @@ class Credentials:
     def watch(self, channel: Expelled) -> None:
         """Register a channel to be checked by ``end_revoked`` for as long as it exists."""
         self._channels.add(channel)
+        self._next_expiry = min(self._next_expiry, channel.who.ends)
 
     def end_revoked(self) -> None:
-        """Close the channels whose peer's certificate or token has been revoked."""
+        """Close the channels whose peer's certificate chain or token is no longer valid."""
         self._refresh()
-        present = self._revoked.value, self.tokens
-        if present == self._checked:
+        present = self._revoked.value, self._trusted, self.tokens
+        if present == self._checked and time.time() <= self._next_expiry:
             return
-        self._checked = present
-        for channel in list(self._channels):
-            fault = channel.who.fault
-            if fault and not channel.closed:
-                channel.expel(f"{channel.who}: {fault}")
+        self._checked, self._next_expiry = present, math.inf
+        for channel in [each for each in self._channels if not each.closed]:
+            who = channel.who
+            if who.fault:
+                channel.expel(f"{who}: {who.fault}")
+            else:
+                self._next_expiry = min(self._next_expiry, who.ends)
 
     @property
     def own(self) -> Identity:
@@ -192,8 +189,18 @@ class Credentials:
             own = self._identity(self._tls.value.own)
             logger().info("certificates read again", own=str(own), ends=day(own.ends))
 
+    @property
+    def _trusted(self) -> tuple[bytes, ...]:
+        return self._tls.value.trusted
+
     def _identity(self, certificate: Mapping[str, Any]) -> Identity:
-        return identify(certificate, self._files.cluster, self._files.names, self._revoked.value)
+        who = identify(certificate, self._files.cluster, self._files.names)
+        return validate(who, certificate, self._revoked.value, self._trusted)
+
+    def _peer(self, certificate: Mapping[str, Any]) -> Identity:
+        """Return a peer's identity. A peer with an invalid chain has no role, and so no rights."""
+        who = self._identity(certificate)
+        return replace(who, role=None, name=str(who)) if who.fault else who
 
 
 def day(moment: float) -> str:
@@ -209,100 +216,9 @@ def warning(identity: Identity, now: float) -> str:
     if left_s > ENDS_SOON_S:
         return ""
     when = f"{'expires' if left_s > 0 else 'expired'} on {day(identity.ends)}"
-    return f"the certificate of {identity} {when}: renew it"
-
-
-def _load(files: CredentialFiles) -> _Loaded:
-    listening = _context(files, ssl.PROTOCOL_TLS_SERVER)
-    # Send no session tickets. TLS sessions are never resumed, and a ticket sent to a client that
-    # has already closed its socket causes a connection reset.
-    listening.num_tickets = 0
-    dialling = _context(files, ssl.PROTOCOL_TLS_CLIENT)
-    return _Loaded(listening, dialling, _own(files, listening))
-
-
-def trusting(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
-    """Return a TLS context that verifies the peer against the CAs, and has no certificate.
-
-    Raises:
-        CredentialsInvalid: The CA file is missing or invalid.
-    """
-    context = ssl.SSLContext(protocol)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Nodes are identified by the ID in their certificate, not by host name.
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_REQUIRED
-    # Allow trusting one intermediate CA without trusting everything under its root.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    try:
-        context.load_verify_locations(files.authority)
-    except OSError as error:
-        raise _unusable(files.authority, error, "CA certificates") from error
-    return context
-
-
-def _context(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
-    context = trusting(files, protocol)
-    _load_certificate(context, files)
-    return context
-
-
-def _load_certificate(context: ssl.SSLContext, files: CredentialFiles) -> None:
-    try:
-        context.load_cert_chain(files.certificate, files.key, password=_refuse_password)
-    except OSError as error:
-        raise _unusable(
-            files.key or files.certificate, error, "a certificate and its key"
-        ) from error
-
-
-def _unusable(path: Path, error: OSError, wanted: str) -> CredentialsInvalid:
-    if isinstance(error, ssl.SSLError):
-        return CredentialsInvalid(
-            f"{path}: does not contain {wanted} in PEM format ({error.reason})"
-        )
-    return CredentialsInvalid(
-        f"{error.filename or path}: cannot be read ({error.strerror}); check the path in [tls] in"
-        " cluster.toml, or create a certificate with `paxos cert issue`"
-    )
-
-
-def _refuse_password() -> str:
-    raise CredentialsInvalid(
-        "password-protected private keys are not supported: store the key without a password, on"
-        " an encrypted disk"
-    )
-
-
-def _own(files: CredentialFiles, listening: ssl.SSLContext) -> Mapping[str, Any]:
-    """Validate this process's certificate, and return it as a peer would see it.
-
-    The process runs an in-memory TLS handshake with itself. A certificate that peers would reject
-    is therefore detected at startup.
-    """
-    naive = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    naive.check_hostname = False
-    naive.verify_mode = ssl.CERT_NONE
-    _load_certificate(naive, files)
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    showing = naive.wrap_bio(back, there)
-    judging = listening.wrap_bio(there, back, server_side=True)
-    try:
-        for side in (showing, judging, showing, judging):
-            try:
-                side.do_handshake()
-            except ssl.SSLWantReadError:
-                continue
-    except ssl.SSLCertVerificationError as error:
-        raise CredentialsInvalid(
-            f"{files.certificate}: peers would reject this certificate: {error.verify_message};"
-            f" the trusted CAs are in {files.authority}"
-        ) from error
-    except ssl.SSLError as error:
-        raise CredentialsInvalid(
-            f"{files.certificate}: a TLS 1.3 handshake with this certificate fails: {error.reason}"
-        ) from error
-    return judging.getpeercert() or {}
+    ca = identity.expiring_ca
+    holder = f"CA {ca!r}, which {identity} depends on," if ca else identity
+    return f"the certificate of {holder} {when}: renew it"
 
 
 def __getattr__(name: str) -> Any:

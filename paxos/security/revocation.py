@@ -2,44 +2,134 @@
 
 Operators may edit it, so the parser accepts the formats that ``openssl`` and other tools print. An
 invalid line is an error, because skipping it would admit a revoked certificate.
+
+A serial number is unique only within its CA. An ``issuer=`` line restricts the ``serial=`` line
+after it to one CA. It has its own line because any text after a serial number is a comment.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from pathlib import Path
+from typing import Any
 
 from paxos.input.text import InputInvalid, read_text
 from paxos.security.settings import CredentialsInvalid
 
-_LINE = re.compile(r"(?:serial=|0x)?([0-9a-f]+(?::[0-9a-f]{2})*)(?:\s+(.*))?", re.I).fullmatch
+Issuer = frozenset[str]
+"""Attribute values that an issuer's name must contain. The empty set matches every issuer.
+
+Attribute types and order are ignored, because tools print them differently.
+"""
+
+Revocations = Mapping[str, set[Issuer]]
+"""The issuers for which each serial number is revoked."""
+
+UNIQUE_SERIAL_DIGITS = 14
+"""A serial number with this many hex digits is taken to be random, and so unique among all CAs."""
+
+_ANY_ISSUER: Issuer = frozenset()
+_COMMAND = "`openssl x509 -noout -issuer -serial -in FILE`"
+_LINE = re.compile(r"(?:serial=|0x)?([0-9a-f]+(?::[0-9a-f]{2})*)(?:\s.*)?", re.I).fullmatch
 _IN_PAIRS = re.compile(r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I)  # the format on Windows
+_DECIMAL = re.compile(r"(?:serial number:\s*)?([0-9]{1,60})\s+\(0x([0-9a-f]+)\)", re.I)
+_ATTRIBUTE = re.compile(r"(?:^\s*/?|(?<!\\)[,/+])\s*[a-z0-9.]+\s*=", re.I)
+_QUOTED = re.compile(r'(?<==)\s*"((?:[^"\\]|\\.)*)"')
+_ESCAPE = re.compile(rb"\\x?([0-9A-Fa-f]{2})|\\(.)")
 
 
-def read_revoked(path: Path | None) -> Mapping[str, str]:
-    """Return the comment of each revoked certificate, by serial number.
+def read_revoked(path: Path | None) -> Revocations:
+    """Read a revocation list.
 
     Raises:
-        CredentialsInvalid: The file cannot be read, or a line has no valid serial number.
+        CredentialsInvalid: The file cannot be read, or a line is invalid.
     """
     if path is None:
         return {}
     try:
-        lines = read_text(path).splitlines()
+        text = read_text(path)
     except (OSError, InputInvalid) as error:
         raise CredentialsInvalid(f"{path}: cannot read the revocation list: {error}") from error
-    revoked = {}
-    for number, line in enumerate(map(str.strip, lines), 1):
-        if not line or line[0] == "#":
-            continue
-        if pairs := _IN_PAIRS.match(line):
-            line = pairs[0].replace(" ", "") + line[pairs.end() :]
-        found = _LINE(line)
-        if found is None:
+    numbered = enumerate(map(str.strip, text.splitlines()), 1)
+    lines = ((number, line) for number, line in numbered if line and line[0] != "#")
+    revoked: dict[str, set[Issuer]] = {}
+    for number, line in lines:
+        issuer = _ANY_ISSUER
+        if line.lower().startswith("issuer="):
+            issuer = _issuer(line.partition("=")[2])
+            following = next(lines, (0, ""))
+            if not issuer or not following[1].lower().startswith("serial="):
+                raise CredentialsInvalid(
+                    f"{path}: line {number} must name an issuer, like issuer=CN=Example CA, and be"
+                    f" followed by a serial= line, as {_COMMAND} prints them"
+                )
+            number, line = following
+        serial = _serial(line)
+        if serial is None:
             raise CredentialsInvalid(
                 f"{path}: line {number} does not begin with a serial number in hex, as `openssl"
                 " x509 -noout -serial -in FILE` prints it; start comments with #"
             )
-        revoked[found[1].replace(":", "").lower().lstrip("0")] = found[2] or ""
+        revoked.setdefault(_normalized(serial), set()).add(issuer)
     return revoked
+
+
+def is_revoked(revoked: Revocations, certificate: Mapping[str, Any], *, is_ca: bool) -> bool:
+    """Return whether a certificate, in the format of ``getpeercert``, is on the list."""
+    serial = _normalized(certificate["serialNumber"])
+    issuers = revoked.get(serial)
+    if not issuers:
+        return False
+    name = {_folded(value) for part in certificate.get("issuer", ()) for _, value in part}
+    if any(issuer and issuer <= name for issuer in issuers):
+        return True
+    if _ANY_ISSUER not in issuers:
+        return False
+    if is_ca and len(serial) < UNIQUE_SERIAL_DIGITS:
+        # With sequential serials, a CA often has the same one as a certificate that it issued.
+        # Revoking that certificate must not lock out the whole cluster.
+        _warn_ambiguous(serial)
+        return False
+    return True
+
+
+@lru_cache(maxsize=256)  # warns once per serial number
+def _warn_ambiguous(serial: str) -> None:
+    from paxos.logging.setup import logger  # lazy, for faster client startup
+
+    logger().warning(
+        "a CA has a revoked serial number, but stays valid because the entry names no issuer",
+        serial=serial,
+        advice=f"to revoke the CA, add the output of {_COMMAND} to the revocation list",
+    )
+
+
+def _serial(line: str) -> str | None:
+    if (both := _DECIMAL.match(line)) and int(both[1]) == int(both[2], 16):
+        return both[2]  # "4096 (0x1000)", from `openssl x509 -text`
+    if pairs := _IN_PAIRS.match(line):
+        return pairs[0].replace(" ", "")
+    found = _LINE(line)
+    return found[1] if found else None
+
+
+def _normalized(serial: str) -> str:
+    return serial.replace(":", "").lower().lstrip("0")
+
+
+def _issuer(name: str) -> Issuer:
+    """Parse a distinguished name in any format of ``openssl x509 -issuer``."""
+    unquoted = _QUOTED.sub(lambda found: re.sub("([,/+])", r"\\\1", found[1]), name)
+    before, *values = _ATTRIBUTE.split(unquoted)
+    return frozenset() if before else frozenset(map(_attribute_value, values))
+
+
+def _attribute_value(text: str) -> str:
+    raw = _ESCAPE.sub(lambda found: found[2] or bytes([int(found[1], 16)]), text.encode())
+    return _folded(raw.decode(errors="replace"))
+
+
+def _folded(value: str) -> str:
+    return " ".join(value.casefold().split())

@@ -40,10 +40,11 @@ class CredentialFiles:
         certificate: PEM file with the certificate and any intermediate certificates.
         authority: PEM file with the certificates of the trusted CAs.
         key: PEM file with the private key, unless the certificate file contains it.
-        revoked: The revocation list. Each line is a hex serial number and an optional comment.
+        revoked: The revocation list; see ``paxos.security.revocation``.
         cluster: The cluster ID, or empty to accept any cluster.
         names: Maps names from an external CA to identities; see ``paxos.net.peer_identity``.
         plain: Whether plaintext connections are also accepted.
+        listens: Whether the certificate is also used as a server certificate.
     """
 
     certificate: Path
@@ -53,6 +54,7 @@ class CredentialFiles:
     cluster: str = ""
     names: Mapping[str, str] = field(default_factory=dict)
     plain: bool = False
+    listens: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,7 @@ class TlsSettings:
             cluster,
             self.names,
             self.plain,
+            listens=node is not None,
         )
 
 

@@ -15,7 +15,8 @@ from typing import Any
 
 from paxos.core.errors import ensure
 from paxos.net.peer_identity import Identity, Role
-from paxos.security.credentials import Credentials, Expelled, trusting
+from paxos.security.contexts import load_trust
+from paxos.security.credentials import Credentials, Expelled
 from paxos.security.reloading import Reloading
 from paxos.security.revocation import read_revoked
 from paxos.security.settings import CredentialFiles
@@ -37,20 +38,20 @@ class TokenCredentials(Credentials):
         self._files = files
         self._token = token
         self._looked = time.monotonic()
-        trust = partial(trusting, files, ssl.PROTOCOL_TLS_CLIENT)
-        self._context = Reloading([files.authority], trust)
+        trust = partial(load_trust, files, ssl.PROTOCOL_TLS_CLIENT)
+        self._trust = Reloading([files.authority], trust)
         self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
         """Return the TLS context for a new connection."""
         ensure(not listening, "a node must use a certificate, not a token")
         self._refresh()
-        return self._context.value
+        return self._trust.value.context
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
         """Return the identity of the peer's certificate."""
         self._refresh()
-        return self._identity(certificate)
+        return self._peer(certificate)
 
     def watch(self, channel: Expelled) -> None:
         """Send the token on a new channel whose peer has authenticated."""
@@ -61,7 +62,11 @@ class TokenCredentials(Credentials):
         """A placeholder identity. Only the nodes know the name that the token belongs to."""
         return Identity(Role.CLIENT, "with a token", math.inf)
 
+    @property
+    def _trusted(self) -> tuple[bytes, ...]:
+        return self._trust.value.certificates
+
     def _refresh(self) -> None:
         if self._is_due():
-            self._context.refresh()
+            self._trust.refresh()
             self._revoked.refresh()

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from paxos.net.peer_identity import Identity, Role, check_name, identify, parse_identity, uri
+from paxos.security.revocation import is_revoked
 
 CLUSTER = "ab" * 16
 NAMES = {
@@ -26,7 +27,7 @@ def certificate(*names: tuple[str, str], serial: str = "0A1B", common: str = "")
 
 
 def judged(*names: tuple[str, str], common: str = "") -> Identity:
-    return identify(certificate(*names, common=common), CLUSTER, NAMES, {})
+    return identify(certificate(*names, common=common), CLUSTER, NAMES)
 
 
 def test_certificate_of_the_own_authority_names_role_and_name() -> None:
@@ -80,9 +81,9 @@ def test_certificate_that_names_nobody_or_two_does_not_count(
 
 
 def test_revoked_certificate_does_not_count_however_its_number_is_written() -> None:
-    shown = certificate(("URI", uri(CLUSTER, Role.NODE, "1")), serial="0A1B")
-    assert not identify(shown, CLUSTER, {}, {"a1c": ""}).fault
-    assert "revoked" in identify(shown, CLUSTER, {}, {"a1b": ""}).fault
+    shown = certificate(serial="0A1B")
+    assert not is_revoked({"a1c": {frozenset()}}, shown, is_ca=False)
+    assert is_revoked({"a1b": {frozenset()}}, shown, is_ca=False)
 
 
 @pytest.mark.parametrize(
@@ -106,5 +107,24 @@ def test_name_that_rights_are_granted_to_is_a_persons_or_a_nodes_and_never_a_gro
     assert judged(("DNS", "stranger.example.com")).proved_name == ""
     everybody = {"*": "client"}
     for name in ("node 3", "group:admins", "everyone"):
-        found = identify(certificate(common=name), CLUSTER, everybody, {})
+        found = identify(certificate(common=name), CLUSTER, everybody)
         assert (found.role, found.proved_name) == (Role.CLIENT, "")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "kind", "name"),
+    [
+        ("*.example.com", "DNS", "a.example.com"),
+        ("*@example.com", "email", "a@example.com"),
+        ("spiffe://example.com/*", "URI", "spiffe://example.com/a"),
+        ("urn:device:*", "URI", "urn:device:7"),
+        ("10.0.0.*", "IP Address", "10.0.0.7"),
+        ("FD00:0:0:0:0:0:0:*", "IP Address", "FD00:0:0:0:0:0:0:7"),
+        ("cafe*", "DNS", "cafe1"),
+        ("unused", "URI", uri(CLUSTER, Role.CLIENT, "a")),
+    ],
+)
+def test_pattern_matches_only_alternative_names_of_its_own_type(pattern, kind, name) -> None:
+    for shown in ("DNS", "email", "URI", "IP Address", "Registered ID"):
+        who = identify(certificate((shown, name)), CLUSTER, {pattern: "client"})
+        assert (who.role is Role.CLIENT) == (shown == kind)

@@ -587,3 +587,17 @@ def test_address_at_the_limit_is_forgiven_slowly_at_first(seconds, room, monkeyp
     monkeypatch.setattr(trio, "current_time", lambda: seconds)
     assert not failures.are_too_many("crowd", room - 1)
     assert failures.are_too_many("crowd", room)
+
+
+def test_client_sends_the_host_name_as_sni(scheme: str, certificates: Certificates) -> None:
+    node, requested = certificates.credentials(), []
+    node.context(listening=True).sni_callback = lambda _tls, name, _context: requested.append(name)
+
+    async def test() -> None:
+        async with sides(scheme, node) as (far, near):
+            for url in (far.url.replace("127.0.0.1", "localhost"), far.url):
+                for channel in (await near.dial(scheme, node, url), await far.next()):
+                    channel.close()
+
+    in_trio(test)
+    assert requested == ["localhost", None]

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import ssl
+import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from paxos.net.peer_identity import Role
+from paxos.security import credentials as credentials_module
+from paxos.security.chain import peer_certificate
 from paxos.transport import Channel, ChannelClosed, Unproven
 from transports.rejection_log import note_refusal
 
@@ -79,10 +82,11 @@ class Session:
         self.leaving = ssl.MemoryBIO()
         """Ciphertext to send."""
         self._is_checked = False
+        self._validated_at = time.monotonic()
         self._certificate: Mapping[str, Any] = {}
         context = credentials.context(listening=listening)
         self.tls = context.wrap_bio(
-            self.arrived, self.leaving, server_side=listening, server_hostname=host
+            self.arrived, self.leaving, server_side=listening, server_hostname=_server_name(host)
         )
 
     def shake_hands(self, came: bytes) -> bool:
@@ -99,11 +103,11 @@ class Session:
         except ssl.SSLError as error:
             raise Unproven(reason(error)) from error
         # Save the certificate, because it is unavailable after a later TLS error.
-        self._certificate = self.tls.getpeercert() or {}
+        self._certificate = peer_certificate(self.tls)
         return True
 
     def watch(self, channel: Expelled) -> None:
-        """Arrange for ``channel`` to be closed if the peer's certificate is revoked."""
+        """Arrange for ``channel`` to be closed if the peer's credentials become invalid."""
         self._credentials.watch(channel)
 
     def authenticate(self, channel: Channel, frames: list[bytes]) -> list[bytes]:
@@ -113,8 +117,12 @@ class Session:
 
         Raises:
             Unproven: The check failed. The peer was sent the reason, and the channel is closed.
+            ChannelClosed: The peer's credentials have become invalid since the first frame.
         """
-        if self._is_checked or not frames:
+        if not frames:
+            return frames
+        if self._is_checked:
+            self._revalidate(channel)
             return frames
         if not self._certificate:
             self._certificate = self._credentials.shown_token(frames[0])
@@ -130,9 +138,21 @@ class Session:
         note_refusal(channel.remote, why)
         raise Unproven(f"{channel.remote}: {why}")
 
+    def _revalidate(self, channel: Channel) -> None:
+        """Validate the peer again. Unlike listeners, clients have no task that does this."""
+        now = time.monotonic()
+        if now < self._validated_at + credentials_module.LOOK_INTERVAL_S:
+            return
+        self._validated_at = now
+        who = self.who
+        if who.fault:
+            channel.close()
+            # Not Unproven: a new connection succeeds if the peer has renewed its certificate.
+            raise ChannelClosed(f"{channel.remote}: {who}: {who.fault}")
+
     @property
     def who(self) -> Identity:
-        """The peer's identity, taking current revocations into account."""
+        """The peer's identity. Its ``fault`` is set if its credentials are not valid now."""
         return self._credentials.identify(self._certificate)
 
     def verify_server(self) -> None:
@@ -167,6 +187,11 @@ class Session:
         except ssl.SSLError:
             pass  # the peer has not sent its close_notify, or the session never opened
         return self.leaving.read()
+
+
+def _server_name(host: str | None) -> str | None:
+    """Return a host name as SNI requires it. The ``ssl`` module omits SNI for an IP address."""
+    return host.removesuffix(".") if host else None
 
 
 def reason(error: ssl.SSLError) -> str:

@@ -24,7 +24,7 @@ READ_BYTES = 64 * 1024
 """The size of one socket read."""
 
 LOOK_INTERVAL_S = 1.0
-"""Interval between checks for revoked certificates."""
+"""Interval between checks of the peers' certificates."""
 
 TELL_INTERVAL_S = 86_400.0
 """Interval between warnings that the local certificate expires soon."""
@@ -61,7 +61,7 @@ async def client_handshake(url: str, stream: trio.SocketStream, session: Session
 
 
 async def watch_certificates(credentials: Credentials, url: str) -> None:
-    """Close connections with revoked certificates, and warn before the local certificate expires.
+    """Close connections with invalid certificates, and warn before the local certificate expires.
 
     This runs for as long as a node listens on ``url``.
     """

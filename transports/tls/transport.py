@@ -88,7 +88,7 @@ class TlsChannel(TcpChannel):
         return self._session.authenticate(self, frames)
 
     def expel(self, why: str) -> None:
-        """Close the channel because the peer's credentials were revoked, and wake the poller."""
+        """Close the channel because the peer's credentials are invalid, and wake the poller."""
         self._ended = why
         self._poller.ring(self)
 
@@ -163,9 +163,9 @@ class TlsTransport:
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``."""
         where = address.parse(url, *self.schemes)
-        session = Session(self._credentials, listening=False)
         stream = await self._dial(url, where, CONNECT_TIMEOUT_S)
         try:
+            session = Session(self._credentials, listening=False, host=where.host)
             await client_handshake(url, stream, session)
         except BaseException:
             stream.socket.close()

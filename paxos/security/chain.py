@@ -1,0 +1,95 @@
+"""Validation of a peer's certificate chain for as long as its connection is open.
+
+OpenSSL verifies signatures once, in the handshake. ``validate`` checks everything that can change
+afterwards, for every certificate in the chain: revocation, expiry and trust in the CA.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+import ssl
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from paxos.net.peer_identity import Identity
+from paxos.security.revocation import Revocations, is_revoked
+
+_ISSUERS = "paxos issuers"
+_ANCHOR = "paxos trust anchor"
+_PEM = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
+
+
+def peer_certificate(tls: ssl.SSLObject) -> Mapping[str, Any]:
+    """Return ``tls.getpeercert()`` extended by the verified chain, or ``{}`` if there is none."""
+    leaf = tls.getpeercert()
+    if not leaf:
+        return {}
+    # The public method needs Python 3.13, and returns DER that the standard library cannot parse.
+    chain = tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
+    issuers = tuple(each.get_info() for each in chain[1:])
+    return {**leaf, _ISSUERS: issuers, _ANCHOR: ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes())}
+
+
+def certificates_in(pem: bytes) -> tuple[bytes, ...]:
+    """Return the DER encoding of each certificate in a PEM file.
+
+    Raises:
+        ValueError: A certificate is not valid Base64.
+    """
+    return tuple(base64.b64decode(each) for each in _PEM.findall(pem))
+
+
+def validate(
+    who: Identity,
+    certificate: Mapping[str, Any],
+    revoked: Revocations,
+    trusted: Iterable[bytes] | None,
+) -> Identity:
+    """Return ``who`` with the expiry time of its whole chain, and a fault if the chain is invalid.
+
+    Args:
+        who: The identity that the certificate names.
+        certificate: The result of ``peer_certificate``.
+        revoked: The current revocation list.
+        trusted: The current CA certificates in DER, or None for the system's CAs.
+    """
+    issuers = certificate.get(_ISSUERS, ())
+    for issuer in issuers:
+        ends = ssl.cert_time_to_seconds(issuer["notAfter"])
+        if ends < who.ends:
+            who = replace(who, ends=ends, expiring_ca=_name(issuer))
+    fault = _revocation(certificate, revoked) or _expiry(who) or _distrust(certificate, trusted)
+    return replace(who, fault=fault) if fault else who
+
+
+def _revocation(certificate: Mapping[str, Any], revoked: Revocations) -> str:
+    if is_revoked(revoked, certificate, is_ca=False):
+        return "its certificate was revoked"
+    for issuer in certificate.get(_ISSUERS, ()):
+        if is_revoked(revoked, issuer, is_ca=True):
+            return f"the certificate of its CA {_name(issuer)!r} was revoked"
+    return ""
+
+
+def _expiry(who: Identity) -> str:
+    if time.time() <= who.ends:
+        return ""
+    if who.expiring_ca:
+        return f"the certificate of its CA {who.expiring_ca!r} has expired"
+    return "its certificate has expired"
+
+
+def _distrust(certificate: Mapping[str, Any], trusted: Iterable[bytes] | None) -> str:
+    # A TRUSTED CERTIFICATE block has trust settings after the certificate.
+    if trusted is None or any(each.startswith(certificate[_ANCHOR]) for each in trusted):
+        return ""
+    anchor = (certificate, *certificate[_ISSUERS])[-1]
+    return f"its CA {_name(anchor)!r} is no longer trusted"
+
+
+def _name(certificate: Mapping[str, Any]) -> str:
+    subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
+    return str(subject.get("commonName") or ", ".join(subject.values()) or "unnamed")

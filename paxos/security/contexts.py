@@ -1,0 +1,149 @@
+"""TLS contexts loaded from credential files, and the self-test of a process's own certificate."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from paxos.security.chain import certificates_in, peer_certificate
+from paxos.security.settings import CredentialFiles, CredentialsInvalid
+
+_INVALID_PURPOSE = 26
+"""OpenSSL's ``X509_V_ERR_INVALID_PURPOSE``."""
+
+
+class Trust(NamedTuple):
+    """A TLS context, and the CA certificates that it trusts, in DER."""
+
+    context: ssl.SSLContext
+    certificates: tuple[bytes, ...]
+
+
+class Contexts(NamedTuple):
+    """The TLS contexts of a process, and its certificate as peers see it."""
+
+    listening: ssl.SSLContext
+    dialling: ssl.SSLContext
+    trusted: tuple[bytes, ...]
+    own: Mapping[str, Any]
+
+
+def load_contexts(files: CredentialFiles) -> Contexts:
+    """Load a process's certificate, and test it in each role that the process uses it for.
+
+    Raises:
+        CredentialsInvalid: A file is missing or invalid, or peers would reject the certificate.
+    """
+    listening = load_trust(files, ssl.PROTOCOL_TLS_SERVER).context
+    # Send no session tickets. TLS sessions are never resumed, and a ticket sent to a client that
+    # has already closed its socket causes a connection reset.
+    listening.num_tickets = 0
+    dialling, trusted = load_trust(files, ssl.PROTOCOL_TLS_CLIENT)
+    # A client's certificate need not be valid for a server, so the first test does not check that.
+    unverifying = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverifying.check_hostname = False
+    unverifying.verify_mode = ssl.CERT_NONE
+    for context in (listening, dialling, unverifying):
+        _load_certificate(context, files)
+    own = _self_test(files, unverifying, listening, "clientAuth")
+    if files.listens:
+        _self_test(files, dialling, listening, "serverAuth")
+    return Contexts(listening, dialling, trusted, own)
+
+
+def load_trust(files: CredentialFiles, protocol: int) -> Trust:
+    """Return a TLS context that verifies the peer against the CAs, and has no certificate.
+
+    Raises:
+        CredentialsInvalid: The CA file is missing or invalid.
+    """
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    # Nodes are identified by the ID in their certificate, not by host name.
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED
+    # Allow trusting one intermediate CA without trusting everything under its root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    pem = _read(files.authority)
+    try:
+        context.load_verify_locations(files.authority)
+        return Trust(context, certificates_in(pem))
+    except (OSError, ValueError) as error:
+        raise _not_pem(files.authority, "CA certificates", error) from error
+
+
+def _load_certificate(context: ssl.SSLContext, files: CredentialFiles) -> None:
+    try:
+        context.load_cert_chain(files.certificate, files.key, password=_refuse_password)
+    except OSError as error:
+        raise _diagnose(files, error) from error
+
+
+def _diagnose(files: CredentialFiles, error: OSError) -> CredentialsInvalid:
+    """Find the file that is wrong, because OpenSSL's error does not say."""
+    key = files.key or files.certificate
+    _read(files.certificate)
+    _read(key)
+    if getattr(error, "reason", None) == "KEY_VALUES_MISMATCH":
+        return CredentialsInvalid(
+            f"{key}: the private key does not match the certificate in {files.certificate}, which"
+            " must come before any intermediate certificates"
+        )
+    if key == files.certificate:
+        return _not_pem(key, "a certificate and its key", error)
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(files.certificate)
+    except OSError:
+        return _not_pem(files.certificate, "a certificate", error)
+    return _not_pem(key, "a private key", error)
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise CredentialsInvalid(
+            f"{path}: cannot be read ({error.strerror}); check the path in [tls] in"
+            " cluster.toml, or create a certificate with `paxos cert issue`"
+        ) from error
+
+
+def _not_pem(path: Path, wanted: str, error: Exception) -> CredentialsInvalid:
+    reason = getattr(error, "reason", None) or error
+    return CredentialsInvalid(f"{path}: does not contain {wanted} in PEM format ({reason})")
+
+
+def _refuse_password() -> str:
+    raise CredentialsInvalid(
+        "password-protected private keys are not supported: store the key without a password, on"
+        " an encrypted disk"
+    )
+
+
+def _self_test(
+    files: CredentialFiles, client: ssl.SSLContext, server: ssl.SSLContext, usage: str
+) -> Mapping[str, Any]:
+    """Run a handshake in memory, and return the client's certificate as the server sees it."""
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    near, far = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    try:
+        for side in (near, far, near, far):
+            try:
+                side.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+    except ssl.SSLCertVerificationError as error:
+        hint = f"the trusted CAs are in {files.authority}"
+        if error.verify_code == _INVALID_PURPOSE:
+            hint = f"the extended key usage of the certificate and its CAs must allow {usage}"
+        raise CredentialsInvalid(
+            f"{files.certificate}: peers would reject this certificate: {error.verify_message};"
+            f" {hint}"
+        ) from error
+    except ssl.SSLError as error:
+        raise CredentialsInvalid(
+            f"{files.certificate}: a TLS 1.3 handshake with this certificate fails: {error.reason}"
+        ) from error
+    return peer_certificate(far)
