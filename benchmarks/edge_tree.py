@@ -128,7 +128,7 @@ class Inside:
         await trio.lowlevel.checkpoint()
         return Answer(self._host.slot, self._host.machine.query(query))
 
-    async def submit(self, _machine: str, command: bytes) -> Answer:
+    async def execute(self, _machine: str, command: bytes) -> Answer:
         """Take something over."""
         await self._host.work(TAKE_S)
         return Answer(self._host.slot, self._host.apply(command))

@@ -23,16 +23,17 @@ from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.digest_check import fault_of
+from paxos.edge.failures import FAILURES, Cause, cause_of, store
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
 from paxos.edge.staleness import CopyStaleness, elapsed
+from paxos.edge.uplink import Uplink
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import Opening
-from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused, ResultTooLarge
+from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
 from paxos.fleet.key_layout import own_prefix, site_of
 from paxos.logging.setup import NodeLog
-from statemachines.common.requests import AnswerInvalid
-from statemachines.config_copy.machine import ANEW, CORRECTS, GOES_ON
+from statemachines.config_copy.machine import ANEW, CORRECTS, GOES_ON, UPLOAD_BYTES_MAX
 from statemachines.config_copy.requests import (
     About,
     about_query,
@@ -88,8 +89,12 @@ that watches for changes.
 SCAN = DEFAULT_LIMITS.scan_max
 """The maximum number of revisions scanned for one response."""
 
-FORBIDDEN_S = 60.0
-"""The delay before an upload that the cluster's ACL denied is retried."""
+QUOTA_S, FORBIDDEN_S = 5.0, 60.0
+"""The delay before an upload is retried, if the quota is full or after any other refusal.
+
+The delays are long because even a refused attempt is written to the cluster's log, and many edges
+may be retrying.
+"""
 
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
 """The range of the exponential backoff. Jitter keeps edges from reconnecting at the same time."""
@@ -129,6 +134,7 @@ class Follower:
     Attributes:
         copied: Set once the copy has this scope and has caught up with the cluster.
         replicas: The last known replica URLs.
+        uplink: Whether the edge follows the cluster and can upload, and why not.
     """
 
     def __init__(
@@ -168,7 +174,7 @@ class Follower:
         self._is_doubtful = False  # a relay failed verification, so the copy must be replaced
         self._relay_after = 0.0  # when the relay may be used again
         self._pause_s = RETRY_MIN_S
-        self._reached = True  # the last logged connectivity state
+        self.uplink = Uplink(log)
 
     async def run(self) -> None:
         """Follow the cluster until cancelled, and reconnect after errors."""
@@ -180,15 +186,11 @@ class Follower:
                 self._log.error("the relay was wrong: this edge follows the cluster", why=why)
                 self._is_doubtful, self._pause_s = True, RETRY_MIN_S
                 self._relay_after = trio.current_time() + RELAY_BYPASS_S
-            except* (RequestRefused, OutcomeUnknown, CommandFailed, AnswerInvalid) as errors:
-                if self._reached:
-                    why = str(_first(errors))  # concurrent errors have the same cause
-                    if errors.subgroup(RequestForbidden) and not self._has_whole_segments:
-                        why += (
-                            "; or end the scope with a slash, or else it also matches sibling keys"
-                        )
-                    self._log.warning("cluster not reached: this edge goes on by itself", why=why)
-                self._reached = False
+            except* FAILURES as errors:
+                error, advice = _first(errors), ""  # concurrent errors have the same cause
+                if isinstance(error, RequestForbidden) and not self._has_whole_segments:
+                    advice = "; or end the scope with a slash, or else it also matches sibling keys"
+                self.uplink.failed(error, advice)
             await trio.sleep(self._pause_s * (0.5 + self._rng.random()))
             self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
 
@@ -232,13 +234,18 @@ class Follower:
                     nursery.start_soon(self._check, cluster)
 
     async def _send(self, sender: Uploader) -> None:
-        """Upload pending writes. An edge without write permission still keeps following."""
+        """Upload pending writes. The edge keeps following while the cluster refuses them."""
         while True:
             try:
-                await sender.run()
-            except RequestForbidden as error:
-                self._log.warning("this site may not write: its writes wait", why=str(error))
-                await trio.sleep(FORBIDDEN_S)
+                await sender.send_next()
+            except FAILURES as error:
+                cause = cause_of(error)
+                if cause in (Cause.UNREACHABLE, Cause.DISK):
+                    raise
+                self.uplink.upload_failed(error)
+                await trio.sleep(QUOTA_S if cause is Cause.QUOTA else FORBIDDEN_S)
+            else:
+                self.uplink.uploaded()
 
     async def _follow(self, source: Client, present: About, is_relayed: bool) -> None:
         self._through = present.revision
@@ -269,10 +276,7 @@ class Follower:
                     continue
                 # A replica has every real revision, so a future revision must have been forged.
                 how, max_age = CORRECTS if isinstance(why, RevisionInFuture) else GOES_ON, first_age
-                present = await self._resynchronizer.load(source, present, how, max_age=max_age)
-                self._move(present.revision)
-                self._note_change()
-                goal = None
+                present, goal = await self._resynchronize(source, present, how, max_age), None
                 continue
             if not data:
                 continue  # the watch timed out, so poll now
@@ -280,7 +284,14 @@ class Follower:
             now = trio.current_time()
             is_far = later - present.revision > QUIET_REVISIONS and now > self._told_at + QUIET_S
             if items or is_far:
-                await self._local.submit(MACHINE, take_command(present, later, items))
+                command = take_command(present, later, items)
+                if len(command) > UPLOAD_BYTES_MAX:
+                    # With their metadata, the changes of one large transaction exceed the limit
+                    # of a command. Resynchronization stores them in parts.
+                    present = await self._resynchronize(source, present, GOES_ON, first_age)
+                    goal = None
+                    continue
+                await store(self._local, MACHINE, command)
                 present, self._told_at = present._replace(revision=later), now
                 self._note_change()
             is_all = not items and later - self._through != SCAN
@@ -300,6 +311,14 @@ class Follower:
                 self._met(goal.asked_at)
                 max_age = FRESH_S  # reads never return older data than this client has seen
                 due, goal = self._soon(), None
+
+    async def _resynchronize(
+        self, source: Client, present: About, how: int, max_age: float | None
+    ) -> About:
+        present = await self._resynchronizer.load(source, present, how, max_age=max_age)
+        self._move(present.revision)
+        self._note_change()
+        return present
 
     async def _goal(self, cluster: Client) -> _Goal:
         """Fetch the cluster's current revision."""
@@ -328,9 +347,8 @@ class Follower:
         """Record that the copy has every write that was acknowledged before ``asked_at``."""
         self._ages.reflects(asked_at)
         self.copied.set()
-        if not self._reached:
-            self._log.info("cluster found again", revision=self._through)
-        self._reached, self._pause_s = True, RETRY_MIN_S
+        self.uplink.caught_up(self._through)
+        self._pause_s = RETRY_MIN_S
 
     def _move(self, through: int) -> None:
         self._through = through

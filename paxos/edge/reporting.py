@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final
 
 import trio
 
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
-from paxos.edge.quota import retry_while_full
+from paxos.edge.failures import FAILURES, Cause, cause_of
 from paxos.edge.staleness import CopyStaleness, elapsed
-from paxos.errors import RequestForbidden
 from paxos.fleet.key_layout import report_key, site_of
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, sync_status_of
@@ -73,6 +71,7 @@ class Reporter:
         self._log = log
         self._rng = rng
         self._next_at = 0.0  # the earliest time of the next report
+        self._is_refused = False  # the cluster refused the last report
         self._told: SyncStatus | None = None
         self._held = SyncStatus()  # the last observed status; ``_held_since`` is when it began
         self._held_since = _now()
@@ -90,7 +89,7 @@ class Reporter:
         seen = -1
         while True:
             moved = moving()  # get the event before reading, so that no change is missed
-            if seen == await self._revision():
+            if seen == await self._revision() and self._held == self._told:
                 await moved.wait()
                 continue
             moved_at = _now()
@@ -107,11 +106,17 @@ class Reporter:
         report = EdgeReport(self._held, through, self._scope, now - self._held_since, age)
         self._next_at = now + PAUSE_S
         try:
-            await retry_while_full(partial(config.put, self._key, report.packed(), JSON), self._log)
-        except RequestForbidden as error:
-            self._log.warning("this site may not say what it runs", why=str(error))
-            await trio.sleep_forever()
-        self._told = report.holding
+            await config.put(self._key, report.packed(), JSON)
+        except FAILURES as error:
+            if cause_of(error) is Cause.UNREACHABLE:
+                raise
+            if not self._is_refused:
+                is_denied = cause_of(error) is Cause.DENIED
+                event = "this site may not say what it runs" if is_denied else "report refused"
+                self._log.warning(event, why=str(error))
+            self._is_refused = True
+        else:
+            self._told, self._is_refused = report.holding, False
 
     async def _told_before(self) -> SyncStatus | None:
         """Return the status that this edge last reported before it was restarted."""

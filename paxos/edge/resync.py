@@ -14,6 +14,7 @@ import trio
 
 from paxos.client.client import Client
 from paxos.core.client_events import Done
+from paxos.edge.failures import store
 from paxos.errors import RequestRefused
 from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import GOES_ON
@@ -87,7 +88,7 @@ class Resynchronizer:
             items += await self._values(client, keys, revision, max_age)
         to = to._replace(revision=revision)
         for command in switch_commands(to, items, how):
-            await self._local.submit(self._machine, command)
+            await store(self._local, self._machine, command)
         self._log.info("copy brought up to date", revision=revision, changed=len(items))
         return to
 

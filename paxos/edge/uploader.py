@@ -9,18 +9,20 @@ delayed or duplicated message, the mark's history shows whether the write was pr
 If a key was modified in the meantime, a conflict rule decides. A second transaction with the same
 condition on the mark then applies the rule's result, or saves the site's values as a conflict.
 
+A write that the cluster can never accept is also saved as a conflict, so it does not block later
+writes. ``paxos.edge.failures`` separates such errors from transient ones, which are raised.
+
 The uploader does not reconnect. The follower runs the uploader while the cluster is reachable.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, NamedTuple
 
-from paxos.core.state_machine import CommandFailed
 from paxos.edge.conflicts import Conflict, Rules, UploadResult, value_of
-from paxos.edge.quota import retry_while_full
+from paxos.edge.failures import FAILURES, Cause, cause_of, store
+from paxos.edge.saved_conflicts import conflict_puts, halves, split_index
 from paxos.logging.setup import NodeLog
 from statemachines.common.client import MachineClient
 from statemachines.config_copy.requests import Item, decode_head, head_query, judge_command
@@ -31,9 +33,9 @@ from statemachines.edge_config.client import (
     Event,
     KeyValue,
     Put,
-    json_value,
+    TransactionResult,
 )
-from statemachines.edge_config.format import JSON
+from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain
 
 DONE, OTHERWISE, ASIDE = b"w", b"o", b"a"
@@ -66,10 +68,6 @@ class Head(NamedTuple):
             Delete(key) if value is None else Put(key, value, content_type)
             for key, value, content_type in self.changes
         ]
-
-
-class _Refused(Exception):
-    """The cluster rejected a write for a reason other than a conflict."""
 
 
 class Uploader:
@@ -105,11 +103,10 @@ class Uploader:
         self._rules = rules
         self._tell = tell
 
-    async def run(self) -> None:
-        """Upload pending writes until cancelled."""
-        while True:
-            _, data = await self._local.watch_once(self._machine, head_query())
-            await self.send(Head(*decode_head(data)))
+    async def send_next(self) -> None:
+        """Wait for a pending write, and try to upload it."""
+        _, data = await self._local.watch_once(self._machine, head_query())
+        await self.send(Head(*decode_head(data)))
 
     async def send(self, head: Head) -> None:
         """Try to upload one write. If it remains pending, the next call continues with it."""
@@ -120,9 +117,53 @@ class Uploader:
                     return
             if head.is_plain and await self._settle(head):
                 return
-        except _Refused as refusal:
-            self._log.warning("a write of this site was refused", why=str(refusal))
-        await self._try(head, [], self._save_as_conflict(head), ASIDE)
+        except FAILURES as error:
+            # If the ACL denies all writes of the site, saving the conflict fails too, and the write
+            # stays pending.
+            if cause_of(error) not in (Cause.REJECTED, Cause.DENIED):
+                raise
+            self._log.warning("a write of this site was refused", why=str(error))
+        await self._save_as_conflict(head)
+
+    async def _save_as_conflict(self, head: Head) -> None:
+        """Save a write as a conflict: in one transaction if possible, otherwise value by value."""
+        index, values = conflict_puts(self._conflict_key(head), head.changes)
+        if await self._try_saving(head, [index, *values]):
+            return
+        for value in values:
+            await self._save_value(head, value)
+        if not await self._try_saving(head, [index]):
+            index, names = split_index(index)
+            await self._save_value(head, names)
+            await self._try(head, [], [index], ASIDE)
+
+    async def _try_saving(self, head: Head, puts: Sequence[Put]) -> bool:
+        """Finish saving a conflict. Return False if the cluster rejects the transaction."""
+        try:
+            await self._try(head, [], puts, ASIDE)
+        except FAILURES as error:
+            if cause_of(error) is not Cause.REJECTED:
+                raise
+            return False
+        return True
+
+    async def _save_value(self, head: Head, put: Put) -> None:
+        """Save one value of a conflict, in as many parts as the cluster's limits require."""
+        try:
+            await self._transaction(head, [], [put])
+        except FAILURES as error:
+            is_smallest = len(put.value) <= 1 and put.content_type == BYTES
+            if cause_of(error) is not Cause.REJECTED or is_smallest:
+                raise
+            for half in halves(put):
+                await self._save_value(head, half)
+
+    async def _transaction(
+        self, head: Head, there: Sequence[Condition], then: Sequence[Put | Delete]
+    ) -> TransactionResult:
+        """Run a transaction that has no effect once ``head`` has been processed."""
+        is_next = Condition(self._mark, "value", "==", head.before)
+        return await self._config.transaction([is_next, *there], then)
 
     async def _settle(self, head: Head) -> bool:
         """Apply the conflict rules to the modified keys. Return whether they resolved the write."""
@@ -157,24 +198,13 @@ class Uploader:
     async def _try(
         self, head: Head, there: Sequence[Condition], then: Sequence[Put | Delete], how: bytes
     ) -> bool:
-        """Run one upload transaction. Return False if it failed because a key was modified.
-
-        Raises:
-            _Refused: The cluster rejected the transaction permanently.
-        """
+        """Run one upload transaction. Return False if it failed because a key was modified."""
         # If release 0.3.0 uploaded an identical write just before this one, the condition on the
         # mark cannot detect a repeated upload. Check the mark's history first.
         if _key_in(head.before) == head.mark and await self._check_mark(head):
             return True
         mark = head.idempotency_key + how
-        conditions = [Condition(self._mark, "value", "==", head.before), *there]
-        upload = partial(self._config.transaction, conditions, [*then, Put(self._mark, mark)])
-        try:
-            result = await retry_while_full(upload, self._log)
-        except CommandFailed as refusal:
-            if how == ASIDE:
-                raise
-            raise _Refused(str(refusal)) from None
+        result = await self._transaction(head, there, [*then, Put(self._mark, mark)])
         if result.succeeded:
             await self._record_outcome(head, mark, result.revision)
             return True
@@ -250,25 +280,11 @@ class Uploader:
         await self._note(head.number, None, mark)
 
     async def _note(self, number: int, revision: int | None, before: bytes | None) -> None:
-        await self._local.execute(self._machine, judge_command(number, revision, before))
+        await store(self._local, self._machine, judge_command(number, revision, before))
 
     def _conflict_key(self, head: Head) -> str:
         """Return the conflict's key. It includes a hash, since a cloned edge can reuse numbers."""
         return f"{self._area}conflicts/{head.number}-{head.mark.hex()[:8]}"
-
-    def _save_as_conflict(self, head: Head) -> list[Put | Delete]:
-        """Return the operations that save a write as a conflict: an index, and each value."""
-        at = self._conflict_key(head)
-        names = {
-            key: None if value is None else f"{at}/{place}"
-            for place, (key, value, _) in enumerate(head.changes)
-        }
-        values = [
-            Put(f"{at}/{place}", value, content_type)
-            for place, (_, value, content_type) in enumerate(head.changes)
-            if value is not None
-        ]
-        return [Put(at, json_value(names), JSON), *values]
 
 
 def _key_in(mark: bytes | None) -> bytes | None:

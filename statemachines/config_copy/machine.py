@@ -62,6 +62,18 @@ Only ``CORRECTS``, which replaces forged data, may lower the revision.
 PART_ITEMS_MAX: Final = 1000
 """The maximum number of items in one ``PART`` command."""
 
+FEATURE_UPLOAD_LIMIT: Final = 6
+"""The feature level from which an edge rejects a write that is too large to upload.
+
+An older data directory keeps its level, because its log must replay with the same results.
+"""
+
+UPLOAD_BYTES_MAX: Final = 2 * 1024 * 1024
+"""The size limit of an upload: a cluster's default ``command_bytes_max``."""
+
+_UPLOAD_RESERVE_BYTES = 4096  # for the condition on the site's mark, and its new value
+_ENTRY_BYTES = 24  # an upper bound on the framing of one condition or operation
+
 _SNAPSHOT_NAME = "config_copy"
 _SNAPSHOT_FORMAT = 1
 
@@ -194,6 +206,9 @@ class ConfigCopy(EdgeConfig):
         form.check_operations(otherwise, self._limits, with_leases=False)
         asked = [each[0] for each in conditions]
         self._check_scope((*asked, *(each[1] for each in (*then, *otherwise))))
+        if at.feature >= FEATURE_UPLOAD_LIMIT:
+            for branch in (then, otherwise):
+                _check_upload_size(asked, branch)
         done = all(
             holds(self._shown(key), field, comparison, operand)
             for key, field, comparison, operand in conditions
@@ -368,6 +383,21 @@ class ConfigCopy(EdgeConfig):
         self._life, self._scope, self._untrue_through = life, scope, untrue_through
         self._parts, self._parts_count = parts, parts_count
         self._outbox = outbox
+
+
+def _check_upload_size(asked: list[str], operations: Fields) -> None:
+    """Reject a write whose upload would be too large. It has a condition on each touched key."""
+    changes = [each[1:] for each in operations if each[0] != form.GET]
+    touched = [(key,) for key in {*asked, *(each[1] for each in operations)}]
+    size = _UPLOAD_RESERVE_BYTES + sum(
+        _ENTRY_BYTES + sum(len(part.encode() if type(part) is str else part) for part in entry)
+        for entry in (*changes, *touched)
+    )
+    if size > UPLOAD_BYTES_MAX:
+        raise CommandFailed(
+            f"too large for a write at an edge: its upload would have {size} bytes, and the limit"
+            f" is {UPLOAD_BYTES_MAX}; split it into several writes"
+        )
 
 
 def _version(item: Fields) -> Version:

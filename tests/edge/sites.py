@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -33,12 +34,14 @@ class Cluster:
                 yield client
 
 
-async def settled(client: paxos.Client, key: str, value: object) -> Listing:
+async def settled(
+    client: paxos.Client, key: str, value: object, prefix: str = "site-7/"
+) -> Listing:
     """Wait until an edge has a value; return all that it has."""
     with trio.fail_after(20):
         while True:
             try:
-                there = await client.config.list("site-7/")
+                there = await client.config.list(prefix)
             except paxos.CommandFailed:
                 there = None
             if there and value in [each.value for each in there if each.key == key]:
@@ -49,10 +52,10 @@ async def settled(client: paxos.Client, key: str, value: object) -> Listing:
 
 @asynccontextmanager
 async def edge_of(
-    url: str, data: Path, scope: list[str] = SCOPE, via: str = ""
+    url: str, data: Path, scope: list[str] = SCOPE, via: str = "", **options: Any
 ) -> AsyncIterator[paxos.Client]:
     async with (
-        open_edge([url], data, scope=scope, listen=ANY_PORT, via=via) as edge,
+        open_edge([url], data, scope=scope, listen=ANY_PORT, via=via, **options) as edge,
         service.open_client([edge.url]) as client,
     ):
         yield client

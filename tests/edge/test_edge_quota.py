@@ -6,14 +6,14 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import trio_test
 
-from paxos.edge import quota
+from paxos.edge import follower
 from statemachines.common.quota import quota_command
 from tests.edge.sites import Cluster, edge_of, settled
 
 
 @trio_test
 async def test_write_stays_pending_and_the_edge_keeps_following(tmp_path, monkeypatch):
-    monkeypatch.setattr(quota, "RETRY_S", 0.05)
+    monkeypatch.setattr(follower, "QUOTA_S", 0.05)
     async with Cluster(tmp_path / "cluster").up() as client:
         await client.config.put("site-7/fps", 25)
         await client.config.put("filler", "x" * 100_000)

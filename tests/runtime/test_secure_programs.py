@@ -122,7 +122,7 @@ async def test_edge_whose_scope_lacks_a_slash_and_so_a_right_is_told_both(tmp_pa
         with capture_logs() as logs:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(site.__aenter__)  # it waits for its first copy
-                while not (told := [e["why"] for e in logs if "not reached" in e["event"]]):  # noqa: ASYNC110
+                while not (told := [e["why"] for e in logs if "permission denied" in e["event"]]):  # noqa: ASYNC110
                     await trio.sleep(0.02)
                 nursery.cancel_scope.cancel()
     assert "paxos access grant admin read" in told[0]

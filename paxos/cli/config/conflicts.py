@@ -1,11 +1,10 @@
 """``paxos config conflicts``: conflicting writes from edge sites, next to the current values.
 
-``paxos.edge.uploader`` defines the keys under which conflicts are saved.
+``paxos.edge.saved_conflicts`` defines the keys under which conflicts are saved.
 """
 
 from __future__ import annotations
 
-import json
 import re
 
 import click
@@ -16,7 +15,11 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, value_fields, value_text
 from paxos.cli.standard_streams import stdout_ok
-from statemachines.edge_config.client import Delete, EdgeConfigClient, KeyValue
+from paxos.edge.saved_conflicts import read_saved
+from statemachines.edge_config.client import Delete, EdgeConfigClient
+
+DELETES = 100
+"""The maximum number of keys deleted in one transaction."""
 
 _is_conflict = re.compile(r"(?:.*/)?\.edge/[^/]+/conflicts/\d+-[0-9a-f]{8}").fullmatch
 
@@ -40,7 +43,7 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
     """Show write conflicts from edge sites.
 
     Prints the value that the site wrote and the cluster's current value. Only conflict records
-    stored below PREFIX are shown. An edge stores its records under the first prefix of its --scope.
+    stored below PREFIX are shown. An edge stores its records under the path of its site.
     """
     if follow and forget:
         raise click.UsageError("give --follow or --forget, not both")
@@ -68,22 +71,15 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
 
 async def _show(target: Target, store: EdgeConfigClient, kept_as: str, *, forget: bool) -> None:
     """Print a conflict, unless its record has been deleted since it was listed."""
-    there = (await store.get(kept_as)).item
-    if there is None:
-        return
-    kept: dict[str, str | None] = json.loads(there.value)
-    for key, at in kept.items():
-        site = None if at is None else (await store.get(at)).item
-        cluster = (await store.get(key)).item
+    for key, site in (await read_saved(store, kept_as)).items():
+        item = (await store.get(key)).item
+        cluster = None if item is None else item.value
         if target.json:
-            both = {"site": value_fields(_value(site)), "cluster": value_fields(_value(cluster))}
+            both = {"site": value_fields(site), "cluster": value_fields(cluster)}
             print_json({"key": key, **both, "kept_as": kept_as})
         else:
-            wanted, found = value_text(_value(site)), value_text(_value(cluster))
-            print_line(f"{key}  site: {wanted}  cluster: {found}")
+            print_line(f"{key}  site: {value_text(site)}  cluster: {value_text(cluster)}")
     if forget:
-        await store.transaction([], [Delete(each) for each in (kept_as, *kept.values()) if each])
-
-
-def _value(item: KeyValue | None) -> bytes | None:
-    return None if item is None else item.value
+        keys = [kept_as, *[item.key async for item in store.items(f"{kept_as}/")]]
+        for start in range(0, len(keys), DELETES):
+            await store.transaction([], [Delete(key) for key in keys[start : start + DELETES]])
