@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from paxos import _compat  # noqa: F401 - makes the import paths of earlier releases work
 
 if TYPE_CHECKING:
-    from paxos import blocking
+    from paxos import blocking, typed
     from paxos.client.client import Answer, Client
     from paxos.cluster import ClusterFile, ClusterFileInvalid
     from paxos.cluster.machines import MachineInvalid
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from paxos.service import memory_cluster, open_local, serve
     from paxos.storage.base import StorageError
     from paxos.transport import TransportError
-    from statemachines import typed
     from statemachines.common.errors import LeaseLost
 
 _HOME = {

@@ -1,131 +1,174 @@
-"""Annotation-driven msgpack serialization for typed state machines.
+"""Annotation-driven serialization for typed state machines.
 
 ``form_of`` builds a serializer from a type annotation, and defines which types are supported. A
-decoded value equals the original and has the same type. All supported types are immutable, so a
-snapshot can keep references to values while commands continue to run.
+decoded value equals the original and has the same type. Decoding creates every mutable value anew,
+so a request shares none with the state or with another request.
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
-from functools import cache, partial
+from collections.abc import Iterator, Sequence
+from enum import Enum, Flag
+from functools import cache
 from types import NoneType, UnionType
-from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, Union, get_args, get_origin
 
-from msgpack import ExtType, Packer, UnpackException, packb, unpackb
+from statemachines.typed import forms
+from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, to_bytes
+from statemachines.typed.forms import Form
+from statemachines.typed.names import Declared, annotations_of, declared_fields, is_named_tuple
 
-ITEMS_MAX = 10_000
-"""The maximum length of a tuple in a request.
+__all__ = [
+    "ITEMS_MAX",
+    "SCALARS",
+    "Form",
+    "Mismatch",
+    "annotations_of",
+    "fields_of",
+    "form_of",
+    "from_bytes",
+    "record_form",
+    "to_bytes",
+    "unwrapped",
+]
 
-msgpack allocates memory for a tuple before reading its items, at each of up to 1,024 nesting
-levels. This limit caps that allocation at about 80 MB.
-"""
+_ALLOWED = (
+    "None, bool, int, float, str, bytes, Decimal, UUID, date, time, datetime, timedelta, enums,"
+    " Literal, frozen dataclasses, named tuples, unions, tuple[X, ...], tuple[X, Y], frozenset[X],"
+    " and outside the state list[X], set[X] and dict[K, V]"
+)
+_EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
+_NESTING_MAX = 64  # only a recursive type alias gets this deep
 
-_BIG_INT = 1  # extension type for integers beyond msgpack's 64 bits
-
-SCALARS: dict[type, tuple[type, ...]] = {
-    NoneType: (NoneType,),
-    bool: (bool,),
-    int: (int, bool),  # as in type checkers; True still decodes as True
-    float: (float, int, bool),
-    str: (str,),
-    bytes: (bytes,),
-}
-
-_ALLOWED = "None, bool, int, float, str, bytes, tuples, frozen dataclasses of these, and X | None"
-
-
-class Mismatch(TypeError):
-    """A value does not match its annotation."""
-
-
-class Form(NamedTuple):
-    """A serializer that converts values of one annotation to and from msgpack-compatible data."""
-
-    pack: Callable[[Any], Any]
-    """Converts a value to msgpack-compatible data, or raises ``Mismatch``."""
-    unpack: Callable[[Any], Any]
-    """Converts decoded msgpack data to a value, or raises ``Mismatch``."""
+Within = tuple[Any, ...]
 
 
-@cache
-def form_of(annotation: Any, within: tuple[type, ...] = ()) -> Form:
+def unwrapped(annotation: Any) -> Any:
+    """Strip ``Annotated``, ``Final``, ``NewType`` and type aliases, which have no encoding."""
+    for _ in range(_NESTING_MAX):
+        if get_origin(annotation) in (Annotated, Final):
+            annotation = get_args(annotation)[0]
+        elif isinstance(annotation, NewType):
+            annotation = annotation.__supertype__
+        elif type(annotation).__name__ == "TypeAliasType":  # not in typing before Python 3.12
+            annotation = annotation.__value__
+        else:
+            break
+    return NoneType if annotation is None else annotation
+
+
+def form_of(annotation: Any, within: Within = ()) -> Form:
     """Return the serializer for an annotation.
 
     Args:
         annotation: The evaluated annotation, not a string.
-        within: The enclosing dataclasses, which are used to detect recursive types.
+        within: The enclosing annotations, which are used to detect recursive types.
 
     Raises:
         TypeError: The annotation includes an unsupported type.
     """
-    if annotation in SCALARS:
-        return _scalar(annotation.__name__, SCALARS[annotation])
+    annotation = unwrapped(annotation)
     kind, inner = get_origin(annotation), get_args(annotation)
+    if kind is None and isinstance(annotation, type):
+        return _class_form(annotation, within)
+    if len(within) > _NESTING_MAX:
+        raise TypeError(f"{annotation} is recursive, which is not supported")
+    within = (*within, annotation)
+    if kind in (Union, UnionType, Literal):
+        return _union_form(annotation, within)
     if kind is tuple and inner:
         if inner[-1] is Ellipsis:
-            return _row(form_of(inner[0], within))
-        return _tuple([form_of(each, within) for each in inner])
-    if kind in (Union, UnionType) and len(inner) == 2 and NoneType in inner:
-        return _optional(form_of(inner[0] if inner[1] is NoneType else inner[1], within))
-    if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
-        return _record(annotation, fields_of(annotation, within))
-    raise TypeError(f"{annotation} cannot be replicated; supported types: {_ALLOWED}")
+            return forms.row(form_of(inner[0], within))
+        return forms.fixed_tuple([form_of(each, within) for each in inner])
+    if kind is list and len(inner) == 1:
+        return forms.list_of(form_of(inner[0], within))
+    if kind in (set, frozenset) and len(inner) == 1:
+        return forms.set_of(kind, form_of(inner[0], within))
+    if kind is dict and len(inner) == 2:
+        return forms.dict_of(form_of(inner[0], within), form_of(inner[1], within))
+    raise _unsupported(annotation)
 
 
-# These use closures, which are faster than methods, because they run for every snapshot value.
+def _unsupported(annotation: Any) -> TypeError:
+    return TypeError(f"{annotation} cannot be replicated; supported types: {_ALLOWED}")
 
 
-def _scalar(name: str, types: tuple[type, ...]) -> Form:
-    def check(value: Any) -> Any:
-        if type(value) in types:
-            return value
-        raise Mismatch(f"{value!r} is not {name}")
-
-    return Form(check, check)
-
-
-def _optional(form: Form) -> Form:
-    return Form(
-        lambda value: None if value is None else form.pack(value),
-        lambda plain: None if plain is None else form.unpack(plain),
-    )
+def _class_form(made: type, within: Within) -> Form:
+    if made in SCALARS:
+        return forms.scalar(made)
+    if issubclass(made, Flag):
+        return forms.flags(made)
+    if issubclass(made, Enum):
+        return forms.enum(made, made)
+    if dataclasses.is_dataclass(made) or is_named_tuple(made):
+        return _record(made, fields_of(made, within))
+    raise _unsupported(made)
 
 
-def _row(form: Form) -> Form:
-    """Return the serializer for ``tuple[X, ...]``."""
-
-    def each(convert: Callable[[Any], Any], value: Any) -> Any:
-        if type(value) is tuple:
-            return tuple(map(convert, value))
-        raise Mismatch(f"{value!r} is not a tuple")
-
-    return Form(partial(each, form.pack), partial(each, form.unpack))
+# --- unions ---------------------------------------------------------------------------------------
 
 
-def _tuple(forms: Sequence[Form]) -> Form:
-    """Return the serializer for a fixed-length tuple."""
-
-    def each(converts: Sequence[Callable[[Any], Any]], value: Any) -> Any:
-        if type(value) is tuple and len(value) == len(converts):
-            return tuple([convert(item) for convert, item in zip(converts, value, strict=True)])
-        raise Mismatch(f"{value!r} is not a tuple of {len(converts)} items")
-
-    return Form(
-        partial(each, [form.pack for form in forms]), partial(each, [form.unpack for form in forms])
-    )
+def _alternatives(annotation: Any) -> Iterator[Any]:
+    annotation = unwrapped(annotation)
+    if get_origin(annotation) in (Union, UnionType):
+        for each in get_args(annotation):
+            yield from _alternatives(each)
+    else:
+        yield annotation
 
 
-# --- dataclasses ----------------------------------------------------------------------------------
+def _union_form(annotation: Any, within: Within) -> Form:
+    """Return the serializer for a union, or for a ``Literal``, which is a union of values."""
+    alternatives = list(_alternatives(annotation))
+    values = [v for each in alternatives if get_origin(each) is Literal for v in get_args(each)]
+    types = [each for each in alternatives if get_origin(each) is not Literal]
+    is_optional = NoneType in types or None in values
+    plain: list[Form] = []
+    classes: dict[type, Form] = {}
+    for each in (each for each in types if each is not NoneType):
+        form, kind = form_of(each, within), get_origin(each) or each
+        if kind in SCALARS:
+            plain.append(form)
+        elif classes.setdefault(kind, form).schema != form.schema:
+            raise TypeError(
+                f"{annotation} has two {kind.__name__} types, whose values cannot be told apart:"
+                " wrap each in a frozen dataclass"
+            )
+    members = [value for value in values if isinstance(value, Enum)]
+    for kind in dict.fromkeys(type(member) for member in members):
+        if issubclass(kind, Flag):
+            raise TypeError(f"{annotation} cannot be replicated: use {kind.__name__} itself")
+        classes.setdefault(kind, forms.enum(kind, [m for m in members if type(m) is kind]))
+    if constants := [v for v in values if v is not None and not isinstance(v, Enum)]:
+        if any(type(value) not in (str, bytes, int, bool) for value in constants):
+            raise _unsupported(annotation)
+        plain.append(forms.literal(constants))
+    arms = [*plain, *classes.values()]
+    if not arms:
+        return forms.scalar(NoneType)
+    form = arms[0] if len(arms) == 1 else forms.union(plain, classes, str(annotation))
+    return forms.optional(form) if is_optional else form
+
+
+# --- dataclasses and named tuples -----------------------------------------------------------------
 
 
 class _Field(NamedTuple):
     name: str
+    wire_name: str
     form: Form
     default: Any = None
     default_bytes: bytes | None = None
     """None if there is no default."""
+
+
+@cache
+def record_form(made: type) -> Form:
+    """Return the cached serializer for a request class."""
+    if not dataclasses.is_dataclass(made):
+        raise TypeError(f"{made.__qualname__} is not a dataclass: add @dataclass(frozen=True)")
+    return form_of(made)
 
 
 def _record(made: type, fields: Sequence[_Field]) -> Form:
@@ -134,120 +177,78 @@ def _record(made: type, fields: Sequence[_Field]) -> Form:
     Adding a field with a default is therefore backward compatible: the encoding is unchanged as
     long as the field is not used.
     """
-    packs = [(name, form.pack, default, known) for name, form, default, known in fields]
-    unpacks = {field.name: field.form.unpack for field in fields}
-    needed = frozenset(field.name for field in fields if field.default_bytes is None)
+    packs = [(name, wire, form.pack, default, known) for name, wire, form, default, known in fields]
+    unpacks = {field.wire_name: (field.name, field.form.unpack) for field in fields}
+    needed = frozenset(field.wire_name for field in fields if field.default_bytes is None)
+    # A mutable default is decoded for each value, because ``apply`` could modify a shared one.
+    mutable_defaults = {
+        field.wire_name: from_bytes(field.default_bytes)
+        for field in fields
+        if field.form.mutable and field.default_bytes is not None
+    }
 
     def pack(value: Any) -> Any:
         if type(value) is not made:
             raise Mismatch(f"{value!r} is not {made.__name__}")
         packed = {}
-        for name, pack_field, default, default_bytes in packs:
+        for name, wire, pack_field, default, default_bytes in packs:
             given = getattr(value, name)
             try:
                 plain = pack_field(given)
+                # Compare the bytes too: True == 1 in Python, but they encode differently.
+                if default_bytes is None or to_bytes(plain) != default_bytes or given != default:
+                    packed[wire] = plain
             except Mismatch as fault:
                 raise Mismatch(f"{made.__name__}.{name}: {fault}") from None
-            # Compare the bytes too: True == 1 in Python, but they encode differently.
-            if given != default or to_bytes(plain) != default_bytes:
-                packed[name] = plain
         return packed
 
     def unpack(plain: Any) -> Any:
-        if type(plain) is dict and needed <= plain.keys() <= unpacks.keys():
-            return made(**{name: unpacks[name](each) for name, each in plain.items()})
-        raise Mismatch(f"{plain!r} has not the fields of {made.__name__}")
+        if type(plain) is not dict or not needed <= plain.keys() <= unpacks.keys():
+            raise Mismatch(f"{plain!r} does not have the fields of {made.__name__}")
+        values = {}
+        for wire, each in (mutable_defaults | plain if mutable_defaults else plain).items():
+            name, unpack_field = unpacks[wire]
+            values[name] = unpack_field(each)
+        return made(**values)
 
-    return Form(pack, unpack)
+    schema = {
+        wire: [form.schema, None if default_bytes is None else default_bytes.hex()]
+        for _, wire, form, _, default_bytes in fields
+    }
+    mutable = (f"in {made.__name__}.{f.name}, {f.form.mutable}" for f in fields if f.form.mutable)
+    return Form(pack, unpack, {"fields": schema}, next(mutable, ""))
 
 
-def fields_of(made: type, within: tuple[type, ...] = ()) -> list[_Field]:
-    """Return the fields of a dataclass, or raise TypeError if it cannot be replicated."""
+def fields_of(made: type, within: Within = ()) -> list[_Field]:
+    """Return the fields of a record class, or raise TypeError if it cannot be replicated."""
     name = made.__qualname__
     if made in within:
         raise TypeError(f"{name} is recursive, which is not supported")
-    if not made.__dataclass_params__.frozen:  # type: ignore[attr-defined]
+    if not is_named_tuple(made) and not made.__dataclass_params__.frozen:  # type: ignore[attr-defined]
         raise TypeError(f"{name} is mutable: declare it with @dataclass(frozen=True)")
-    annotations = annotations_of(made)
     fields = []
-    for field in dataclasses.fields(made):
-        if field.default_factory is not dataclasses.MISSING or not field.init:
-            # A factory could return a different value on each replica.
-            raise TypeError(
-                f"{name}.{field.name}: use a plain default, not default_factory or init=False"
-            )
+    for declared in declared_fields(made):
         try:
-            form = form_of(annotations[field.name], (*within, made))
-            if field.default is dataclasses.MISSING:
-                fields.append(_Field(field.name, form))
-            else:
-                default_bytes = to_bytes(form.pack(field.default))
-                fields.append(_Field(field.name, form, field.default, default_bytes))
+            fields.append(_field(made, declared, (*within, made)))
         except TypeError as error:
-            raise TypeError(f"{name}.{field.name}: {error}") from None
+            raise TypeError(f"{name}.{declared.name}: {error}") from None
     return fields
 
 
-def annotations_of(made: type) -> dict[str, Any]:
-    """Return the evaluated annotations of a dataclass's fields, including string annotations.
-
-    Raises:
-        TypeError: An annotation uses a name that is not defined at module level.
-    """
-    try:
-        return get_type_hints(made)
-    except NameError as error:
-        raise TypeError(f"{made.__qualname__}: {error} at module level") from None
-
-
-# --- bytes ----------------------------------------------------------------------------------------
-
-
-def packer() -> Callable[[Any], bytes]:
-    """Return a faster ``to_bytes`` that reuses one packer. It is not thread-safe."""
-    pack: Callable[[Any], bytes] = Packer(**_PACKING).pack
-    return pack
-
-
-def to_bytes(plain: Any) -> bytes:
-    """Encode the output of ``Form.pack`` as bytes."""
-    data: bytes = packb(plain, **_PACKING)
-    return data
-
-
-def from_bytes(data: bytes, items_max: int | None = None) -> Any:
-    """Decode the output of ``to_bytes``.
-
-    Args:
-        data: The encoded value.
-        items_max: The maximum length of a tuple, or None for no limit.
-
-    Raises:
-        Mismatch: The data is malformed, or a tuple is too long.
-    """
-    most = len(data) if items_max is None else min(len(data), items_max)
-    try:
-        return unpackb(
-            data,
-            use_list=False,
-            max_array_len=most,
-            ext_hook=_unpack_big_int,
-            unicode_errors="surrogatepass",
-        )
-    except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):
-        raise Mismatch("these bytes hold no values") from None
-
-
-def _pack_big_int(value: Any) -> ExtType:
-    if type(value) is not int:
-        raise Mismatch(f"{value!r} cannot be replicated")
-    return ExtType(_BIG_INT, value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True))
-
-
-def _unpack_big_int(code: int, data: bytes) -> int:
-    if code != _BIG_INT:
-        raise ValueError("not an integer")
-    return int.from_bytes(data, "big", signed=True)
-
-
-_PACKING: dict[str, Any] = {"default": _pack_big_int, "unicode_errors": "surrogatepass"}
+def _field(made: type, declared: Declared, within: Within) -> _Field:
+    name, wire, annotation, default, factory, init = declared
+    if not init:
+        raise TypeError("init=False is not supported: use a property")
+    form = form_of(annotation, within)
+    if (get_origin(factory) or factory) in _EMPTY_FACTORIES:
+        default = factory()
+    elif factory is not dataclasses.MISSING and not getattr(made, "__sent_by_clients__", False):
+        # In a request, the factory runs once, in the client, and the value is always sent. Other
+        # records may be created by ``apply``, where it could return a different value per replica.
+        raise TypeError("use a plain default, or an empty collection as default_factory")
+    if default is dataclasses.MISSING:
+        return _Field(name, wire, form)
+    plain = form.pack(default)
+    return _Field(
+        name, wire, form, form.unpack(plain) if form.mutable else default, to_bytes(plain)
+    )

@@ -26,12 +26,14 @@ BANNED_NAMES = (
     "os.urandom",
     "os.getpid",
     "time.",
+    "date.today",
+    "date.fromtimestamp",
     "datetime.",
     "uuid.",
     "secrets.",
     "random.",
 )
-ALLOWED_NAMES = frozenset({"random.Random"})
+ALLOWED_NAMES = frozenset({"random.Random", "uuid.UUID"})
 ORDER_FREE = frozenset({"all", "any", "frozenset", "len", "max", "min", "set", "sorted", "sum"})
 ORDERED = frozenset({"enumerate", "iter", "list", "map", "next", "reversed", "tuple", "zip"})
 SET_TYPES = frozenset({"AbstractSet", "MutableSet", "Set", "frozenset", "set"})
@@ -248,6 +250,7 @@ def test_sets_in_deterministic_packages_are_never_walked_in_their_own_order(pack
         "id(x)",
         "t = time.monotonic()",
         "t = datetime.datetime.now",
+        "t = date.today()",
         "x = random.random()",
         "rng = random.SystemRandom()",
         "from random import choice",

@@ -30,6 +30,7 @@ class Line:
         ours: Modules of this project, each with everything below it.
         others: Modules of the standard library and of others, or None for all of them.
         refused: Modules that are refused nevertheless.
+        value_types: Classes that may be imported by name from a refused module.
         apart: Modules of the package for which the line does not hold.
     """
 
@@ -37,6 +38,7 @@ class Line:
     ours: tuple[str, ...]
     others: frozenset[str] | None = None
     refused: frozenset[str] = frozenset()
+    value_types: tuple[str, ...] = ()
     apart: tuple[str, ...] = ()
 
 
@@ -80,6 +82,11 @@ LINES = (
             "statemachines",
         ),
         refused=REAL_WORLD | {"multiprocessing", "os", "random"},
+        # Typed machines serialize these. test_determinism.py rejects calls that read a clock.
+        value_types=(
+            *(f"datetime.{name}" for name in ("date", "datetime", "time", "timedelta", "timezone")),
+            "uuid.UUID",
+        ),
         # The client's side of the task log: workers run beside a cluster, not in it.
         apart=("statemachines.worker",),
     ),
@@ -135,6 +142,8 @@ def may_import(name: str, line: Line) -> bool:
     top = name.partition(".")[0]
     if top in PRODUCT:
         return any(f"{name}.".startswith(f"{each}.") for each in line.ours)
+    if name in line.value_types:
+        return True
     return top not in line.refused and (line.others is None or top in line.others)
 
 
@@ -154,6 +163,8 @@ def test_package_within_its_line_imports_nothing_from_beyond(line: Line) -> None
         ("paxos.core", "from paxos import codec"),
         ("statemachines", "from paxos.core.ballot import Ballot"),
         ("statemachines", "import time"),
+        ("statemachines", "import datetime"),
+        ("statemachines", "from uuid import uuid4"),
         ("jepsen_like.sim", "import trio"),
         ("jepsen_like.sim", "from paxos.runtime.node import Node"),
     ],

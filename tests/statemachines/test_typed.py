@@ -227,7 +227,7 @@ class Chain:
 
 @dataclass(frozen=True)
 class Drawn:
-    tags: tuple[str, ...] = field(default_factory=tuple)
+    tags: tuple[str, ...] = field(default_factory=lambda: ("a",))
 
 
 @dataclass
@@ -248,8 +248,8 @@ class Missing:
 @pytest.mark.parametrize(
     ("annotation", "text"),
     [
-        (list[int], r"list\[int\] cannot be replicated; supported types: "),
-        (int | str, "cannot be replicated"),
+        (list, "list'> cannot be replicated; supported types: "),
+        (int | complex, "cannot be replicated"),
         (Mutable, r"Mutable is mutable: declare it with @dataclass\(frozen=True\)"),
         (Chain, "Chain.next: Chain is recursive"),
         (Drawn, "Drawn.tags: use a plain default"),

@@ -1,0 +1,281 @@
+"""Comparison of two schemas: what both accept, what a change breaks, and whether anything changed.
+
+``statemachines.typed.schema`` describes the schema format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from statemachines.typed.arms import (
+    NONE,
+    Schema,
+    arms_of,
+    content_of,
+    covers,
+    is_plain,
+    join,
+    kind_of,
+    literal_of,
+    overlap,
+)
+from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
+from statemachines.typed.validation import validator
+
+_OF_ONE = ("items", "set", "state_list")
+_OF_SEVERAL = ("tuple", "map", "state_dict")
+_OF_NAMES = ("enum", "flags")
+
+
+def describe(schema: Schema) -> str:
+    """Return a short name for a schema, similar to its annotation."""
+    arms = arms_of(schema)
+    if len(arms) > 1:
+        return " | ".join(map(describe, arms))
+    kind, content = kind_of(schema), content_of(schema)
+    if kind == "scalar":
+        return "None" if schema == NONE else str(content)
+    if kind == "literal":
+        return ascii(literal_of(schema))
+    if kind == "tagged":
+        return str(content[0])
+    if kind in _OF_ONE:
+        name = {"items": "tuple[{}, ...]", "set": "set[{}]", "state_list": "list[{}]"}[kind]
+        return name.format(describe(content))
+    if kind in _OF_SEVERAL:
+        return f"{'tuple' if kind == 'tuple' else 'dict'}[{', '.join(map(describe, content))}]"
+    return f"{'record' if kind == 'fields' else kind}({', '.join(content)})"
+
+
+def _same_default(a: str | None, b: str | None) -> bool:
+    """Compare encoded defaults, ignoring the order of the fields within them."""
+    if a is None or b is None or a == b:
+        return a == b
+    first, second = (to_bytes(_sorted(from_bytes(bytes.fromhex(each)))) for each in (a, b))
+    return first == second
+
+
+def _sorted(plain: Any) -> Any:
+    if type(plain) is dict:
+        return {name: _sorted(plain[name]) for name in sorted(plain)}
+    return tuple(map(_sorted, plain)) if type(plain) is tuple else plain
+
+
+def _type_changed(old: Schema, new: Schema, path: str) -> str:
+    return f"the type of {path} has changed from {describe(old)} to {describe(new)}"
+
+
+def _children(old: Schema, new: Schema, path: str) -> list[tuple[Schema, Schema, str]] | None:
+    """Pair up the items of two collections or tagged arms. Return None if their shapes differ."""
+    kind, before, after = kind_of(old), content_of(old), content_of(new)
+    if kind != kind_of(new):
+        return None
+    if kind in _OF_ONE:
+        return [(before, after, f"{path}[]")]
+    if kind == "tagged" and before[0] == after[0]:
+        return [(before[1], after[1], f"{path}<{before[0]}>")]
+    if kind in _OF_SEVERAL and len(before) == len(after):
+        suffixes = range(len(before)) if kind == "tuple" else ("key", "")
+        return [(a, b, f"{path}[{s}]") for a, b, s in zip(before, after, suffixes, strict=True)]
+    return None
+
+
+def _as_tuple(schema: Schema, other: Schema) -> Schema:
+    """Restrict a tuple of any length to the length of ``other``, if that is a fixed tuple."""
+    if (kind_of(schema), kind_of(other)) == ("items", "tuple"):
+        return {"tuple": [content_of(schema)] * len(content_of(other))}
+    return schema
+
+
+# --- intersection ---------------------------------------------------------------------------------
+
+
+def intersect(a: Schema, b: Schema) -> Schema | None:
+    """Return a schema of values that both decode with the same meaning, or None if there is none.
+
+    A field that only one side has is dropped if it has a default there. A field whose defaults
+    differ becomes required. The result does not depend on the order of the arguments, and its
+    fields are sorted. It forgets the defaults of dropped fields, so for three or more schemas,
+    check each pair for changed defaults with ``conflict``.
+    """
+    shared = (_intersect_arms(x, y) for x in arms_of(a) for y in arms_of(b))
+    return join(each for each in shared if each is not None)
+
+
+def _intersect_arms(a: Schema, b: Schema) -> Schema | None:
+    if is_plain(a) or is_plain(b):
+        return b if covers(a, b) else a if covers(b, a) else None
+    a, b = _as_tuple(a, b), _as_tuple(b, a)
+    kind, first, second = kind_of(a), content_of(a), content_of(b)
+    if kind == kind_of(b) == "fields":
+        return _intersect_fields(first, second)
+    if kind == kind_of(b) and kind in _OF_NAMES:
+        names = [name for name in first if name in second]
+        return {kind: names} if names or kind == "flags" else None
+    children = _children(a, b, "")
+    inner = [intersect(x, y) for x, y, _ in children or ()]
+    if children is None or None in inner:
+        return None
+    if kind == "tagged":
+        return {kind: [first[0], inner[0]]}
+    return {kind: inner[0] if kind in _OF_ONE else inner}
+
+
+def _intersect_fields(a: dict[str, Any], b: dict[str, Any]) -> Schema | None:
+    fields = {}
+    for name in sorted(a | b):
+        if name not in a or name not in b:
+            if (a.get(name) or b[name])[1] is None:
+                return None
+            continue
+        (first, default), (second, other) = a[name], b[name]
+        inner = intersect(first, second)
+        if inner is None:
+            return None
+        # Equal bytes can still mean different values, for example if a nested default has changed.
+        is_shared = default and _same_default(default, other) and _accepts(inner, default)
+        fields[name] = [inner, min(default, other) if is_shared else None]
+    return {"fields": fields}
+
+
+def _accepts(schema: Schema, encoded: str) -> bool:
+    try:
+        validator(schema)(from_bytes(bytes.fromhex(encoded)), "")
+    except Mismatch:
+        return False
+    return True
+
+
+# --- conflicts ------------------------------------------------------------------------------------
+
+
+def conflict(old: Schema, new: Schema, path: str, *, removals_ok: bool = False) -> str:
+    """Return why ``new`` rejects or reinterprets a value that ``old`` accepts, or ``""``.
+
+    Args:
+        old: The schema under which values were written.
+        new: The schema under which they are read.
+        path: Names the value in the message.
+        removals_ok: Tolerate removed fields, enum members, literal values and union arms. A value
+            that uses one of them is rejected by ``new``, but is never reinterpreted.
+    """
+    return next(_conflicts(old, new, path, removals_ok), "")
+
+
+def _conflicts(old: Schema, new: Schema, path: str, removals_ok: bool) -> Iterator[str]:
+    before, after = arms_of(old), arms_of(new)
+    readers = [(arm, _readers(arm, before, after)) for arm in before]
+    is_kept = any(found for arm, found in readers if arm != NONE)
+    for arm, found in readers:
+        if len(found) > 1 and any(
+            not any(_arm_conflicts(arm, each, path, False)) for each in found
+        ):
+            continue  # one arm accepts all of its values, and the arms of a union are disjoint
+        for each in found:
+            yield from _arm_conflicts(arm, each, path, removals_ok)
+        if found:
+            continue
+        if any(_is_retagged(arm, each) for each in after if each not in before):
+            yield (
+                f"{path} stores {describe(arm)} differently: an alternative is stored with its"
+                " class name only if it could be mistaken for another one"
+            )
+        elif not is_kept:
+            yield _type_changed(old, new, path)
+        elif not removals_ok:
+            yield f"{path} no longer accepts {describe(arm)}"
+
+
+def _readers(arm: Schema, before: list[Schema], after: list[Schema]) -> list[Schema]:
+    """Return the new arms that could decode an old arm's values, or else its replacement."""
+    if found := [each for each in after if overlap(arm, each)]:
+        return found
+    kind = kind_of(arm)
+    if kind not in ("fields", "enum"):
+        return []
+    added = [n for n in after if kind_of(n) == kind and not any(overlap(o, n) for o in before)]
+    if all(len([each for each in arms if each != NONE]) == 1 for arms in (before, after)):
+        return added
+    return [each for each in added if all(name in content_of(each) for name in content_of(arm))]
+
+
+def _is_retagged(old: Schema, new: Schema) -> bool:
+    if (kind_of(old) == "tagged") == (kind_of(new) == "tagged"):
+        return False
+    old, new = (content_of(each)[1] if kind_of(each) == "tagged" else each for each in (old, new))
+    return kind_of(old) == kind_of(new) and overlap(old, new)
+
+
+def _arm_conflicts(old: Schema, new: Schema, path: str, removals_ok: bool) -> Iterator[str]:
+    kind, before, after = kind_of(old), content_of(old), content_of(new)
+    if kind == kind_of(new) == "fields":
+        yield from _field_conflicts(before, after, path, removals_ok)
+    elif kind == kind_of(new) and kind in _OF_NAMES:
+        if not removals_ok:
+            yield from (f"{path} no longer has the member {n}" for n in before if n not in after)
+    elif (children := _children(old, _as_tuple(new, old), path)) is not None:
+        for child in children:
+            yield from _conflicts(*child, removals_ok)
+    elif not covers(new, old):
+        yield _type_changed(old, new, path)
+
+
+def _field_conflicts(
+    old: dict[str, Any], new: dict[str, Any], path: str, removals_ok: bool
+) -> Iterator[str]:
+    for name, (schema, default) in old.items():
+        if name not in new:
+            if not removals_ok:
+                yield f"the field {path}.{name} was removed or renamed"
+            continue
+        yield from _conflicts(schema, new[name][0], f"{path}.{name}", removals_ok)
+        if default is not None and new[name][1] is None:
+            yield f"{path}.{name} no longer has a default"
+        elif default is not None and not _same_default(default, new[name][1]):
+            yield f"the default of {path}.{name} has changed"
+    for name, (_, default) in new.items():
+        if name not in old and default is None:
+            yield f"the field {path}.{name} is new and has no default"
+
+
+# --- differences ----------------------------------------------------------------------------------
+
+
+def differences(old: Schema, new: Schema, path: str) -> str:
+    """Return the first difference that could change encoded bytes or their meaning, or ``""``."""
+    return next(_differences(old, new, path), "")
+
+
+def _differences(old: Schema, new: Schema, path: str) -> Iterator[str]:
+    kind, before, after = kind_of(old), content_of(old), content_of(new)
+    same_kind = kind == kind_of(new)
+    if same_kind and kind == "optional":
+        yield from _differences(before, after, path)
+    elif same_kind and kind == "union" and len(before) == len(after):
+        changed = [each for each in before if each not in after]
+        replacements = iter([each for each in after if each not in before])
+        for each in before:
+            match = next(replacements) if each in changed else after[after.index(each)]
+            yield from _differences(each, match, path)
+    elif same_kind and kind == "fields":
+        yield from _field_differences(before, after, path)
+    elif same_kind and kind in _OF_NAMES:
+        yield from (f"{path} no longer has the member {n}" for n in before if n not in after)
+        yield from (f"{path} has the new member {n}" for n in after if n not in before)
+    elif (children := _children(old, new, path)) is not None:
+        for child in children:
+            yield from _differences(*child)
+    elif old != new:
+        yield _type_changed(old, new, path)
+
+
+def _field_differences(old: dict[str, Any], new: dict[str, Any], path: str) -> Iterator[str]:
+    yield from (f"the field {path}.{n} was removed or renamed" for n in old if n not in new)
+    yield from (f"the field {path}.{n} is new" for n in new if n not in old)
+    for name in (name for name in old if name in new):
+        yield from _differences(old[name][0], new[name][0], f"{path}.{name}")
+        if old[name][1] != new[name][1]:
+            yield f"the default of {path}.{name} has changed"
+    if list(old) != list(new):
+        yield f"the fields of {path} were reordered: their order was {', '.join(old)}"

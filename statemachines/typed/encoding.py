@@ -1,0 +1,165 @@
+"""Conversion between plain data and bytes, with msgpack.
+
+Plain data consists of the types in ``SCALARS``, tuples, and dictionaries with string keys. Scalars
+that msgpack lacks are extension types, so the bytes identify their type without a schema. Their
+encoding does not depend on the host's time zone, locale or decimal context.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Context, Decimal, InvalidOperation
+from types import NoneType
+from typing import Any
+from uuid import UUID
+
+from msgpack import ExtType, Packer, UnpackException, unpackb
+
+ITEMS_MAX = 10_000
+"""The maximum length of a collection in a request.
+
+msgpack allocates memory for a tuple before reading its items, at each of up to 1,024 nesting
+levels. This limit caps that allocation at about 80 MB.
+"""
+
+SCALARS: dict[type, tuple[type, ...]] = {
+    NoneType: (NoneType,),
+    bool: (bool,),
+    int: (int, bool),  # as in type checkers; True still decodes as True
+    float: (float, int, bool),
+    str: (str,),
+    bytes: (bytes,),
+    **{each: (each,) for each in (Decimal, UUID, date, time, datetime, timedelta)},
+}
+"""The exact types of the values that each scalar annotation accepts."""
+
+
+class Mismatch(TypeError):
+    """A value does not match its annotation."""
+
+
+# Creating a packer costs more than packing a request. A call removes the packer that it uses from
+# this list, so threads never share one.
+_idle_packers: list[Packer] = []
+_REUSE_BYTES_MAX = 256 * 1024  # a packer's buffer never shrinks
+
+
+def to_bytes(plain: Any) -> bytes:
+    """Encode plain data, such as the output of ``Form.pack``."""
+    try:
+        packer = _idle_packers.pop()
+    except IndexError:
+        packer = Packer(default=_pack_extension, unicode_errors="surrogatepass")
+    data: bytes = packer.pack(plain)
+    if len(data) <= _REUSE_BYTES_MAX:
+        _idle_packers.append(packer)
+    return data
+
+
+def from_bytes(data: bytes, items_max: int | None = None) -> Any:
+    """Decode the output of ``to_bytes``.
+
+    Args:
+        data: The encoded value.
+        items_max: The maximum length of a tuple, or None for no limit.
+
+    Raises:
+        Mismatch: The data is malformed, or a tuple is too long.
+    """
+    most = len(data) if items_max is None else min(len(data), items_max)
+    try:
+        return unpackb(
+            data,
+            use_list=False,
+            max_array_len=most,
+            ext_hook=_unpack_extension,
+            unicode_errors="surrogatepass",
+        )
+    except (UnpackException, ValueError, TypeError, ArithmeticError, RecursionError, struct.error):
+        raise Mismatch("the bytes are not a valid encoding") from None
+
+
+# --- extension types ------------------------------------------------------------------------------
+
+_DECIMALS = Context(capitals=1, traps=[InvalidOperation])
+_DATE = struct.Struct(">HBB")
+_CLOCK = struct.Struct(">BBBIB")  # hour, minute, second, microsecond, fold
+_OFFSET = struct.Struct(">q")  # microseconds east of UTC; absent in a naive value
+_DURATION = struct.Struct(">iII")
+_MICROSECOND = timedelta(microseconds=1)
+
+
+def _pack_decimal(value: Decimal) -> bytes:
+    if value.is_snan():
+        raise Mismatch("a signaling NaN cannot be replicated")  # it cannot be compared or hashed
+    return _DECIMALS.to_sci_string(value).encode()
+
+
+def _unpack_decimal(data: bytes) -> Decimal:
+    value = Decimal(data.decode("ascii"), _DECIMALS)
+    if _pack_decimal(value) != data:
+        raise ValueError("not a canonical decimal")
+    return value
+
+
+def _pack_date(value: date) -> bytes:
+    return _DATE.pack(value.year, value.month, value.day)
+
+
+def _pack_clock(value: time | datetime) -> bytes:
+    # Only the UTC offset is stored, because a zone's rules differ between hosts.
+    data = _CLOCK.pack(value.hour, value.minute, value.second, value.microsecond, value.fold)
+    offset = value.utcoffset()
+    if offset is not None:
+        return data + _OFFSET.pack(offset // _MICROSECOND)
+    if value.tzinfo is not None:
+        raise Mismatch(f"{value!r} has no fixed UTC offset: use datetime.timezone")
+    return data
+
+
+def _unpack_clock(kind: Callable[..., Any], day: tuple[int, ...], data: bytes) -> Any:
+    *clock, fold = _CLOCK.unpack_from(data)
+    rest = data[_CLOCK.size :]
+    zone = timezone(_OFFSET.unpack(rest)[0] * _MICROSECOND) if rest else None
+    return kind(*day, *clock, zone, fold=fold)
+
+
+_EXTENSIONS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any]]] = {
+    int: (  # only integers beyond msgpack's 64 bits
+        1,
+        lambda value: value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True),
+        lambda data: int.from_bytes(data, "big", signed=True),
+    ),
+    Decimal: (2, _pack_decimal, _unpack_decimal),
+    UUID: (3, lambda value: value.bytes, lambda data: UUID(bytes=data)),
+    date: (4, _pack_date, lambda data: date(*_DATE.unpack(data))),
+    time: (5, _pack_clock, lambda data: _unpack_clock(time, (), data)),
+    datetime: (
+        6,
+        lambda value: _pack_date(value) + _pack_clock(value),
+        lambda data: _unpack_clock(datetime, _DATE.unpack_from(data), data[_DATE.size :]),
+    ),
+    timedelta: (
+        7,
+        lambda value: _DURATION.pack(value.days, value.seconds, value.microseconds),
+        lambda data: timedelta(*_DURATION.unpack(data)),
+    ),
+}
+"""The extension code, encoder and decoder of each type. The codes are part of the wire format."""
+
+_DECODERS = {code: decode for code, _, decode in _EXTENSIONS.values()}
+
+
+def _pack_extension(value: Any) -> ExtType:
+    if type(value) not in _EXTENSIONS:
+        raise Mismatch(f"{value!r} cannot be replicated")
+    code, encode, _ = _EXTENSIONS[type(value)]
+    return ExtType(code, encode(value))
+
+
+def _unpack_extension(code: int, data: bytes) -> Any:
+    if code not in _DECODERS:
+        raise ValueError("unknown extension type")
+    return _DECODERS[code](data)

@@ -1,0 +1,274 @@
+"""Serializers for scalars, enums, collections and unions.
+
+They are closures, which are faster than methods, because they run for every request and for every
+value in a snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from enum import Enum, Flag
+from functools import partial
+from typing import Any, NamedTuple
+
+from statemachines.typed.arms import TAG_KEY, Schema, arms_of, is_plain, join, overlap, plain_types
+from statemachines.typed.encoding import SCALARS, Mismatch, to_bytes
+from statemachines.typed.names import valid_name, wire_name
+
+Convert = Callable[[Any], Any]
+
+
+class Form(NamedTuple):
+    """A serializer that converts values of one annotation to and from plain data."""
+
+    pack: Convert
+    """Converts a value to plain data, or raises ``Mismatch``."""
+    unpack: Convert
+    """Converts plain data to a value, or raises ``Mismatch``."""
+    schema: Schema
+    """Describes the plain data that ``unpack`` accepts."""
+    mutable: str = ""
+    """Names a mutable type within the annotation, and its alternative. Empty if there is none."""
+
+
+def first_mutable(forms: Iterable[Form]) -> str:
+    """Return the first non-empty ``Form.mutable``."""
+    return next((form.mutable for form in forms if form.mutable), "")
+
+
+def _joined(schemas: Iterable[Schema]) -> Schema:
+    schema = join(schemas)
+    if schema is None:
+        raise TypeError("an empty union cannot be replicated")
+    return schema
+
+
+# --- single values --------------------------------------------------------------------------------
+
+
+def scalar(kind: type) -> Form:
+    """Return the serializer for a type in ``SCALARS``."""
+    name, types = kind.__name__, SCALARS[kind]
+
+    def check(value: Any) -> Any:
+        if type(value) in types:
+            return value
+        raise Mismatch(f"{value!r} is not {name}")
+
+    return Form(check, check, name)
+
+
+def literal(values: Sequence[Any]) -> Form:
+    """Return the serializer for a ``Literal`` of strings, bytes, integers and booleans."""
+    allowed = [(type(value), value) for value in values]  # True == 1, but they are different values
+
+    def check(value: Any) -> Any:
+        if (type(value), value) in allowed:
+            return value
+        raise Mismatch(f"{value!r} is not one of {', '.join(map(repr, values))}")
+
+    return Form(check, check, _joined({"literal": [to_bytes(each).hex()]} for each in values))
+
+
+def enum(kind: type[Enum], members: Iterable[Enum]) -> Form:
+    """Return the serializer for members of an enum, which are stored by name.
+
+    Values are not stored, because inserting a member renumbers those that use ``auto()``.
+    """
+    named = {member.name: member for member in members}
+
+    def pack(value: Any) -> Any:
+        if type(value) is kind and value.name in named:
+            return value.name
+        raise Mismatch(f"{value!r} is not a member of {kind.__name__}: {', '.join(named)}")
+
+    def unpack(plain: Any) -> Any:
+        if type(plain) is str and plain in named:
+            return named[plain]
+        raise Mismatch(f"{plain!r} is not a member of {kind.__name__}")
+
+    return Form(pack, unpack, {"enum": sorted(named)})
+
+
+def flags(kind: type[Flag]) -> Form:
+    """Return the serializer for a ``Flag``, which is stored as the sorted names of its bits."""
+    bits = dict(sorted((str(member.name), member.value) for member in kind))
+    known = sum(bits.values())
+    for name, member in kind.__members__.items():
+        if member.value & ~known:
+            raise TypeError(f"{kind.__qualname__}.{name} includes a bit that has no member")
+
+    def pack(value: Any) -> Any:
+        if type(value) is kind and not value.value & ~known:
+            return tuple([name for name, bit in bits.items() if value.value & bit])
+        raise Mismatch(f"{value!r} is not a combination of members of {kind.__name__}")
+
+    def unpack(plain: Any) -> Any:
+        if type(plain) is tuple and all(type(name) is str and name in bits for name in plain):
+            return kind(sum({bits[name] for name in plain}))
+        raise Mismatch(f"{plain!r} is not a combination of members of {kind.__name__}")
+
+    return Form(pack, unpack, {"flags": list(bits)})
+
+
+# --- collections ----------------------------------------------------------------------------------
+
+
+def _each(convert: Convert, value: Any) -> Any:
+    if type(value) is tuple:
+        return tuple(map(convert, value))
+    raise Mismatch(f"{value!r} is not a tuple")
+
+
+def row(item: Form) -> Form:
+    """Return the serializer for ``tuple[X, ...]``."""
+    schema = {"items": item.schema}
+    return Form(partial(_each, item.pack), partial(_each, item.unpack), schema, item.mutable)
+
+
+def fixed_tuple(items: Sequence[Form]) -> Form:
+    """Return the serializer for a fixed-length tuple."""
+
+    def each(converts: Sequence[Convert], value: Any) -> Any:
+        if type(value) is tuple and len(value) == len(converts):
+            return tuple([convert(item) for convert, item in zip(converts, value, strict=True)])
+        raise Mismatch(f"{value!r} is not a tuple of {len(converts)} items")
+
+    return Form(
+        partial(each, [item.pack for item in items]),
+        partial(each, [item.unpack for item in items]),
+        {"tuple": [item.schema for item in items]},
+        first_mutable(items),
+    )
+
+
+def list_of(item: Form) -> Form:
+    """Return the serializer for ``list[X]``, which has the same encoding as ``tuple[X, ...]``."""
+
+    def pack(value: Any) -> Any:
+        if isinstance(value, list):
+            return tuple(map(item.pack, value))
+        raise Mismatch(f"{value!r} is not a list")
+
+    return Form(
+        pack,
+        lambda plain: list(_each(item.unpack, plain)),
+        {"items": item.schema},
+        "a list is mutable: use tuple[X, ...]",
+    )
+
+
+def set_of(kind: type[Any], item: Form) -> Form:
+    """Return the serializer for a set or frozenset, whose items are sorted by their bytes."""
+    if item.mutable:
+        raise TypeError(f"the items of a set must be immutable, but {item.mutable}")
+
+    def pack(value: Any) -> Any:
+        if type(value) is kind:
+            return tuple(sorted(map(item.pack, value), key=to_bytes))
+        raise Mismatch(f"{value!r} is not a {kind.__name__}")
+
+    return Form(
+        pack,
+        lambda plain: kind(_each(item.unpack, plain)),
+        {"set": item.schema},
+        "a set is mutable: use frozenset[X]" if kind is set else "",
+    )
+
+
+def dict_of(key: Form, item: Form) -> Form:
+    """Return the serializer for ``dict[K, V]``, which is stored as pairs in insertion order."""
+    if key.mutable:
+        raise TypeError(f"the keys of a dict must be immutable, but {key.mutable}")
+    pack_key, pack_item, pair = key.pack, item.pack, fixed_tuple([key, item])
+
+    def pack(value: Any) -> Any:
+        if isinstance(value, dict):
+            return tuple([(pack_key(k), pack_item(v)) for k, v in value.items()])
+        raise Mismatch(f"{value!r} is not a dict")
+
+    return Form(
+        pack,
+        lambda plain: dict(_each(pair.unpack, plain)),
+        {"map": [key.schema, item.schema]},
+        "a dict is mutable: use tuple[tuple[K, V], ...], or a top-level dict with tuples as keys",
+    )
+
+
+# --- unions ---------------------------------------------------------------------------------------
+
+
+def optional(form: Form) -> Form:
+    """Return the serializer for ``X | None``."""
+    pack, unpack = form.pack, form.unpack
+    return Form(
+        lambda value: None if value is None else pack(value),
+        lambda plain: None if plain is None else unpack(plain),
+        _joined([form.schema, "NoneType"]),
+        form.mutable,
+    )
+
+
+def union(plain_forms: Sequence[Form], classes: dict[type, Form], text: str) -> Form:
+    """Return the serializer for a union.
+
+    A value is encoded as it would be outside the union, so adding an arm keeps stored data
+    readable. Only an arm that could be mistaken for another one is tagged with its class's wire
+    name. The order of the arms has no effect: ``typing`` caches ``A | B`` and ``B | A`` as one.
+
+    Args:
+        plain_forms: The serializers for the scalar and literal arms, which are never tagged.
+        classes: The serializer for each other arm, by the class of its values.
+        text: Names the union in errors.
+    """
+    plain_arms = [arm for form in plain_forms for arm in arms_of(form.schema) if is_plain(arm)]
+    packs: dict[type, list[Convert]] = {}
+    unpacks: dict[type, list[Convert]] = {}
+    tagged: dict[str, Convert] = {}
+    schemas = list(plain_arms)
+    for form in plain_forms:
+        for kind in dict.fromkeys(t for arm in arms_of(form.schema) for t in plain_types(arm)):
+            packs.setdefault(kind, []).append(form.pack)
+            unpacks.setdefault(kind, []).append(form.unpack)
+    for kind, form in classes.items():
+        others = [*plain_arms, *(each.schema for k, each in classes.items() if k is not kind)]
+        if any(overlap(form.schema, other) for other in others):
+            tag = valid_name(wire_name(kind))
+            if tag in tagged:
+                raise TypeError(f"{text} has two classes named {tag}: set __wire_name__ in one")
+            tagged[tag] = form.unpack
+            packs[kind] = [partial(_tag, tag, form.pack)]
+            schemas.append({"tagged": [tag, form.schema]})
+        else:
+            packs[kind] = [form.pack]
+            unpacks.setdefault(plain_types(form.schema)[0], []).append(form.unpack)
+            schemas.append(form.schema)
+
+    def first(converts: Sequence[Convert], value: Any) -> Any:
+        if len(converts) == 1:
+            return converts[0](value)  # its error names the field that is wrong
+        for convert in converts:
+            try:
+                return convert(value)
+            except Mismatch:
+                continue
+        raise Mismatch(f"{value!r} is not {text}")
+
+    def pack(value: Any) -> Any:
+        kind = type(value)
+        if kind not in packs and isinstance(value, dict | list):
+            kind = dict if isinstance(value, dict) else list
+        return first(packs.get(kind, ()), value)
+
+    def unpack(plain: Any) -> Any:
+        if type(plain) is dict and len(plain) == 1 and TAG_KEY in plain:
+            match plain[TAG_KEY]:
+                case (str(tag), inner) if tag in tagged:
+                    return tagged[tag](inner)
+        return first(unpacks.get(type(plain), ()), plain)
+
+    return Form(pack, unpack, _joined(schemas), first_mutable(classes.values()))
+
+
+def _tag(tag: str, pack: Convert, value: Any) -> Any:
+    return {TAG_KEY: (tag, pack(value))}

@@ -1,0 +1,113 @@
+"""Wire names: the names under which classes and fields are stored in the log and in snapshots."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import Annotated, Any, NamedTuple, get_args, get_origin, get_type_hints
+
+_KEY = "paxos.wire_name"  # in the metadata of a dataclass field
+
+
+def field(
+    *,
+    name: str | None = None,
+    default: Any = dataclasses.MISSING,
+    default_factory: Callable[[], Any] | Any = dataclasses.MISSING,
+    **options: Any,
+) -> Any:
+    """Like ``dataclasses.field``, but with a wire name, so that the field can be renamed.
+
+    Type checkers assume that ``sku: str = typed.field(name="item")`` has a default. To have them
+    treat the field as required, write ``sku: Annotated[str, typed.field(name="item")]``.
+
+    Args:
+        name: The name under which the field is stored. None uses the attribute's name.
+        default: As in ``dataclasses.field``.
+        default_factory: As in ``dataclasses.field``.
+        options: Other arguments of ``dataclasses.field``.
+    """
+    if name is not None:
+        options["metadata"] = {**(options.get("metadata") or {}), _KEY: valid_name(name)}
+    return dataclasses.field(default=default, default_factory=default_factory, **options)
+
+
+def valid_name(name: object) -> str:
+    """Return a wire name, or raise TypeError if it is invalid."""
+    if type(name) is not str or not name or not name.isprintable():
+        raise TypeError(f"a wire name must be a non-empty printable string, not {name!r}")
+    return name
+
+
+def wire_name(made: type) -> str:
+    """Return the wire name of a class. A subclass does not inherit it."""
+    name: str = vars(made).get("__wire_name__", made.__name__)
+    return name
+
+
+class Declared(NamedTuple):
+    """A field of a dataclass or named tuple, as its source declares it."""
+
+    name: str
+    wire_name: str
+    annotation: Any
+    default: Any = dataclasses.MISSING
+    default_factory: Any = dataclasses.MISSING
+    init: bool = True
+
+
+def is_named_tuple(made: type) -> bool:
+    """Return whether a class is a named tuple."""
+    return issubclass(made, tuple) and hasattr(made, "_field_defaults")
+
+
+def declared_fields(made: Any) -> list[Declared]:
+    """Return the fields of a dataclass or named tuple, in source order.
+
+    Raises:
+        TypeError: An annotation is missing or undefined, or two fields have the same wire name.
+    """
+    annotations = annotations_of(made, include_extras=True)
+    if is_named_tuple(made):
+        defaults = made._field_defaults
+        fields = {n: field(default=defaults.get(n, dataclasses.MISSING)) for n in made._fields}
+    else:
+        fields = {each.name: each for each in dataclasses.fields(made)}
+    found: dict[str, Declared] = {}
+    for name, each in fields.items():
+        path = f"{made.__qualname__}.{name}"
+        if name not in annotations:
+            raise TypeError(f"{path} has no type annotation")
+        annotation = annotations[name]
+        wire = each.metadata.get(_KEY) or _annotated_name(annotation, path) or name
+        if wire in found:
+            raise TypeError(f"{path} has the same wire name as {found[wire].name}: {wire!r}")
+        found[wire] = Declared(
+            name, wire, annotation, each.default, each.default_factory, each.init
+        )
+    return list(found.values())
+
+
+def _annotated_name(annotation: Any, path: str) -> str | None:
+    inner = get_args(annotation)
+    if get_origin(annotation) is Annotated:
+        for extra in inner[1:]:
+            if isinstance(extra, dataclasses.Field):
+                if extra.default is not extra.default_factory:  # both are MISSING otherwise
+                    raise TypeError(f"{path}: put the default after `=`, not inside Annotated")
+                return extra.metadata.get(_KEY)
+    elif any(_annotated_name(each, path) for each in inner):
+        raise TypeError(f"{path}: Annotated with a wire name must enclose the whole annotation")
+    return None
+
+
+def annotations_of(made: type, *, include_extras: bool = False) -> dict[str, Any]:
+    """Return the evaluated annotations of a class's fields, including string annotations.
+
+    Raises:
+        TypeError: An annotation uses a name that is not defined at module level.
+    """
+    try:
+        return get_type_hints(made, include_extras=include_extras)
+    except NameError as error:
+        raise TypeError(f"{made.__qualname__}: {error} at module level") from None
