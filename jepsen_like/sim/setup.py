@@ -9,6 +9,7 @@ from typing import Protocol
 
 from jepsen_like.sim.invariants import Invariants, NodeFacts, describe
 from paxos.core.config import Configuration, Configurations
+from paxos.core.errors import MachineIncompatible
 from paxos.core.executor import Unpack
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits, Timing
@@ -70,6 +71,13 @@ class NodeSetup:
         return Configurations(self.founding, self.alpha)
 
 
+VERSION_MEMBERS = (
+    *("machine_version", "oldest_version", "migrate"),
+    *("describe", "common_schema", "adopt", "rehearse", "disabled"),
+)
+"""The members of ``Versioned`` and ``Described``. A wrapper has those that its machine has."""
+
+
 class Observed:
     """A state machine wrapper that reports applied commands to the checkers."""
 
@@ -84,11 +92,16 @@ class Observed:
         self._facts = facts
         self._runs_of = invariants.machines
         self._runs = invariants.machines.runs
+        for member in VERSION_MEMBERS:
+            if hasattr(machine, member):
+                setattr(self, member, getattr(machine, member))
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command and report its result."""
         try:
             result = self._machine.apply(command, at)
+        except MachineIncompatible:
+            raise  # the node stops instead of applying the command
         except Exception as error:
             self._runs(self._facts, self._name, at, command, describe(error, at), True)
             raise
