@@ -49,13 +49,29 @@ async def fault_of(
         local: A client of the edge's local replica.
         moved: Waits for the copy to advance, and returns whether it has reached a given revision.
     """
-    had = await _revision(machine, local)
-    at, parts = await _digests(machine, scope, cluster)
-    if at < had:
-        return "the copy has changes that the cluster never made"
+    for prefix in scope:
+        start: str | None = ""
+        while start is not None:
+            # Compare each page at its own revision: a large scope could outlast the history.
+            had = await _revision(machine, local)
+            query = digest_query(prefix, start, None, None)
+            at, digest, stop = decode_digest((await cluster.read(machine, query, max_age=0.0)).data)
+            if at < had:
+                return "the copy has changes that the cluster never made"
+            if fault := await _fault_in(
+                machine, local, _Part(prefix, start, stop, digest), at, moved
+            ):
+                return fault
+            start = stop
+    return ""
+
+
+async def _fault_in(
+    machine: str, local: Client, part: _Part, at: int, moved: Callable[[int], Awaitable[bool]]
+) -> str:
     arrived = False
     with trio.move_on_after(REACH_S):
-        while not await _is_same(machine, local, at, parts):
+        while not await _is_same(machine, local, at, part):
             if arrived:
                 return "the copy's digest differs from the cluster's"
             arrived = await moved(at)
@@ -67,29 +83,11 @@ async def _revision(machine: str, local: Client) -> int:
     return decode_about((await local.read(machine, about_query())).data).about.revision
 
 
-async def _digests(machine: str, scope: Sequence[str], cluster: Client) -> tuple[int, list[_Part]]:
-    """Return the cluster's revision, and the digests of all keys in scope at that revision."""
-    at: int | None = None
-    parts: list[_Part] = []
-    for prefix in scope:
-        start: str | None = ""
-        while start is not None:
-            query = digest_query(prefix, start, None, at)
-            at, digest, stop = decode_digest((await cluster.read(machine, query, max_age=0.0)).data)
-            parts.append(_Part(prefix, start, stop, digest))
-            start = stop
-    assert at is not None  # a scope is never empty
-    return at, parts
-
-
-async def _is_same(machine: str, local: Client, at: int, parts: Sequence[_Part]) -> bool:
-    """Return whether the copy matches the digests in ``parts`` at revision ``at``.
+async def _is_same(machine: str, local: Client, at: int, part: _Part) -> bool:
+    """Return whether the copy matches the digest of ``part`` at revision ``at``.
 
     If the copy has not reached that revision, its current revision is compared instead.
     """
     at = min(at, await _revision(machine, local))
-    for prefix, start, stop, digest in parts:
-        answer = await local.read(machine, digest_query(prefix, start, stop, at))
-        if decode_digest(answer.data)[1:] != (digest, None):
-            return False
-    return True
+    answer = await local.read(machine, digest_query(part.prefix, part.start, part.stop, at))
+    return decode_digest(answer.data)[1:] == (part.digest, None)

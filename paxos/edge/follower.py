@@ -158,7 +158,7 @@ class Follower:
         self._area = f"{own_prefix(site_of(scope))}{name}/"
         self._local = local
         self._rate_limiter = RateLimiter(rate)
-        self._resynchronizer = Resynchronizer(MACHINE, self._scope, local, self._rate_limiter, log)
+        self._resynchronizer = Resynchronizer(MACHINE, local, self._rate_limiter, log)
         self._ages = ages
         self._reporter = Reporter(local, MACHINE, self._scope, name, ages, log, rng)
         self._log = log

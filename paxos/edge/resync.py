@@ -1,8 +1,12 @@
 """Rate-limited resynchronization of an edge's copy.
 
 It is used for a new copy, and for one that is further behind than the retained history. The edge
-lists all keys in scope, and then fetches the values that differ, all at one revision. The copy
-switches to the new state atomically.
+lists all keys in scope, and then fetches the values that differ.
+
+At the rate limit, that can take longer than the cluster retains any one revision. Each request
+therefore reads the current revision, while a watch collects the changes since the first. These
+changes override what was read, which gives the exact state at the last revision. The copy switches
+to that state atomically.
 """
 
 from __future__ import annotations
@@ -15,7 +19,6 @@ import trio
 from paxos.client.client import Client
 from paxos.core.client_events import Done
 from paxos.edge.failures import store
-from paxos.errors import RequestRefused
 from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import GOES_ON
 from statemachines.config_copy.requests import (
@@ -23,14 +26,20 @@ from statemachines.config_copy.requests import (
     Item,
     Name,
     decode_names,
+    decode_since,
     names_query,
+    since_query,
     switch_commands,
 )
 from statemachines.edge_config.client import decode_get, get_query
 from statemachines.edge_config.format import DEFAULT_LIMITS
+from statemachines.edge_config.mvcc import KEY, REVISION
 
 GETS = 256
 """The maximum number of values requested in one batch."""
+
+PAUSE_S = 0.5
+"""The delay after a watch response without progress, which only a faulty relay sends."""
 
 
 class RateLimiter:
@@ -51,25 +60,95 @@ class RateLimiter:
         await trio.sleep(max(0.0, self._spent_until - now - 1))
 
 
+class _Source:
+    """The cluster or a relay during one resynchronization, and the changes that it has reported.
+
+    Attributes:
+        changes: The latest change of each key, from the first revision seen up to ``through``.
+        through: The revision up to which ``changes`` is complete.
+        seen: The highest revision that a response has reflected.
+    """
+
+    def __init__(
+        self, client: Client, machine: str, scope: Sequence[str], max_age: float | None
+    ) -> None:
+        self._client = client
+        self._machine = machine
+        self._scope = scope
+        self._max_age = max_age
+        self.changes: dict[str, Item] = {}
+        self.through = self.seen = 0
+
+    async def names(
+        self, prefix: str, start: str, limit: int
+    ) -> tuple[list[Name], str | None, int]:
+        """Return one page of current keys, the start of the next page, and the bytes received."""
+        data = await self._read(names_query(prefix, start, limit, None))
+        revision, names, following = decode_names(data)
+        self.seen = max(self.seen, revision)
+        return names, following, len(data)
+
+    async def revision(self) -> int:
+        """Return the current revision."""
+        await self.names(self._scope[0], "", 1)
+        return self.seen
+
+    async def values(self, keys: Sequence[str]) -> tuple[list[Item], int]:
+        """Return the current versions of those ``keys`` that exist, and the bytes received."""
+        # Without a revision, a relay would return its own pending writes.
+        revision = await self.revision() if self._max_age is None else None
+        queries = [get_query(key, revision) for key in keys]
+        items, size = [], 0
+        for outcome in await self._client.read_many(self._machine, queries, max_age=self._max_age):
+            if not isinstance(outcome, Done):
+                raise self._client.error(outcome)
+            result = decode_get(outcome.data)
+            self.seen, size = max(self.seen, result.revision), size + len(outcome.data)
+            if result.item is not None:
+                items.append(astuple(result.item))
+        return items, size
+
+    async def watch(self) -> None:
+        """Collect changes until cancelled. A pending watch survives compaction."""
+        while True:
+            query = since_query(self._scope, self.through)
+            await self._collect((await self._client.watch_once(self._machine, query))[1])
+
+    async def catch_up(self) -> None:
+        """Collect the changes up to the highest revision seen."""
+        while self.through < self.seen:
+            await self._collect(await self._read(since_query(self._scope, self.through)))
+
+    async def _collect(self, data: bytes) -> None:
+        through, items = decode_since(data)
+        if through <= self.through:
+            await trio.sleep(PAUSE_S)
+            return
+        self.changes.update((item[KEY], item) for item in items)
+        self.through = through
+
+    async def _read(self, query: bytes) -> bytes:
+        return (await self._client.read(self._machine, query, max_age=self._max_age)).data
+
+
 class Resynchronizer:
     """Resynchronizes one edge's copy.
 
     Args:
         machine: The state machine name of the configuration store, on both sides.
-        scope: The key prefixes that the edge follows.
         local: A client of the edge's local replica.
         budget: The download rate limit.
         log: Logs each resynchronization.
     """
 
-    def __init__(
-        self, machine: str, scope: Sequence[str], local: Client, budget: RateLimiter, log: NodeLog
-    ) -> None:
+    def __init__(self, machine: str, local: Client, budget: RateLimiter, log: NodeLog) -> None:
         self._machine = machine
-        self._scope = scope
         self._local = local
         self._rate_limiter = budget
         self._log = log
+        # The values of an interrupted attempt, which the next one reuses if they are still current.
+        self._fetched: dict[str, Item] = {}
+        self._fetched_from = ("", False)  # the cluster ID, and whether a relay sent them
 
     async def load(self, client: Client, to: About, how: int, *, max_age: float | None) -> About:
         """Bring the copy to the source's current state, and return its new position.
@@ -80,49 +159,64 @@ class Resynchronizer:
             how: The resynchronization mode; see ``switch_commands``.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
         """
-        known = (await self._names(self._local, None))[1] if how == GOES_ON else {}
-        revision, there = await self._names(client, max_age)
-        lacking = {key: name.size for key, name in there.items() if known.get(key) != name}
-        items: list[Item] = [(key, None, "", 0, 0, 0, 0) for key in known if key not in there]
-        for keys in portions(lacking, self._rate_limiter.rate):
-            items += await self._values(client, keys, revision, max_age)
-        to = to._replace(revision=revision)
-        for command in switch_commands(to, items, how):
+        if self._fetched_from != (origin := (to.life, max_age is None)):
+            self._fetched, self._fetched_from = {}, origin
+        known = await self._local_names(to.scope) if how == GOES_ON else {}
+        source = _Source(client, self._machine, to.scope, max_age)
+        source.through = await source.revision()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(source.watch)
+            items = await self._differences(source, to.scope, known)
+            nursery.cancel_scope.cancel()
+        await source.catch_up()
+        items |= source.changes
+        to = to._replace(revision=source.through)
+        for command in switch_commands(to, items.values(), how):
             await store(self._local, self._machine, command)
-        self._log.info("copy brought up to date", revision=revision, changed=len(items))
+        self._fetched = {}
+        self._log.info("copy brought up to date", revision=to.revision, changed=len(items))
         return to
 
-    async def _names(self, client: Client, max_age: float | None) -> tuple[int, dict[str, Name]]:
-        """Return a revision, and the keys in scope at that revision."""
-        limit = max(1, min(self._rate_limiter.rate // 100, DEFAULT_LIMITS.answer_items_max))
-        revision: int | None = None
-        there: dict[str, Name] = {}
-        for prefix in self._scope:
-            start: str | None = ""
-            while start is not None:
-                query = names_query(prefix, start, limit, revision)
-                answer = await client.read(self._machine, query, max_age=max_age)
-                revision, names, start = decode_names(answer.data)
-                there |= {name.key: name for name in names}
-                if client is not self._local:
-                    await self._rate_limiter.spend(len(answer.data))
-        assert revision is not None  # a scope is never empty
-        return revision, there
+    async def _local_names(self, scope: Sequence[str]) -> dict[str, Name]:
+        """Return the keys of the copy, which does not change during a resynchronization."""
+        local = _Source(self._local, self._machine, scope, None)
+        return await _all_names(local, scope, DEFAULT_LIMITS.answer_items_max, None)
 
-    async def _values(
-        self, client: Client, keys: Sequence[str], revision: int, max_age: float | None
-    ) -> list[Item]:
-        """Fetch the values of ``keys`` at ``revision``."""
-        items: list[Item] = []
-        queries = [get_query(key, revision) for key in keys]
-        for outcome in await client.read_many(self._machine, queries, max_age=max_age):
-            if not isinstance(outcome, Done):
-                raise RequestRefused(outcome.reason)
-            item = decode_get(outcome.data).item
-            if item is not None:
-                items.append(astuple(item))
-            await self._rate_limiter.spend(len(outcome.data))
-        return items
+    async def _differences(
+        self, source: _Source, scope: Sequence[str], known: Mapping[str, Name]
+    ) -> dict[str, Item]:
+        """Return the versions that the copy lacks, and a deletion for each key that is gone."""
+        rate = self._rate_limiter.rate
+        limit = max(1, min(rate // 100, DEFAULT_LIMITS.answer_items_max))
+        there = await _all_names(source, scope, limit, self._rate_limiter)
+        lacking = [name for key, name in there.items() if known.get(key) != name]
+        fetched = self._fetched
+        wanted = {
+            key: size
+            for key, revision, size in lacking
+            if key not in fetched or fetched[key][REVISION] != revision
+        }
+        for keys in portions(wanted, rate):
+            values, size = await source.values(keys)
+            fetched.update((item[KEY], item) for item in values)
+            await self._rate_limiter.spend(size)
+        # A key that was deleted after it was listed is among the source's changes.
+        items = {name.key: fetched[name.key] for name in lacking if name.key in fetched}
+        return items | {key: (key, None, "", 0, 0, 0, 0) for key in known if key not in there}
+
+
+async def _all_names(
+    source: _Source, scope: Sequence[str], limit: int, limiter: RateLimiter | None
+) -> dict[str, Name]:
+    found: dict[str, Name] = {}
+    for prefix in scope:
+        start: str | None = ""
+        while start is not None:
+            names, start, size = await source.names(prefix, start, limit)
+            found |= {name.key: name for name in names}
+            if limiter is not None:
+                await limiter.spend(size)
+    return found
 
 
 def portions(sizes: Mapping[str, int], bytes_max: int) -> Iterator[list[str]]:

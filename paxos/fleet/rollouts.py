@@ -50,6 +50,7 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import JSON
 from statemachines.edge_config.json_client import plain, stored
+from statemachines.edge_config.listing import read_listing
 
 SHARES: Final = (1.0, 10.0, 100.0)
 """The default stages after the canary stage, as percentages of all sites."""
@@ -390,13 +391,8 @@ class Rollouts:
 
     async def _known(self) -> list[str]:
         """Return all sites that have reported."""
-        found: dict[str, None] = {}
-        start: str | None = ""
-        revision: int | None = None
-        while start is not None:
-            page = await self._store.summary_page(start=start, revision=revision)
-            found |= {by.site: None for item in page.items if (by := parse_report_key(item.key))}
-            start, revision = page.next_key, page.revision
+        listed = await read_listing(self._store, [""], keys_only=True)
+        found = {by.site: None for item in listed.items if (by := parse_report_key(item.key))}
         return [site for site in found if site]
 
     async def list(self) -> tuple[Rollout, ...]:

@@ -31,6 +31,7 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
 from statemachines.edge_config.keys import key_fault
+from statemachines.edge_config.listing import read_listing
 
 SCHEMAS_MAX: Final = 1000
 """Maximum number of prefixes with a schema. Every write is matched against all of them."""
@@ -134,10 +135,8 @@ class Schemas:
 
     async def _misfits(self, prefix: str, judge: Validator) -> tuple[SchemaViolation, ...]:
         same = prefix.partition(ANY)[0]  # the literal prefix shared by all matching keys
-        found: list[SchemaViolation] = []
-        async for item in self._store.items(same):
-            found += misfits_in([item], prefix, judge)
-        return tuple(found)
+        listed = await read_listing(self._store, [same])
+        return tuple(misfits_in(listed.items, prefix, judge))
 
 
 def _checked(prefix: str) -> str:

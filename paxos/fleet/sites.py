@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeVar
 
 from paxos.core.client_events import Done, Outcome
+from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import ReportKey, parse_report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, is_same
@@ -23,11 +24,14 @@ from statemachines.edge_config.client import (
     EdgeConfigClient,
     KeySummary,
     KeyValue,
+    RevisionCompacted,
+    decode_failure,
     decode_get,
     get_query,
 )
 from statemachines.edge_config.inheritance import DEFAULTS
 from statemachines.edge_config.json_client import plain
+from statemachines.edge_config.listing import read_listing
 from statemachines.recipes.protocols import RecipeClient
 
 T = TypeVar("T")
@@ -147,32 +151,22 @@ class Sites:
 
     async def read(self, below: str = "") -> tuple[Site, ...]:
         """Return the sites whose path starts with ``below``, sorted by severity, then name."""
-        revision, keys = await self._keys()
+        listed = await read_listing(self._store, [""], keys_only=True, level=self._level)
+        keys: dict[str, KeySummary] = {item.key: item for item in listed.items}
         reports = await self._run(_reports_in, keys, below)
-        values = await self._read(revision, reports)
+        values = await self._read(listed.revision, reports)
         told = [each for each in map(_told, values.values()) if each is not None]
         settings = await self._run(_settings_of, told, keys)
-        wanted = await self._read(revision, [keys[key] for key in dict.fromkeys(settings.values())])
+        wanted = await self._read(
+            listed.revision, map(keys.__getitem__, dict.fromkeys(settings.values()))
+        )
         self._values = values | wanted
         desired = {
             name: plain(wanted[key].value, wanted[key].content_type)
             for name, key in settings.items()
+            if key in wanted
         }
         return await self._run(_judged, keys, told, desired) if told else ()
-
-    async def _keys(self) -> tuple[int, dict[str, KeySummary]]:
-        """Return the current revision and all keys at that revision, sorted."""
-        found: dict[str, KeySummary] = {}
-        start: str | None = ""
-        revision: int | None = None
-        level = self._level
-        while start is not None:
-            page = await self._store.summary_page(start=start, revision=revision, level=level)
-            found |= {item.key: item for item in page.items}
-            start, revision = page.next_key, page.revision
-            level = "local" if level == "local" else "session"
-        assert revision is not None  # the loop reads at least one page
-        return revision, found
 
     async def _read(self, revision: int, wanted: Iterable[KeySummary]) -> dict[str, KeyValue]:
         """Return values at a revision, fetching only those that are not cached."""
@@ -184,14 +178,24 @@ class Sites:
                 found[each.key] = known
             else:
                 lacking.append(each.key)
-        level: Level = "local" if self._level == "local" else "session"
         for start in range(0, len(lacking), GETS):
-            queries = [get_query(key, revision) for key in lacking[start : start + GETS]]
-            for outcome in await self._client.read_many(self._machine, queries, level=level):
-                if not isinstance(outcome, Done):
-                    raise RequestRefused(outcome.reason)
-                item = decode_get(outcome.data).item
-                assert item is not None  # the key was listed at this revision
+            batch = lacking[start : start + GETS]
+            try:
+                found |= await self._values_at(revision, batch)
+            except RevisionCompacted:
+                # Current values can only make a site look out of sync until the next read.
+                found |= await self._values_at(None, batch)
+        return found
+
+    async def _values_at(self, revision: int | None, keys: Sequence[str]) -> dict[str, KeyValue]:
+        level: Level = "local" if self._level == "local" else "session"
+        queries = [get_query(key, revision) for key in keys]
+        found: dict[str, KeyValue] = {}
+        for outcome in await self._client.read_many(self._machine, queries, level=level):
+            if not isinstance(outcome, Done):
+                error = decode_failure(CommandFailed(outcome.reason))
+                raise error if isinstance(error, RevisionCompacted) else RequestRefused(str(error))
+            if (item := decode_get(outcome.data).item) is not None:
                 found[item.key] = item
         return found
 

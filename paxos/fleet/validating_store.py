@@ -18,7 +18,6 @@ from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.fleet.json_schema import Fault, SchemaInvalid, Validator
 from paxos.fleet.key_layout import SCHEMAS, is_setting
 from statemachines.common.client import Level, MachineClient
-from statemachines.config_copy.requests import about_query
 from statemachines.edge_config.client import (
     CompareAndSetResult,
     Condition,
@@ -262,17 +261,14 @@ class ValidatingStore(EdgeConfigClient):
         if there is None:
             # There are no schemas. At an edge, add no condition: it would exempt every write from
             # the conflict resolution rules.
-            same = () if await self._is_edge() else (Condition(SCHEMAS, "revision", "==", 0),)
+            same = (
+                ()
+                if await self.is_edge(self._level)
+                else (Condition(SCHEMAS, "revision", "==", 0),)
+            )
             return _Known((), same, 0)
         same = (Condition(SCHEMAS, "revision", "==", there.mod_revision),)
         return _Known(prefixes_in(there), same, there.mod_revision)
-
-    async def _is_edge(self) -> bool:
-        try:
-            await self._calls.query(about_query(), self._level)
-        except CommandFailed:
-            return False  # only an edge supports this query
-        return True
 
     async def _judge(self, prefix: str) -> Validator:
         # A session read is at least as recent as the prefix list, so it cannot return a schema that

@@ -29,7 +29,7 @@ Requests and responses::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import chain
 from typing import Any, Final
@@ -39,6 +39,7 @@ from statemachines.common.fields import Fields, expect_fields, fail_malformed, u
 from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.common.watch_index import WatchIndex
 from statemachines.config_copy.outbox import Change, Outbox
+from statemachines.config_copy.views import Views
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, WAITING, EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig, holds, summary_fields
@@ -47,7 +48,7 @@ from statemachines.edge_config.mvcc import VALUE, MvccStore, Version
 TAKE: Final = 40
 PART: Final = 41
 SWITCH: Final = 42
-ABOUT: Final = 43
+ABOUT: Final = form.ABOUT
 JUDGE: Final = 44
 HEAD: Final = 45
 
@@ -96,6 +97,7 @@ class ConfigCopy(EdgeConfig):
         self._untrue_through = 0  # the highest forged revision that clients may have seen
         self._mark = b""  # the hash of the current command
         self._outbox = Outbox()
+        self._views = Views()
         self._copying: dict[int, Callable[[Fields], Fields]] = {
             TAKE: self._take,
             PART: self._part,
@@ -262,12 +264,17 @@ class ConfigCopy(EdgeConfig):
         return super()._get(fields)
 
     def _range(self, fields: Fields) -> Fields:
-        """List a range of keys. At the current revision, overlay the pending writes."""
+        """List a range of keys, and overlay the pending writes; see ``Views``."""
         _, revision, items, next_key = super()._range(fields)
-        shown = self._outbox.shown
-        if not shown or revision != self._store.revision:
+        _, _, prefix, start, stop, limit, asked, keys_only = fields
+        shown: Mapping[str, Version] = self._outbox.shown
+        if asked is None:
+            self._views.note(revision, shown, self._store.oldest)
+        elif revision != self._store.revision:
+            # Without a start, this is not a later page, but a read of the cluster's history.
+            shown = self._views.at(revision) if start else {}
+        if not shown:
             return FORMAT, revision, items, next_key
-        _, _, prefix, start, stop, _, _, keys_only = fields
         ends = [end for end in (stop, next_key) if end is not None]
         over = {
             key: version
@@ -278,7 +285,9 @@ class ConfigCopy(EdgeConfig):
         for key, version in over.items():
             if version[VALUE] is not None:
                 merged[key] = summary_fields(version) if keys_only else version
-        return FORMAT, revision, [merged[key] for key in sorted(merged)], next_key
+        keys = sorted(merged)
+        next_key = keys[limit] if len(keys) > limit else next_key
+        return FORMAT, revision, [merged[key] for key in keys[:limit]], next_key
 
     def _head(self) -> bytes | None:
         write = self._outbox.head
@@ -358,7 +367,7 @@ class ConfigCopy(EdgeConfig):
         items = {item[0]: item for item in chain(kept, self._parts)}
         base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]
         self._store = MvccStore(self._store.keep, through, base)
-        self._watches = WatchIndex()
+        self._watches, self._views = WatchIndex(), Views()
         self._life, self._scope = life, scope
         self._parts, self._parts_count = [], 0
         self._outbox.followed(through)
@@ -382,7 +391,7 @@ class ConfigCopy(EdgeConfig):
         super()._take_records(records, gaps=gaps)
         self._life, self._scope, self._untrue_through = life, scope, untrue_through
         self._parts, self._parts_count = parts, parts_count
-        self._outbox = outbox
+        self._outbox, self._views = outbox, Views()
 
 
 def _check_upload_size(asked: list[str], operations: Fields) -> None:

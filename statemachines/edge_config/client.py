@@ -22,12 +22,16 @@ from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import (
     Calls,
     age_of,
+    request,
 )
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.edge_config.format import (
+    ABOUT,
     BYTES,
     DEFAULT_LIMITS,
+    FORMAT,
     JSON,
+    SINCE,
     UNKNOWN_COMMAND,
     EdgeConfigLimits,
 )
@@ -401,6 +405,21 @@ class EdgeConfigClient:
         slot, data = await self._calls.query(stats_query(), level)
         return decode_stats(data, slot)
 
+    async def changes_since(
+        self, prefixes: Sequence[str], after: int, level: Level = "linearizable"
+    ) -> WatchBatch:
+        """Read the next changes below several prefixes. Unlike a watch, this does not wait."""
+        slot, data = await self._calls.query(request(FORMAT, SINCE, tuple(prefixes), after), level)
+        return decode_watch(data, slot)
+
+    async def is_edge(self, level: Level = "linearizable") -> bool:
+        """Return whether the server is an edge, not a replica."""
+        try:
+            await self._calls.query(request(FORMAT, ABOUT), level)
+        except CommandFailed:
+            return False  # only an edge supports this query
+        return True
+
     def watch_batches(
         self, pattern: str = "", *, after: int | None = None, exact: bool = False
     ) -> WatchBatches:
@@ -452,8 +471,9 @@ class EdgeConfigClient:
 class KeyValues:
     """An iterator over all keys with a prefix, in order. All pages are read at the same revision.
 
-    Iteration raises ``RevisionCompacted`` if that revision is compacted between two pages. To
-    follow later changes without a gap, start a watch with ``after=revision``.
+    Iteration raises ``RevisionCompacted`` if that revision is compacted between two pages, which
+    ``client.config.list`` avoids. To follow later changes without a gap, start a watch with
+    ``after=revision``.
 
     Attributes:
         age: For a read with ``max_age``, the staleness of the first page, in seconds.

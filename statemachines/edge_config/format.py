@@ -83,6 +83,9 @@ SINCE: Final = 16
 NAMES: Final = 17
 DIGEST: Final = 18
 ADD: Final = 19
+
+ABOUT: Final = 43
+"""A query that only an edge supports; see ``statemachines.config_copy.machine``."""
 POSITION: Final = 20
 
 DIGITS_MAX: Final = 600

@@ -11,6 +11,7 @@ from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, RequestInvalid
 from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.keys import key_fault
+from statemachines.edge_config.listing import read_listing
 
 DEFAULTS = "defaults"
 """The path segment that holds default settings, which all devices below its parent inherit."""
@@ -42,13 +43,11 @@ async def read_effective(
         max_age: The maximum staleness in seconds, as an alternative to ``level``.
     """
     found: dict[str, KeyValue] = {}
-    revision: int | None = None
-    for prefix in levels_of(device):
-        items = store.items(prefix, revision=revision, level=level, max_age=max_age)
-        async for item in items:
+    prefixes = levels_of(device)
+    listed = await read_listing(store, prefixes, level=level, max_age=max_age)
+    for prefix, items in zip(prefixes, listed.groups, strict=True):
+        for item in items:
             name = item.key.removeprefix(prefix)
             if not name.startswith(f"{DEFAULTS}/"):  # these defaults are for the device's children
                 found[name] = item
-        revision, max_age = items.revision, None
-    assert revision is not None  # levels_of never returns an empty list
-    return revision, dict(sorted(found.items()))
+    return listed.revision, dict(sorted(found.items()))

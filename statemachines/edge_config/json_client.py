@@ -36,6 +36,7 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import BYTES, JSON, TEXT
 from statemachines.edge_config.inheritance import read_effective
+from statemachines.edge_config.listing import read_listing
 
 _BYTES = (bytes, bytearray, memoryview)
 
@@ -204,12 +205,9 @@ class ConfigStore:
             level: The consistency level; see ``Client.read``.
             max_age: The maximum staleness in seconds, instead of a level; see ``Client.read``.
         """
-        items = self._store.items(prefix, level=level, max_age=max_age)
-        found = [item async for item in items]
-        revision = items.revision
-        return Listing(
-            tuple(_entry(item.key, item, revision) for item in found), revision, items.age
-        )
+        found = await read_listing(self._store, [prefix], level=level, max_age=max_age)
+        entries = tuple(_entry(item.key, item, found.revision) for item in found.items)
+        return Listing(entries, found.revision, found.age)
 
     async def effective(
         self, device: str, *, level: Level = "linearizable", max_age: float | None = None

@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeVar
 
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.json_client import plain
+from statemachines.edge_config.listing import read_listing
 from statemachines.recipes.wait_queue import changed
 
 T = TypeVar("T")
@@ -14,8 +15,8 @@ T = TypeVar("T")
 
 async def values_below(store: EdgeConfigClient, prefix: str) -> tuple[list[Any], int]:
     """Return the values below ``prefix``, oldest key first, and the revision of the read."""
-    items = store.items(prefix)
-    found = sorted([item async for item in items], key=lambda item: item.create_revision)
+    items = await read_listing(store, [prefix])
+    found = sorted(items.items, key=lambda item: item.create_revision)
     return [plain(item.value, item.content_type) for item in found], items.revision
 
 

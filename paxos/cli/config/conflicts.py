@@ -17,6 +17,7 @@ from paxos.cli.output import print_json, print_line, value_fields, value_text
 from paxos.cli.standard_streams import stdout_ok
 from paxos.edge.saved_conflicts import read_saved
 from statemachines.edge_config.client import Delete, EdgeConfigClient
+from statemachines.edge_config.listing import read_listing
 
 DELETES = 100
 """The maximum number of keys deleted in one transaction."""
@@ -50,17 +51,13 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
 
     async def act() -> None:
         async with open_store(target, machine) as store:
-            start: str | None = ""
-            revision: int | None = None
-            while start is not None:
-                page = await store.summary_page(prefix, start=start, revision=revision)
-                for each in page.items:
-                    if _is_conflict(each.key):
-                        await _show(target, store, each.key, forget=forget)
-                start, revision = page.next_key, page.revision
+            listed = await read_listing(store, [prefix], keys_only=True)
+            for each in listed.items:
+                if _is_conflict(each.key):
+                    await _show(target, store, each.key, forget=forget)
             if not follow:
                 return
-            async for event in store.watch(prefix, after=revision):
+            async for event in store.watch(prefix, after=listed.revision):
                 if event.type == "put" and _is_conflict(event.key):
                     await _show(target, store, event.key, forget=False)
                 if not stdout_ok():

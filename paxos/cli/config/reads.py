@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -38,12 +38,11 @@ from statemachines.edge_config.client import (
     GetResult,
     KeySummary,
     KeyValue,
-    Page,
-    SummaryPage,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.import_export import export_document
 from statemachines.edge_config.keys import prefix_fault
+from statemachines.edge_config.listing import Listed, read_listing
 
 
 @click.command(
@@ -102,7 +101,7 @@ def get(
         raise CommandError(Exit.REFUSED, f"there is no key {key}")
 
 
-def _read_at(answer: GetResult | Page | SummaryPage) -> dict[str, int | float]:
+def _read_at(answer: GetResult | Listed) -> dict[str, int | float]:
     read_at: dict[str, int | float] = {"slot": answer.slot, "store_revision": answer.revision}
     return read_at if answer.age is None else {**read_at, "age": round(answer.age, 6)}
 
@@ -159,37 +158,27 @@ def list_(
     Keys are sorted, and all are read at the same revision. End PREFIX with a slash to select a
     subtree: site-7/ does not match site-70/.
     """
-    asked = {"stop": stop, "limit": limit, "revision": at_revision, "max_age": max_age}
 
-    async def act() -> None:
+    async def act() -> Listed:
         async with open_store(target, machine) as store:
-            page = store.summary_page if keys_only else store.page
-            async for item, read_at in _pages(page, prefix, start, level, asked):
-                _print_item(target, item, read_at)
-                if not stdout_ok():
-                    return
+            return await read_listing(
+                store,
+                [prefix],
+                start=start,
+                stop=stop,
+                limit=limit,
+                revision=at_revision,
+                keys_only=keys_only,
+                level=level,
+                max_age=max_age,
+            )
 
-    run(act)
-
-
-async def _pages(
-    page: Callable[..., Any], prefix: str, start: str, level: Level, asked: dict[str, Any]
-) -> AsyncIterator[tuple[KeyValue | KeySummary, dict[str, int | float]]]:
-    """Yield each item with the slot and revision of the read. All pages use the same revision."""
-    left = asked["limit"]
-    while True:
-        answer = await page(prefix, start=start, level=level, **asked)
-        read_at = _read_at(answer)
-        for item in answer.items:
-            yield item, read_at
-        if left is not None:
-            left -= len(answer.items)
-        if answer.next_key is None or left == 0:
+    # Read everything before printing, so that a slow consumer does not prolong the read.
+    listed = run(act)
+    for item in listed.items:
+        _print_item(target, item, _read_at(listed))
+        if not stdout_ok():
             return
-        start = answer.next_key
-        asked = asked | {"limit": left, "revision": answer.revision, "max_age": None}
-        # A fixed revision is identical on every replica, so later pages need no quorum.
-        level = "local" if level == "local" else "session"
 
 
 def _print_item(
@@ -332,13 +321,13 @@ def watch(
 
 async def _show_present(target: Target, store: EdgeConfigClient, prefix: str, exact: bool) -> int:
     """Print the last change of each existing key, and return the revision of the read."""
-    items = store.items(prefix)
-    async for item in items:
+    listed = await read_listing(store, [prefix])
+    for item in listed.items:
         if not exact or item.key == prefix:
             made = item.create_revision, item.version, item.time
             event = Event("put", item.key, item.value, item.content_type, item.mod_revision, *made)
             _print_event(target, event)
-    return items.revision
+    return listed.revision
 
 
 def _print_event(target: Target, event: Event) -> None:
@@ -387,7 +376,8 @@ def export(
 
     async def act() -> list[KeyValue]:
         async with open_store(target, machine) as store:
-            return [one async for one in store.items(prefix, revision=at_revision, level=level)]
+            listed = await read_listing(store, [prefix], revision=at_revision, level=level)
+            return list(listed.items)
 
     document = export_document(run(act))
     text = json.dumps(document, ensure_ascii=False, indent=None if target.json else 2) + "\n"

@@ -1,0 +1,50 @@
+"""The pending writes that recent listings started with, which keep read-your-writes across pages.
+
+A listing reads all its pages at the revision of the first. If a pending write is uploaded between
+two pages, it leaves the outbox, but the copy has it only at a later revision. Later pages therefore
+use the overlay that the first page saw. This is a cache, not replicated state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from statemachines.edge_config.format import compacted
+from statemachines.edge_config.mvcc import Version
+
+ENTRIES_MAX: Final = 200_000
+"""The limit on keys in all earlier overlays, about 10 MB. The values are shared with the store."""
+
+
+class Views:
+    """The overlay of pending writes at each revision at which a listing started."""
+
+    def __init__(self) -> None:
+        self._overlays: dict[int, Mapping[str, Version]] = {}  # by revision, in ascending order
+        self._entries = 0
+        self._evicted_through = -1
+
+    def note(self, revision: int, overlay: Mapping[str, Version], oldest: int) -> None:
+        """Record the overlay at the current ``revision``. Revisions below ``oldest`` are gone."""
+        self._entries -= len(self._overlays.pop(revision, ()))
+        if not overlay:
+            return
+        while self._overlays:
+            first = next(iter(self._overlays))
+            if first >= oldest and self._entries <= ENTRIES_MAX:
+                break
+            self._entries -= len(self._overlays.pop(first))
+            self._evicted_through = first
+        self._overlays[revision] = dict(overlay)
+        self._entries += len(overlay)
+
+    def at(self, revision: int) -> Mapping[str, Version]:
+        """Return the overlay for a later page of a listing that started at ``revision``.
+
+        Raises:
+            CommandFailed: The overlay may have been evicted, so the listing must start again.
+        """
+        if revision <= self._evicted_through:
+            raise compacted(revision, self._evicted_through + 1)
+        return self._overlays.get(revision, {})

@@ -1,0 +1,200 @@
+"""Reads that take many requests, while the store keeps changing and compacting its history."""
+
+from __future__ import annotations
+
+import random
+from itertools import count
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxos.client.freshness import Answer
+from paxos.client.sync.wrappers import finished
+from statemachines.config_copy import views
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.edge_config import client
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.json_client import ConfigStore
+from statemachines.edge_config.listing import read_listing
+from statemachines.edge_config.machine import EdgeConfig
+from tests.edge import test_sender, world
+from tests.statemachines.test_config_copy import follow
+
+
+class Busy:
+    """A client of a state machine that calls ``meanwhile`` before each query."""
+
+    def __init__(self, holder, meanwhile):
+        self._holder, self._meanwhile = holder, meanwhile
+
+    async def query(self, _machine, query, *_):
+        self._meanwhile()
+        return Answer(1, self._holder.machine.query(query))
+
+
+async def by_list(edge):
+    return {each.key: each.value for each in await ConfigStore(edge).list("a/b/")}
+
+
+async def by_items(edge):
+    return {each.key: each.value async for each in client.EdgeConfigClient(edge).items("a/b/")}
+
+
+async def by_effective(edge):
+    return {each.key: each.value for each in (await ConfigStore(edge).effective("a/b")).values()}
+
+
+async def by_pages(edge):
+    found, start, revision = {}, "", None
+    while start is not None:
+        page = await client.EdgeConfigClient(edge).page(
+            "a/b/", start=start, revision=revision, limit=2
+        )
+        assert len(page.items) <= 2
+        found |= {each.key: each.value for each in page.items}
+        start, revision = page.next_key, page.revision
+    return found
+
+
+def paged_edge(rng, keep=10_000):
+    cluster = test_sender.Cluster(rng)
+    edge = test_sender.Edge(cluster)
+    edge.machine = ConfigCopy(EdgeConfigLimits(answer_items_max=3, keep_revisions=keep))
+    edge.follow()
+    edge.machine._scope += ("defaults/",)
+    scoped = edge.machine._scope
+
+    def catch_up():
+        edge.machine._scope = scoped[:2]
+        follow(cluster.machine, edge.machine)
+        edge.machine._scope = scoped
+
+    return cluster, edge, catch_up
+
+
+@pytest.mark.parametrize(
+    ("read", "keep", "entries_max"),
+    [
+        *((read, 10_000, 10_000) for read in (by_list, by_items, by_effective, by_pages)),
+        (by_list, 12, 10_000),
+        (by_effective, 10_000, 0),
+    ],
+)
+def test_every_read_at_an_edge_shows_the_writes_acknowledged_before_it(
+    read, keep, entries_max, monkeypatch
+):
+    monkeypatch.setattr(views, "ENTRIES_MAX", entries_max)
+    for seed in range(10):
+        rng = random.Random(seed)
+        cluster, edge, catch_up = paged_edge(rng, keep)
+        expected = {}
+
+        def meanwhile(rng=rng, cluster=cluster, edge=edge, catch_up=catch_up):
+            for _ in range(rng.randrange(3)):
+                rng.choice([edge.send, edge.send, catch_up])()
+            if rng.random() < 0.3:
+                cluster.apply(client.put_command("other", b""))
+
+        for _ in range(20):
+            for _ in range(rng.randrange(4)):
+                key, value = f"a/b/{rng.randrange(12)}", rng.choice([b"open", b"shut", None])
+                expected[key] = value
+                edge.apply(client.put_command(key, value) if value else client.delete_command(key))
+            found = finished(read(Busy(edge, meanwhile)))
+            assert found == {key: value for key, value in expected.items() if value}, seed
+
+
+def test_listing_at_a_past_revision_of_an_edge_shows_only_what_the_cluster_had():
+    cluster, edge, catch_up = paged_edge(random.Random(0))
+    cluster.apply(client.put_command("a/b/1", b"before"))
+    catch_up()
+    edge.apply(client.put_command("a/b/1", b"after"))
+    store = client.EdgeConfigClient(Busy(edge, lambda: None))
+    assert finished(store.page("a/b/")).items[0].value == b"after"
+    edge.send()
+    catch_up()
+    assert finished(read_listing(store, ["a/b/"], revision=1)).items[0].value == b"before"
+
+
+@pytest.mark.parametrize("keys_only", [False, True])
+@pytest.mark.parametrize(
+    "asked", [{}, {"start": "a/2", "stop": "g/3"}, {"limit": 17}], ids=["all", "range", "limit"]
+)
+def test_listing_that_outlasts_the_history_is_the_state_at_its_revision(asked, keys_only):
+    for seed in range(10):
+        rng = random.Random(seed)
+        cluster, whole = test_sender.Cluster(rng), test_sender.Cluster(rng)
+        cluster.machine = EdgeConfig(EdgeConfigLimits(keep_revisions=8, answer_items_max=3))
+
+        def write(times=3, rng=rng, places=(cluster, whole)):
+            for _ in range(rng.randint(1, times)):
+                key = f"{rng.choice('aagbbb')}/{rng.randrange(40)}"
+                put = client.put_command(key, b"x" * rng.randrange(2))
+                command = client.delete_command(key) if rng.random() < 0.2 else put
+                for place in places:
+                    place.apply(command)
+
+        for _ in range(150):
+            write()
+        prefixes = ["a/"] if "limit" in asked else ["a/", "g/"]
+        busy, quiet = (
+            client.EdgeConfigClient(Busy(cluster, write)),
+            client.EdgeConfigClient(whole),
+        )
+        found = finished(read_listing(busy, prefixes, keys_only=keys_only, **asked))
+        page = quiet.summary_page if keys_only else quiet.page
+        pages = [finished(page(each, revision=found.revision, **asked)) for each in prefixes]
+        assert found.items == tuple(item for each in pages for item in each.items), seed
+
+
+def test_listing_at_a_given_revision_fails_once_that_revision_is_compacted():
+    cluster = test_sender.Cluster(random.Random(0))
+    cluster.machine = EdgeConfig(EdgeConfigLimits(keep_revisions=1))
+    for _ in range(3):
+        cluster.apply(client.put_command("a/1", b""))
+    with pytest.raises(client.RevisionCompacted):
+        finished(read_listing(client.EdgeConfigClient(cluster), ["a/"], revision=1))
+
+
+@pytest.mark.parametrize("share_in_scope", [0.0, 0.1])
+@pytest.mark.parametrize("is_relayed", [False, True], ids=["direct", "relayed"])
+def test_new_edge_gets_its_copy_although_the_download_outlasts_the_history(
+    share_in_scope, is_relayed
+):
+    """At the edge's rate limit, the download takes 10 s. The history covers 2 s."""
+
+    async def main():
+        rng = random.Random(1)
+        cluster = world.Cluster(keep=40)
+        for number in range(20):
+            cluster.apply(client.put_command(f"a/{number}", b"x" * 50_000))
+        edges = [world.Edge(cluster, rng)]
+        if is_relayed:
+            edges.append(world.Edge(cluster, rng, relay=edges[0]))
+
+        def check(edge):
+            revision = edge.machine._store.revision
+            assert world.state_of(edge.machine) == cluster.states[revision]
+
+        async with trio.open_nursery() as nursery:
+            for edge in edges:
+                edge.look = check
+                nursery.start_soon(edge.run)
+            with trio.fail_after(300):
+                for number in count():
+                    if all(
+                        edge.ages.age(int(trio.current_time() * 1e6), 0) < 1e8 for edge in edges
+                    ):
+                        break
+                    if rng.random() >= share_in_scope:
+                        cluster.apply(client.put_command("b/1", b""))
+                    elif number % 2:
+                        cluster.apply(client.put_command(f"g/{number % 7}", b"same"))
+                    else:
+                        cluster.apply(client.delete_command(f"g/{number % 7}"))
+                    await trio.sleep(0.05)
+            nursery.cancel_scope.cancel()
+        assert not [error for edge in edges for error in edge.errors]
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
