@@ -14,7 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from paxos import blocking
+from paxos.cli.config import reads
 from paxos.cli.options import ENVIRONMENT
+from statemachines.edge_config.client import compact_command
 from tests.cli.replicas import Replicas, objects, paxos
 
 pytestmark = pytest.mark.processes
@@ -168,6 +171,25 @@ def test_config_list_pages_through_a_prefix_in_order(tcp_cluster: Replicas, pref
         *("config", "list", "-k", "--start", f"{prefix}00003", "--stop", f"{prefix}00006")
     )
     assert within.stdout.split() == [f"{prefix}0000{number}" for number in (3, 4, 5)]
+
+
+def test_config_list_finishes_although_its_reader_outlasts_the_history(
+    tcp_cluster: Replicas, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    document = {f"{prefix}{number:05d}": number for number in range(1001)}
+    tcp_cluster("config", "import", "-", stdin=json.dumps(document).encode())
+    printed = []
+
+    def print_slowly(line: str) -> None:
+        if not printed:
+            with blocking.open_client(tcp_cluster.config) as client:
+                revision = client.config.put(f"other-{prefix}key", 1).revision
+                client.submit("config", compact_command(revision))
+        printed.append(line)
+
+    monkeypatch.setattr(reads, "print_line", print_slowly)
+    assert tcp_cluster("config", "list", prefix, "-k").exit_code == 0
+    assert printed == list(document)
 
 
 def test_config_read_at_an_old_revision_shows_what_was_then(
