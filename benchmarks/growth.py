@@ -9,7 +9,7 @@ different size take turns, so that what disturbs one disturbs all. Connections a
 measured on clusters as anyone would run them. ``--counters`` leaves out everything that is timed:
 what is left is exact on a busy machine too. The exit status is 1 if something is not flat.
 Instructions would be better than calls, but need a processor's counters, which most virtual
-machines hide.
+machines hide. The part ``scaling`` is described in ``benchmarks.growth_scaling``.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from typing import Any
 
 from benchmarks.cluster import Cluster, founded, load_average, write_figures
 from benchmarks.growth_costs import RATIO_MAX, Cost, Grown, grown
+from benchmarks.growth_scaling import GROWTH_MAX, Scaling, measure
 from benchmarks.hot_path import CONFIG, MINIMAL
 from benchmarks.peers.children import Children, ClusterFailed, children
 from benchmarks.peers.machine import description
@@ -118,11 +119,13 @@ class Growth:
         costs: In one process.
         served: By clusters.
         load: Processes that wanted to run, on average, at the end.
+        scaling: The workloads whose total cost must be linear.
     """
 
     costs: tuple[Cost, ...]
     served: tuple[Served, ...]
     load: float
+    scaling: tuple[Scaling, ...] = ()
 
 
 # --- in one process ------------------------------------------------------------------------------
@@ -299,6 +302,22 @@ def show(result: Growth) -> None:
             for each in result.served
         ]
         print_table(columns, rows, f"A cluster, {OUTSTANDING} writes outstanding")
+    if result.scaling:
+        print()
+        columns = ["what grows", "from, to", "CPU s", "times", "peak MiB", "times", ""]
+        rows = [
+            [
+                each.workload,
+                "{:,} to {:,}".format(*each.sizes),
+                "{:.2f} to {:.2f}".format(*each.cpu_s),
+                f"{each.growth[0]:.1f}",
+                " to ".join(f"{peak / 2**20:.1f}" for peak in each.peak_bytes),
+                f"{each.growth[1]:.1f}",
+                "linear" if max(each.growth) <= GROWTH_MAX else "NOT LINEAR",
+            ]
+            for each in result.scaling
+        ]
+        print_table(columns, rows, "Total cost at 10 times the size")
     print(f"\nload average at the end {result.load}")
 
 
@@ -321,16 +340,17 @@ def _verdict(each: Grown) -> list[str]:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the measurement."""
     parser = argparse.ArgumentParser(description=__doc__)
-    every = [*PARTS, *SERVED_PARTS]
+    every = [*PARTS, *SERVED_PARTS, "scaling"]
     parser.add_argument("--parts", nargs="+", choices=every, default=every, help="what grows")
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--counters", action="store_true", help="only what is exact anywhere")
-    parser.add_argument("--scale", type=float, default=1.0, help="of the log's entries, to try it")
+    parser.add_argument("--scale", type=float, default=1.0, help="of the log and of scaling")
     parser.add_argument("--directory", type=Path, help="where data is kept")
     parser.add_argument("--json", type=Path, help="write the figures to this file")
     options = parser.parse_args(arguments)
     costs: list[Cost] = []
     served: list[Served] = []
+    scaling: list[Scaling] = []
     for part in (each for each in PARTS if each in options.parts):
         for machine in (CONFIG, MINIMAL):
             shapes = [
@@ -344,11 +364,14 @@ def main(arguments: Sequence[str] | None = None) -> None:
             served += by_connections(options.rounds, options.directory)
         if "replicas" in options.parts:
             served += by_replicas(options.rounds, options.directory)
-    result = Growth(tuple(costs), tuple(served), load_average())
+        if "scaling" in options.parts:
+            scaling += measure(options.rounds, options.scale)
+    result = Growth(tuple(costs), tuple(served), load_average(), tuple(scaling))
     show(result)
     if options.json is not None:
         write_figures(options.json, description(options.directory or Path.cwd()), result)
-    if not all(map(is_flat, grown(costs))):
+    linear = all(max(each.growth) <= GROWTH_MAX for each in scaling)
+    if not linear or not all(map(is_flat, grown(costs))):
         sys.exit(1)
 
 

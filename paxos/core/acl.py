@@ -14,9 +14,10 @@ Commands, query results and the snapshot section are lines of text with tab-sepa
 
 from __future__ import annotations
 
-from collections import deque
+from bisect import insort
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE, FEATURE_OWNERS
 from paxos.core.errors import ensure
@@ -137,6 +138,7 @@ class AccessControlList:
         tokens: The client name for each token hash.
         task_logs: The names of the state machines in which ``INCLUDED_IN`` applies.
         feature: The feature level whose rules apply.
+        version: A local counter that increases whenever the grants may have changed.
     """
 
     def __init__(self) -> None:
@@ -145,11 +147,14 @@ class AccessControlList:
         self.tokens: dict[str, str] = {}
         self.task_logs: Collection[str] = ("tasks",)
         self.feature = FEATURE
+        self.version = 0
         # Indexes derived from the grants.
-        self._groups: dict[str, tuple[str, ...]] = {}  # the groups of each name
+        self._groups: dict[str, list[str]] = {}  # the groups of each name, sorted
         # (who, right, machine) -> path -> grant
         self._paths: dict[tuple[str, str, str], dict[str, Grant]] = {}
-        self._known: dict[str, None] = {}  # names and groups that have a permission
+        self._known: Counter[str] = Counter()  # the permissions of each name and group
+        self._bearers: dict[str, list[str]] = {}  # the names of each token hash, oldest first
+        self._administrators = 0  # client names only
 
     # --- permission checks ---
 
@@ -205,22 +210,30 @@ class AccessControlList:
                 "there are no rights yet, and everybody may do everything: the first is your own to"
                 f" administer (paxos access grant {Grant(name, ADMINISTER)})"
             )
-        grants = dict(self.grants)
+        self._validate(changes)
+        self.version += 1
         for verb, grant in changes:
             if verb == _GRANT:
-                grants[grant] = None
-            elif grants.pop(grant, grant) is not None:
+                self._add(grant)
+            else:
+                self._remove(grant)
+            self.did.append(Did(at.slot, at.calendar, plain(name), f"{verb} {grant}"))
+        return b""
+
+    def _validate(self, changes: Iterable[tuple[str, Grant]]) -> None:
+        """Check the table that ``changes`` would produce, without changing or copying this one."""
+        exists: dict[Grant, bool] = {}
+        for verb, grant in changes:
+            if verb == _REVOKE and not exists.get(grant, grant in self.grants):
                 raise CommandFailed(f"there is no such grant: {grant}")
-        if len(grants) > GRANTS_MAX:
+            exists[grant] = verb == _GRANT
+        added = {grant: after - (grant in self.grants) for grant, after in exists.items()}
+        if len(self.grants) + sum(added.values()) > GRANTS_MAX:
             raise CommandFailed(f"too many grants: the limit is {GRANTS_MAX}")
-        if not any(g.right == ADMINISTER and is_name(g.who) for g in grants):
+        if not self._administrators + sum(n for g, n in added.items() if _names_administrator(g)):
             raise CommandFailed(
                 "somebody must be able to change rights: grant another name to administer first"
             )
-        self._take(grants)
-        for verb, grant in changes:
-            self.did.append(Did(at.slot, at.calendar, plain(name), f"{verb} {grant}"))
-        return b""
 
     def query(self, name: str, query: bytes) -> bytes:
         """Return the whole ACL, or only the caller's grants if the query is ``mine``.
@@ -230,7 +243,7 @@ class AccessControlList:
         """
         if query == b"mine":
             whom = self.speaks_for(name)
-            mine = [grant for grant in sorted(self.grants) if grant.who in whom]
+            mine = sorted(grant for grant in self.grants if grant.who in whom)
             return _text([("", plain(name)), *((_GRANT, *grant) for grant in mine)])
         if self.grants and not self.administers(name):
             raise refusal(name, Grant(name, ADMINISTER))
@@ -238,7 +251,8 @@ class AccessControlList:
 
     def name_administrator(self, name: str) -> None:
         """Make ``name`` an administrator, when a cluster is bootstrapped with an existing ACL."""
-        self._take({**self.grants, Grant(name, ADMINISTER): None})
+        self.version += 1
+        self._add(Grant(name, ADMINISTER))
 
     # --- snapshots ---
 
@@ -274,17 +288,55 @@ class AccessControlList:
         done = [(_DID, str(slot), str(at), by, what) for slot, at, by, what in self.did]
         return [*((_GRANT, *grant) for grant in sorted(self.grants)), *done]
 
-    def _take(self, grants: dict[Grant, None]) -> None:
-        self.grants = grants
-        self._paths = {}
-        for grant in sorted(grants):
-            self._paths.setdefault(grant[:3], {})[grant.path] = grant
-        self._known = dict.fromkeys(g.who for g in grants if g.right not in (MEMBER, BEARER))
-        self.tokens = {grant.path: grant.who for grant in grants if grant.right == BEARER}
-        self._groups = {}
-        for who, right, _, group in sorted(grants):
-            if right == MEMBER:
-                self._groups[who] = (*self._groups.get(who, ()), GROUP + group)
+    def _take(self, grants: Iterable[Grant]) -> None:
+        self.version += 1
+        self.grants, self.tokens, self._paths, self._groups, self._bearers = {}, {}, {}, {}, {}
+        self._known, self._administrators = Counter(), 0
+        for grant in grants:
+            self._add(grant)
+
+    def _add(self, grant: Grant) -> None:
+        if grant in self.grants:
+            return
+        who, right, _, path = grant
+        self.grants[grant] = None
+        self._paths.setdefault(grant[:3], {})[path] = grant
+        self._administrators += _names_administrator(grant)
+        if right == MEMBER:
+            insort(self._groups.setdefault(who, []), GROUP + path)
+        elif right == BEARER:
+            self._bearers.setdefault(path, []).append(who)
+            self.tokens[path] = who
+        else:
+            self._known[who] += 1
+
+    def _remove(self, grant: Grant) -> None:
+        who, right, _, path = grant
+        del self.grants[grant], self._paths[grant[:3]][path]
+        _drop_if_empty(self._paths, grant[:3])
+        self._administrators -= _names_administrator(grant)
+        if right == MEMBER:
+            self._groups[who].remove(GROUP + path)
+            _drop_if_empty(self._groups, who)
+        elif right == BEARER:
+            names = self._bearers[path]
+            names.remove(who)
+            if names:
+                self.tokens[path] = names[-1]
+            else:
+                del self.tokens[path], self._bearers[path]
+        else:
+            self._known[who] -= 1
+            _drop_if_empty(self._known, who)
+
+
+def _drop_if_empty(table: dict[Any, Any], key: object) -> None:
+    if not table[key]:
+        del table[key]
+
+
+def _names_administrator(grant: Grant) -> bool:
+    return grant.right == ADMINISTER and is_name(grant.who)
 
 
 def _covering(paths: Mapping[str, Grant], path: str | None) -> Grant | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Hashable
+from collections.abc import Collection, Hashable, Mapping
 
 from paxos.core.events import ClientProved
 from paxos.core.ids import ClientId, Slot
@@ -80,6 +80,8 @@ class ClientRouting:
         self.watching: dict[ClientId, dict[int, Watch]] = {}
         self.watched: Counter[str] = Counter()
         self.watched_from = Slot(0)
+        # The pending watches again, by state machine, query, and client and number.
+        self._by_query: dict[str, dict[bytes, dict[tuple[ClientId, int], Watch]]] = {}
 
     def name(self, client: ClientId) -> str:
         """Return the client's authenticated name, or an empty string."""
@@ -135,6 +137,8 @@ class ClientRouting:
             return False
         watches[watch.number] = watch
         self.watched[watch.machine] += 1
+        queries = self._by_query.setdefault(watch.machine, {})
+        queries.setdefault(watch.query, {})[client, watch.number] = watch
         self.watched_from = max(self.watched_from, watch.at_least)
         return True
 
@@ -143,14 +147,27 @@ class ClientRouting:
         watches = self.watching.get(client, {})
         watch = watches.pop(number, None)
         if watch is not None:
-            self._uncount(watch)
+            self._uncount(client, watch)
         if not watches:
             self.watching.pop(client, None)
 
-    def _uncount(self, watch: Watch) -> None:
+    def _uncount(self, client: ClientId, watch: Watch) -> None:
+        queries = self._by_query[watch.machine]
+        del queries[watch.query][client, watch.number]
+        if not queries[watch.query]:
+            del queries[watch.query]
         self.watched[watch.machine] -= 1
         if not self.watched[watch.machine]:
-            del self.watched[watch.machine]
+            del self.watched[watch.machine], self._by_query[watch.machine]
+
+    def watches_among(self, named: Mapping[str, Collection[bytes]]) -> list[tuple[ClientId, Watch]]:
+        """Return the watches with the ``named`` queries, and all those of other state machines."""
+        return [
+            (client, watch)
+            for machine, queries in self._by_query.items()
+            for query in named.get(machine, queries)
+            for (client, _), watch in queries.get(query, {}).items()
+        ]
 
     def watches(self) -> list[tuple[ClientId, Watch]]:
         """Return every waiting watch."""
@@ -165,4 +182,4 @@ class ClientRouting:
             self.waiting = [entry for entry in self.waiting if entry[2] != client]
             heapq.heapify(self.waiting)
         for watch in self.watching.pop(client, {}).values():
-            self._uncount(watch)
+            self._uncount(client, watch)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from hashlib import blake2b
 from itertools import chain, groupby, repeat
@@ -48,6 +48,7 @@ from paxos.core.state_machine import (
     Stamp,
     StateMachine,
     Stirring,
+    StirringByQuery,
     Timed,
     Watchable,
     batched,
@@ -143,6 +144,7 @@ class Executor:
         self._watchable = {n: m for n, m in self._machines.items() if isinstance(m, Watchable)}
         self._batched = {n: batched(m) for n, m in self._machines.items()}
         self._stirring = {n: m for n, m in self._machines.items() if isinstance(m, Stirring)}
+        self._by_query = {n: m for n, m in self._machines.items() if isinstance(m, StirringByQuery)}
         self._timed = {n: m for n, m in self._machines.items() if isinstance(m, Timed)}
         self._unpack = unpack
         self._session_requests_max = session_requests_max
@@ -363,9 +365,20 @@ class Executor:
         except Exception as error:  # noqa: BLE001 - the exception becomes the result
             return Status.FAILED, self._failure(machine, error)
 
-    def quiet(self) -> set[str]:
-        """Return the state machines that have had no watch events since the previous call."""
-        return {name for name, machine in self._stirring.items() if not machine.stirs()}
+    def stirred(self, *, by_query: bool) -> dict[str, Collection[bytes]]:
+        """Return the watch queries that may have had events since the previous call, by machine.
+
+        If a state machine is missing from the result, all its watches must be polled.
+        """
+        found: dict[str, Collection[bytes]] = {}
+        precise = self._by_query if by_query else {}
+        for name, indexed in precise.items():
+            if (queries := indexed.stirred_queries()) is not None:
+                found[name] = queries
+        for name, machine in self._stirring.items():
+            if name not in precise and not machine.stirs():
+                found[name] = ()
+        return found
 
     def watch(
         self, machine: str, query: bytes, name: str = "", *, is_new: bool = True

@@ -8,7 +8,7 @@ recurse about 900 frames deep, and that limit is the same on every replica.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from paxos.core.config import FEATURE_FIRST
@@ -161,6 +161,17 @@ class Stirring(Protocol):
 
         The replica calls this after each applied batch while watches are pending, and polls them
         only if it returns True. It must be fast.
+        """
+
+
+@runtime_checkable
+class StirringByQuery(Protocol):
+    """Optional interface that lets the replica poll only the watches that may have an event."""
+
+    def stirred_queries(self) -> Collection[bytes] | None:
+        """Return the queries of the watches to poll since the previous call, or None for all.
+
+        The replica calls this in place of ``Stirring.stirs`` while many watches are pending.
         """
 
 

@@ -15,7 +15,7 @@ matching change.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
 WAITING_MAX = 65_536
@@ -29,14 +29,19 @@ KeysAt = Callable[[int], Iterable[str]]
 class Interest:
     """A watched key or prefix, which is tracked until the first change that matches it."""
 
-    __slots__ = ("exact", "pattern", "since", "touched_at", "waiting")
+    __slots__ = ("exact", "pattern", "queries", "since", "touched_at")
 
     def __init__(self, pattern: str, exact: bool, since: int) -> None:
         self.since = since  # every change after this revision is matched against the pattern
         self.pattern = pattern
         self.exact = exact
         self.touched_at = 0  # the first revision that matched, or 0
-        self.waiting = 0  # the number of watches that share this interest
+        self.queries: dict[bytes, None] = {}  # the watches that share this interest
+
+    @property
+    def waiting(self) -> int:
+        """The number of watches that share this interest."""
+        return len(self.queries)
 
 
 class Waiting(NamedTuple):
@@ -61,7 +66,7 @@ class WatchIndex:
     Attributes:
         through: The last revision whose changes have been matched. It is a plain attribute because
             every write reads it. Only ``advance`` and ``pass_over`` change it.
-        stirred: Whether any watch may have a new event. Set it to False before polling all watches.
+        stirred: Whether any watch may have had a new event since ``take_any`` was last called.
     """
 
     def __init__(self, waiting_max: int = WAITING_MAX) -> None:
@@ -73,6 +78,38 @@ class WatchIndex:
         self._ascending: tuple[int, ...] = ()  # the keys of _lengths, sorted
         self.through = 0
         self.stirred = True  # a new index has not seen the pending watches yet
+        self._stirred_queries: dict[bytes, None] | None = None  # None stands for all
+        self._all_polled_at = 0
+
+    def stir(self, query: bytes) -> None:
+        """Note that a watch must be polled again."""
+        self.stirred = True
+        if self._stirred_queries is not None:
+            self._stirred_queries[query] = None
+            if len(self._stirred_queries) > self._waiting_max:  # ``take_queries`` is not in use
+                self._stirred_queries = None
+
+    def stir_all(self) -> None:
+        """Note that every watch must be polled again."""
+        self.stirred, self._stirred_queries = True, None
+
+    def take_any(self, period: int) -> bool:
+        """Return whether the caller must poll all watches now.
+
+        That is also due every ``period`` revisions, so that idle ones get progress notifications.
+        """
+        if not self.stirred and self.through - self._all_polled_at < period:
+            return False
+        self.stirred, self._stirred_queries, self._all_polled_at = False, {}, self.through
+        return True
+
+    def take_queries(self, period: int) -> Collection[bytes] | None:
+        """Like ``take_any``, but return the watches to poll, or None for all."""
+        queries, self._stirred_queries, self.stirred = self._stirred_queries, {}, False
+        if queries is not None and self.through - self._all_polled_at < period:
+            return queries
+        self._all_polled_at = self.through
+        return None
 
     def advance(self, keys_at: KeysAt, through: int) -> None:
         """Match each new change up to revision ``through`` against the watched patterns."""
@@ -110,41 +147,45 @@ class WatchIndex:
         """
         self._drop(query)
         patterns = (pattern,) if isinstance(pattern, str) else pattern
-        self._waiting[query] = Waiting(tuple(self._join(each, exact) for each in patterns), after)
+        interests = tuple(self._join(query, each, exact) for each in dict.fromkeys(patterns))
+        self._waiting[query] = Waiting(interests, after)
         if len(self._waiting) > self._waiting_max:
-            self._drop(next(iter(self._waiting)))
-            self.stirred = True
+            self._drop(evicted := next(iter(self._waiting)))
+            self.stir(evicted)
 
-    def _join(self, pattern: str, exact: bool) -> Interest:
-        """Return the interest for a key or prefix, and increment its reference count."""
+    def _join(self, query: bytes, pattern: str, exact: bool) -> Interest:
+        """Return the interest for a key or prefix, and add a watch to it."""
         table = self._keys if exact else self._prefixes
         interest = table.get(pattern)
         if interest is None:
             interest = table[pattern] = Interest(pattern, exact, self.through)
             if not exact:
                 self._count_length(len(pattern), 1)
-        interest.waiting += 1
+        interest.queries[query] = None
         return interest
 
     def _touch(self, key: str, revision: int) -> None:
         interest = self._keys.pop(key, None)
         if interest is not None:
-            interest.touched_at = revision
-            self.stirred = True
+            self._match(interest, revision)
         for length in self._ascending:
             if length > len(key):
                 break
             interest = self._prefixes.pop(key[:length], None)
             if interest is not None:
-                interest.touched_at = revision
-                self.stirred = True
+                self._match(interest, revision)
                 self._count_length(length, -1)
+
+    def _match(self, interest: Interest, revision: int) -> None:
+        interest.touched_at = revision
+        for query in interest.queries:
+            self.stir(query)
 
     def _drop(self, query: bytes) -> None:
         waiting = self._waiting.pop(query, None)
         for interest in () if waiting is None else waiting.interests:
-            interest.waiting -= 1
-            if interest.waiting or interest.touched_at:
+            del interest.queries[query]
+            if interest.queries or interest.touched_at:
                 continue
             if interest.exact:
                 del self._keys[interest.pattern]

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from statemachines.common.fields import Fields
 
 _RECORD_FIELDS_MAX = 4
+_STALE_ENDS_MAX = 64
 
 
 class Lease(NamedTuple):
@@ -118,6 +119,9 @@ class Leases:
         for key in self._keys.pop(lease, ()):
             del self.lease_of[key]
             self._guests.discard(key)
+        if len(self.ends) > 2 * len(self._leases) + _STALE_ENDS_MAX:
+            # ``due`` drops only the top entry, so those of revoked leases would pile up behind it.
+            self.ends = sorted((each.ends, number) for number, each in self._leases.items())
 
     def tie(self, key: str, lease: int, caller: str = "") -> None:
         """Attach a key to a lease on behalf of ``caller``, replacing the key's old lease."""

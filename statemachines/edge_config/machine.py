@@ -17,7 +17,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain
 from typing import Any
@@ -76,7 +76,6 @@ class EdgeConfig:
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
         self._enforces_quota = False  # follows the feature level of the slot that is being applied
         self._watches = WatchIndex()
-        self._stirred_at = 0  # the revision at which all watches were last polled
         self._pack: Callable[[object], bytes] = Packer().pack
         self._commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.PUT: self._put,
@@ -186,7 +185,7 @@ class EdgeConfig:
             return self._progress(waiting.after)
         pattern, exact, after = self._decode_watch(query)
         if after > store.revision:
-            self._watches.stirred = True  # make sure that this watch is polled again
+            self._watches.stir(query)
             return None  # this replica lags behind the one that sent the previous response
         return self._events(query, pattern, exact, touched_at or after + 1)
 
@@ -195,12 +194,15 @@ class EdgeConfig:
 
         This also returns True periodically, so that idle watches get progress notifications.
         """
-        store, watches = self._store, self._watches
-        watches.advance(store.keys_at, store.revision)
-        if not watches.stirred and store.revision - self._stirred_at < self._window() // 4:
-            return False
-        watches.stirred, self._stirred_at = False, store.revision
-        return True
+        self._watches.advance(self._store.keys_at, self._store.revision)
+        return self._watches.take_any(self._window() // 4)
+
+    def stirred_queries(self) -> Collection[bytes] | None:
+        """Return the watches that may have a new event; see ``StirringByQuery``."""
+        if type(self).watch is not EdgeConfig.watch:
+            return None  # a subclass has watches that the index does not know
+        self._watches.advance(self._store.keys_at, self._store.revision)
+        return self._watches.take_queries(self._window() // 4)
 
     def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
         """Return the permissions that a command requires; see ``Guarded``."""
@@ -470,7 +472,7 @@ class EdgeConfig:
             # Match changes against pending watches before compacting them. Otherwise a watch could
             # not distinguish "no events" from "events lost".
             self._watches.advance(store.keys_at, store.revision)
-        self._watches.stirred = True
+        self._watches.stir_all()
         store.compact_to(oldest)
 
     # --- queries ----------------------------------------------------------------------------------
@@ -640,24 +642,28 @@ class EdgeConfig:
         store = self._store
         if first <= store.oldest:
             raise form.compacted(first - 1, store.oldest, store.begins)
+        end = min(store.revision, first - 1 + self._limits.scan_max)
         if self._watches.is_quiet(pattern, exact, first - 1):
             # Skip the scan: many edges poll repeatedly, and each poll would otherwise scan the
             # changes of all other edges.
-            return min(store.revision, first - 1 + self._limits.scan_max), []
+            return end, []
+        # For the same reason, stop at the last matching change if that is cheap to find.
+        patterns = (pattern,) if isinstance(pattern, str) else pattern
+        last = max((store.last_change(each, exact, end - first) for each in patterns), default=0)
         budget = _ResponseBudget(self._limits, self._limits.answer_items_max)
         events: list[Fields | None] = []
         through = first - 1
-        for revision in range(first, store.revision + 1):
-            found = [
-                version
-                for version, _ in store.log[revision]
-                if (version[KEY] == pattern if exact else version[KEY].startswith(pattern))
-            ]
+        for revision in range(first, last + 1):
+            if exact:
+                change = store.change_at(revision, patterns[0])
+                found = [] if change is None else [change[0]]
+            else:
+                found = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
             if not budget.take(sum(map(_size, found)) if found else None, len(found)):
-                break
+                return through, events
             events.extend(found)
             through = revision
-        return through, events
+        return end, events
 
     def _progress(self, after: int) -> bytes | None:
         """Return a progress notification once an idle watch lags by half the retained history."""

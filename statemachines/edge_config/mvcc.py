@@ -54,6 +54,9 @@ TIME: Final = 6
 Change = tuple[Version, Version | None]
 """A key's new and previous versions. For a new key, the previous one is None or a deletion."""
 
+_SEARCHED_MAX = 8
+"""A revision with more changes than this is indexed by key when one of them is first looked up."""
+
 
 def entry_bytes(key: str, value: bytes | None) -> int:
     """Return the bytes that a key and value are charged against the quota; 0 for a deletion."""
@@ -106,7 +109,8 @@ class MvccStore:
             if QUEUED in key:
                 self.queues.add(key, version[CREATED])
         self.log: dict[int, tuple[Change, ...]] = {}
-        self._staged: tuple[Change, ...] = ()  # written at revision + 1, not yet committed
+        self._by_key: dict[int, dict[str, Change]] = {}  # see ``_SEARCHED_MAX``
+        self._staged: list[Change] = []  # written at revision + 1, not yet committed
         self._deleted = 0  # keys whose newest version is a deletion
         self._deletions: deque[Version] = deque()  # the tombstones in the log, oldest first
         self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
@@ -147,7 +151,7 @@ class MvccStore:
                 self.queues.remove(key, before[CREATED])
         else:
             version = self._write(key, value, content_type, time, before)
-        self._staged += ((version, before),)
+        self._staged.append((version, before))
 
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
         """Write one key and return the new revision. Faster than ``stage`` plus ``commit``."""
@@ -190,7 +194,7 @@ class MvccStore:
         """
         if self._staged:
             self.revision += 1
-            self.log[self.revision], self._staged = self._staged, ()
+            self.log[self.revision], self._staged = tuple(self._staged), []
         return self.revision
 
     def skip_to(self, revision: int) -> None:
@@ -213,6 +217,9 @@ class MvccStore:
         if self._captures:
             for revision in forgotten:
                 self._save_for_captures(revision, self.log[revision])
+        if self._by_key:
+            for revision in forgotten:
+                self._by_key.pop(revision, None)
         for changes in map(self.log.pop, forgotten):
             for _, before in changes:
                 # ``version_bytes``, inlined: this runs for every write.
@@ -273,8 +280,36 @@ class MvccStore:
 
     def _before(self, version: Version) -> Version | None:
         """Return the previous version of a key, if the log still has it."""
-        changes = self.log.get(version[REVISION], ())
-        return next((before for changed, before in changes if changed is version), None)
+        change = self.change_at(version[REVISION], version[KEY])
+        return None if change is None else change[1]
+
+    def change_at(self, revision: int, key: str) -> Change | None:
+        """Return the change of a key at a revision, if the log has one."""
+        changes = self.log.get(revision, ())
+        if len(changes) > _SEARCHED_MAX:
+            if revision not in self._by_key:
+                self._by_key[revision] = {change[0][KEY]: change for change in changes}
+            return self._by_key[revision].get(key)
+        for change in changes:
+            if change[0][KEY] == key:
+                return change
+        return None
+
+    def last_change(self, pattern: str, exact: bool, keys_max: int) -> int:
+        """Return a revision after which no key that matches ``pattern`` has changed.
+
+        If more than ``keys_max`` keys match, this is the current revision.
+        """
+        if exact:
+            return self.latest[pattern][REVISION] if pattern in self.latest else 0
+        last = 0
+        for count, key in enumerate(self.scan(pattern)):
+            if not key.startswith(pattern):
+                break
+            if count >= keys_max:
+                return self.revision
+            last = max(last, self.latest[key][REVISION])
+        return last
 
     def scan(self, start: str) -> Iterator[str]:
         """Yield the retained keys from ``start`` on, in order, including deleted ones."""

@@ -14,7 +14,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import NoReturn
 
 from msgpack import Packer
@@ -147,6 +147,12 @@ class TaskLog:
         """
         answer = self._queries.watch(query)
         return None if answer is None else self._pack(answer)
+
+    def stirred_queries(self) -> Collection[bytes] | None:
+        """Return the watches that may have a new event; see ``StirringByQuery``."""
+        if type(self).watch is not TaskLog.watch:
+            return None  # a subclass has watches that the index does not know
+        return self._queries.stirred_queries()
 
     def command_needs(self, command: bytes) -> Iterator[Need | Ownership]:
         """Return the permissions that a command requires; see ``Guarded``."""

@@ -6,7 +6,7 @@ or fails with an error. The index of pending watches is a node-local cache, not 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Any
 
@@ -179,6 +179,11 @@ class TaskQueries:
         """Match new changes against pending watches. Call this before compacting changes."""
         self._watches.advance(self._touched, self._store.revision)
 
+    def stirred_queries(self) -> Collection[bytes] | None:
+        """Return the watches that may have a new event; see ``StirringByQuery``."""
+        self.look_at_changes()
+        return self._watches.take_queries(self._limits.keep_changes // 4)
+
     def _touched(self, revision: int) -> list[str]:
         """Return the ``WatchIndex`` keys of the change at a revision."""
         change = self._store.changes[revision]
@@ -192,6 +197,8 @@ class TaskQueries:
         if waiting is not None and not waiting.touched_at:
             return self._move_on(waiting.after)
         scope, name, after = _decode_watch(query)
+        if scope == WORK or after > store.revision:
+            self._watches.stir(query)  # the index cannot tell when this watch has an event
         if scope == WORK:
             return self._work(name, after)
         if waiting is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable, Mapping
+from typing import Any
 
 import pytest
 
@@ -54,6 +55,7 @@ from paxos.core.messages import (
 )
 from paxos.core.proposer import Phase
 from paxos.core.quorum import Quorums
+from paxos.core.reads.handler import FEW_WATCHES
 from paxos.core.records import DecidedRecord, WatermarkRecord, replay
 from paxos.core.replica import Replica, Role
 from paxos.core.state_machine import Stamp, StateMachine
@@ -938,6 +940,34 @@ def test_slot_costs_the_same_however_many_watches_wait_for_something_else() -> N
         return counter.calls
 
     assert calls(500) == calls(1)
+
+
+@pytest.mark.parametrize("named", [[b"1", b"gone"], None])
+def test_many_watches_are_polled_only_if_their_machine_names_their_query(named: Any) -> None:
+    polled: list[bytes] = []
+
+    class Indexed(Register):
+        def watch(self, query: bytes) -> bytes | None:
+            polled.append(query)
+            return super().watch(query)
+
+        def stirs(self) -> bool:
+            raise AssertionError("it would forget which queries were stirred")
+
+        def stirred_queries(self) -> Any:
+            return named
+
+    cluster = Stepped(voters=(1,), machines=lambda: {"r": Indexed(), "other": Register()})
+    cluster.run(2.0)
+    session = cluster.open_session(1, 7)
+    queries = [b"1", *(b"%d" % number for number in range(1, FEW_WATCHES + 1))]
+    for number, query in enumerate(queries):
+        cluster.handle(1, WatchRequested(8, Watch(number, "r", query, 0)))
+    cluster.handle(1, WatchRequested(9, Watch(0, "other", b"1", 0)))
+    polled.clear()
+    cluster.submit(1, 7, put(session, 1, b"x"))
+    assert polled == (queries if named is None else [b"1", b"1"])
+    assert [answer.number for _, _, answer in answers(cluster, ReadAnswer)] == [0, 1]
 
 
 def test_watches_over_the_bound_are_refused() -> None:

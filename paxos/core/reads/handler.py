@@ -46,6 +46,12 @@ from paxos.core.reads.barrier import ReadBarrier, RemoteRequest
 from paxos.core.reads.staleness import Staleness, TakenRead, arrived
 from paxos.core.snapshots.coordinator import Snapshots
 
+FEW_WATCHES = 32
+"""Up to this many pending watches are all polled when one of them may have an event.
+
+That is cheap, and gives idle watches their progress notifications as early as possible.
+"""
+
 
 class ReadHandler:
     """The reads and watches of one replica's clients.
@@ -97,7 +103,7 @@ class ReadHandler:
         self.barrier = ReadBarrier()
         self.ages = Staleness(elector.number, timing)
         self.backpressure = Backpressure()
-        self._last_poll = (executor.rights.grants, 0)  # the ACL and slot of the last watch poll
+        self._last_poll = (executor.rights.version, 0)  # the ACL and slot of the last watch poll
 
     # --- client requests ---
 
@@ -262,18 +268,18 @@ class ReadHandler:
 
     def poll_watches(self, out: list[Effect]) -> None:
         """Poll the watches that may have new events."""
-        (grants, through), present = self._last_poll, self._executor.rights.grants
-        self._last_poll = (present, self._executor.applied_through)
-        quiet, clients = self._executor.quiet(), self._clients
-        if (
-            present is grants
-            and clients.watched_from <= through
-            and clients.watched.keys() <= quiet
-        ):
-            return  # fast path: this runs for every slot, and there may be many watches
-        for client, watch in clients.watches():
-            is_new = present is not grants or watch.at_least > through
-            if is_new or watch.machine not in quiet:
+        (acl, through), clients = self._last_poll, self._clients
+        self._last_poll = (self._executor.rights.version, self._executor.applied_through)
+        acl_changed = acl != self._executor.rights.version
+        many = clients.watched.total() > FEW_WATCHES
+        stirred = self._executor.stirred(by_query=many)
+        has_new = acl_changed or clients.watched_from > through
+        if not has_new and not any(stirred.get(machine, True) for machine in clients.watched):
+            return  # fast path: this runs for every slot
+        pending = clients.watches_among(stirred) if many and not has_new else clients.watches()
+        for client, watch in pending:
+            is_new = acl_changed or watch.at_least > through
+            if is_new or watch.machine not in stirred or watch.query in stirred[watch.machine]:
                 self._poll_watch(client, watch, is_new, out)
 
     def _poll_watch(self, client: ClientId, watch: Watch, is_new: bool, out: list[Effect]) -> None:
