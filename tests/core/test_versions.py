@@ -1,0 +1,606 @@
+"""Versions of hand-written state machines, and of a minimal machine with a schema."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos import codec
+from paxos.core import versions
+from paxos.core.activation import REHEARSAL_RETRY_S
+from paxos.core.config import FEATURE, FEATURE_VERSIONS, Configuration, Part
+from paxos.core.divergence.detector import NOT_COMPUTED
+from paxos.core.effects import Send
+from paxos.core.errors import (
+    ConfigurationInvalid,
+    InvariantBroken,
+    MachineIncompatible,
+    StatesDiffer,
+)
+from paxos.core.events import PeerConnected, PeerDisconnected, Received, SnapshotFetched
+from paxos.core.executor import Executor
+from paxos.core.ids import Voter
+from paxos.core.limits import Limits
+from paxos.core.messages import (
+    Activate,
+    CatchUp,
+    Decided,
+    OpenSession,
+    Reconfigure,
+    Results,
+    SnapshotName,
+    SnapshotOffer,
+    Submit,
+    Supports,
+    TakeSnapshot,
+)
+from paxos.core.quorum import Quorums
+from paxos.core.results import REJECTED
+from paxos.core.state_machine import CRASHED, CommandFailed, start_at_newest
+from paxos.core.value import Value
+from paxos.testing.stepped import WITNESS_ROLES, Stepped
+from tests.core.changes import ask, change, voting
+
+
+class Notes:
+    """Version 1. It records each command with the version in force."""
+
+    wording = "refused"
+
+    def __init__(self):
+        self.notes = []
+
+    def apply(self, command, at):
+        if command == b"refuse":
+            raise CommandFailed(self.wording)
+        if command == b"crash":
+            raise KeyError(command)
+        self.notes.append(b"%b v%d" % (command, at.version))
+        return self.notes[-1]
+
+    def query(self, query):
+        return b", ".join(self.notes)
+
+    def snapshot(self):
+        return list(self.notes)
+
+    def restore(self, chunks):
+        self.notes = list(chunks)
+
+
+class Reworded(Notes):
+    wording = "declined, with a longer explanation"
+
+
+class Notes2(Notes):
+    machine_version = 2
+
+    def migrate(self, at):
+        self.notes.append(b"migrated to %d at %d" % (at.version, at.slot))
+
+
+class Notes3(Notes2):
+    machine_version = 3
+
+
+class Only3(Notes3):
+    oldest_version = 3
+
+
+class Broken(Notes2):
+    error = ZeroDivisionError
+
+    def migrate(self, at):
+        raise self.error
+
+
+class Letters(Notes2):
+    """A machine whose schema is the set of the one-letter commands that it knows."""
+
+    machine_version = 1
+    known = b"a"
+    rehearsals = 0
+    migration_error = None
+
+    def __init__(self):
+        super().__init__()
+        self.accepted = self.known
+
+    def describe(self):
+        return self.known
+
+    def common_schema(self, version, described, active, may_widen):
+        bounds = [*described, *([] if may_widen or not active else [active])]
+        return bytes(sorted(set.intersection(*map(set, bounds)))) or None
+
+    def adopt(self, version, schema):
+        if b"!" in schema:
+            raise MachineIncompatible("the state differs")
+        self.accepted = schema or self.known
+
+    def rehearse(self, version, at):
+        self.rehearsals += 1
+        if self.migration_error:
+            raise self.migration_error
+
+    def disabled(self):
+        return [chr(letter) for letter in self.known if letter not in self.accepted]
+
+    def apply(self, command, at):
+        if command not in self.accepted:
+            raise CommandFailed("unknown")
+        if command not in self.known:
+            raise MachineIncompatible(f"no command {command.decode()}")
+        return super().apply(command, at)
+
+
+def letters(known, **members):
+    return type("Letters", (Letters,), {"known": known, **members})
+
+
+class Fleet(Stepped):
+    """A cluster whose nodes can run different code, and which reports connections."""
+
+    def __init__(self, *code, feature=FEATURE, **options):
+        self.code = dict(enumerate(code, 1))
+        self.machine = {}
+        self.sent = 0
+        voters = Quorums.majority([Voter(node, 100 + node) for node in self.code])
+        self.session = 0
+        super().__init__(founding=Configuration(1, voters, feature=feature), alpha=4, **options)
+        self.run(2.0)
+
+    def start(self, node):
+        self.machine[node] = self.code[node]()
+        self._machines = lambda: {"m": self.machine[node]}
+        replica = super().start(node)
+        for peer in [each for each in self.replicas if each != node]:
+            self.handle(node, PeerConnected(self.identity[peer]))
+            self.handle(peer, PeerConnected(self.identity[node]))
+        return replica
+
+    def stop(self, node):
+        super().stop(node)
+        self.lose(lambda transit: transit.source == node)
+        for peer in list(self.replicas):
+            self.handle(peer, PeerDisconnected(self.identity[node]))
+
+    def deploy(self, code, *nodes):
+        for node in nodes or sorted(self.code):
+            if node in self.replicas:
+                self.stop(node)
+            self.code[node] = code
+            self.start(node)
+            self.run(2.0)
+
+    @property
+    def leader(self):
+        (leader,) = self.leaders()
+        return leader
+
+    @property
+    def follower(self):
+        return max(node for node in self.replicas if node != self.leader)
+
+    def write(self, command, number=None):
+        self.session = self.session or self.open_session(self.leader, 7)
+        self.sent += number is None
+        self.submit(self.leader, 7, Submit(self.session, number or self.sent, 0, "m", (command,)))
+        self.run(0.3)
+        return [a for _, _, a in self.replies if isinstance(a, Results)][-1].results[0].data
+
+    def snapshot_all(self):
+        for node in self.replicas:
+            self.ask(node, TakeSnapshot(1))
+        self.run(1.0)
+
+    def versions(self):
+        return [replica.executor.versions.of("m") for replica in self.replicas.values()]
+
+    def status(self, node):
+        return self.replicas[node].status(self.now).machines["m"]
+
+    def notes(self):
+        (notes,) = {tuple(self.machine[node].notes) for node in self.replicas}
+        return notes
+
+
+def running(*code, **options):
+    fleet = Fleet(*code, **options)
+    fleet.write(b"a")
+    return fleet
+
+
+# --- versions -------------------------------------------------------------------------------------
+
+
+def test_version_rises_at_one_slot_once_the_last_member_supports_it():
+    fleet = running(Notes, Notes, Notes)
+    fleet.deploy(Notes2, 1, 2)
+    assert fleet.write(b"b") == b"b v1"
+    fleet.deploy(Notes2, 3)
+    assert fleet.write(b"c") == b"c v2"
+    slot = fleet.status(1).activated_at
+    assert fleet.notes() == (b"a v1", b"b v1", b"migrated to 2 at %d" % slot, b"c v2")
+    assert {replica.snapshots.latest.through for replica in fleet.replicas.values()} == {slot}
+
+
+def test_member_that_is_down_delays_the_version_although_it_reported_before():
+    fleet = running(Notes, Notes, Notes)
+    fleet.deploy(Notes2, 1, 2)
+    fleet.stop(1)
+    fleet.deploy(Notes2, 3)
+    assert fleet.versions() == [1, 1]
+    fleet.deploy(Notes, 1)  # it returns with the old code
+    assert fleet.write(b"b") == b"b v1"
+
+
+def test_learner_with_old_code_delays_the_version_and_a_witness_does_not():
+    fleet = running(Notes, Notes, Notes)
+    fleet.code |= {4: Notes, 5: Notes}
+    fleet.join(4)
+    fleet.join(5, WITNESS_ROLES)
+    change(fleet, voting([1, 2, 3], [4]) | {5: Part.WITNESS})
+    fleet.deploy(Notes2, 1, 2, 3)
+    assert fleet.write(b"b") == b"b v1"
+    fleet.deploy(Notes2, 4)
+    assert fleet.write(b"c") == b"c v2"
+
+
+def test_version_waits_for_a_membership_change_that_is_in_progress():
+    fleet = running(Notes2, Notes2, Notes)
+    fleet.stop(3)
+    fleet.run(2.0)
+    ask(fleet, voting([1, 2, 3, 4]))  # node 4 does not exist, so the change waits
+    fleet.deploy(Notes2, 3)
+    assert fleet.versions() == [1, 1, 1]
+    fleet.run(6.0)
+    assert fleet.versions() == [2, 2, 2]
+
+
+def test_lost_report_is_requested_again():
+    fleet = running(Notes2, Notes2, Notes)
+    fleet.stop(3)
+    fleet.code[3] = Notes2
+    fleet.start(3)
+    fleet.run(2.0, lambda transit: not isinstance(transit.message, Supports))
+    assert fleet.versions() == [1, 1, 1]
+    fleet.run(0.5)
+    assert fleet.versions() == [2, 2, 2]
+
+
+def test_skipped_version_is_migrated_too():
+    fleet = running(Notes, Notes, Notes)
+    fleet.deploy(Notes3)
+    assert [note[:13] for note in fleet.notes()[1:]] == [b"migrated to 2", b"migrated to 3"]
+
+
+def test_new_cluster_starts_at_the_newest_version_without_waiting_for_an_absent_member():
+    fleet = Fleet(Notes3, Notes3, Notes3)
+    assert fleet.write(b"a") == b"a v3"
+    fleet = Fleet(Only3, Only3, Notes)
+    assert fleet.status(1).version is None
+    fleet.stop(3)
+    fleet.run(2.0)
+    assert fleet.write(b"a") == b"a v3"
+    assert fleet.notes() == (b"a v3",)
+
+
+def test_new_cluster_with_mixed_code_starts_at_the_common_version():
+    assert Fleet(Notes3, Notes2, Notes3).write(b"a") == b"a v2"
+
+
+def test_version_stays_at_1_until_the_feature_level_is_raised():
+    fleet = running(Notes2, Notes2, Notes2, feature=FEATURE_VERSIONS - 1)
+    assert fleet.write(b"crash") == b"KeyError"
+    assert fleet.versions() == [1, 1, 1]
+    latest = fleet.configuration(fleet.leader)
+    raised = Configuration(2, latest.quorums, latest.members, FEATURE_VERSIONS)
+    fleet.ask(fleet.leader, Reconfigure(1, raised))
+    fleet.run(2.0)
+    assert fleet.write(b"b") == b"b v2"
+    assert fleet.write(b"crash") == CRASHED.encode() + b"KeyError"
+
+
+def test_no_report_is_sent_to_a_release_that_could_not_decode_it():
+    fleet = running(Notes2, Notes2, Notes2)
+    effects = fleet.replicas[1].handle(PeerConnected(fleet.identity[2], 5), fleet.now)
+    assert not [e for e in effects if isinstance(e, Send) and isinstance(e.message, Supports)]
+
+
+@pytest.mark.parametrize("has_snapshot", [True, False])
+def test_old_code_refuses_to_start_and_the_new_code_finds_everything(has_snapshot):
+    fleet = running(Notes2, Notes2, Notes2)
+    if has_snapshot:
+        fleet.snapshot_all()
+    with pytest.raises(MachineIncompatible, match=r"'m' at slot \d+: version 2 is in force.* 1\."):
+        fleet.deploy(Notes, 3)
+    fleet.deploy(Notes2, 3)
+    assert fleet.notes()[-1] == b"a v2"
+
+
+def test_old_code_stops_when_it_catches_up_with_the_switch():
+    fleet = running(Notes, Notes, Notes)
+    fleet.deploy(Notes2)
+    fleet.code[4] = Notes
+    fleet.join(4)
+    ask(fleet, voting([1, 2, 3], [4]))
+    with pytest.raises(MachineIncompatible, match="cannot be rolled back"):
+        fleet.run(2.0)
+
+
+def test_code_without_the_old_version_refuses_to_start_before_the_switch():
+    fleet = running(Notes, Notes, Notes)
+    with pytest.raises(MachineIncompatible, match=r"needs version 1.* only version 3 and later"):
+        fleet.deploy(Only3, 3)
+
+
+def test_member_without_the_old_code_joins_from_a_snapshot_although_the_log_is_complete():
+    fleet = running(Notes, Notes, Notes)
+    fleet.deploy(Notes3)
+    fleet.deploy(Only3)
+    assert fleet.replicas[1].acceptor.compacted_through == 0
+    fleet.code[4] = Only3
+    fleet.join(4)
+    change(fleet, voting([1, 2, 3, 4]))
+    assert fleet.write(b"b") == b"b v3"
+    assert len(fleet.notes()) == 4
+
+
+def test_peer_that_is_past_the_switch_catches_up_from_the_log():
+    fleet = running(Notes, Notes, Notes)
+    fleet.deploy(Notes2)
+    fleet.write(b"b")
+    slot = fleet.status(1).activated_at
+    for after, answer in ((slot - 1, SnapshotOffer), (slot, Decided)):
+        (send,) = fleet.replicas[1].handle(Received(fleet.identity[2], CatchUp(after)), fleet.now)
+        assert isinstance(send.message, answer)
+
+
+def test_failing_migration_stops_the_node_and_corrected_code_continues():
+    fleet = running(Notes, Notes, Notes)
+    with pytest.raises(MachineIncompatible, match="migration to version 2 raised ZeroDivision"):
+        fleet.deploy(Broken)
+    for node in list(fleet.replicas):
+        Stepped.stop(fleet, node)
+    fleet.deploy(Notes2)
+    assert fleet.write(b"b") == b"b v2"
+    assert len(fleet.notes()) == 3
+
+
+# --- schemas --------------------------------------------------------------------------------------
+
+
+def test_new_command_is_refused_until_every_member_knows_it():
+    fleet = running(Letters, Letters, Letters)
+    fleet.deploy(letters(b"ab"), 1, 2)
+    assert fleet.write(b"b") == b"unknown"
+    assert fleet.status(1).disabled == ["b"]
+    fleet.deploy(letters(b"ab"), 3)
+    assert fleet.write(b"b") == b"b v1"
+
+
+def test_unused_command_is_disabled_again_after_a_rollback():
+    fleet = running(*[letters(b"ab")] * 3)
+    fleet.deploy(Letters, fleet.follower)
+    assert fleet.write(b"b") == b"unknown"
+    assert fleet.notes() == (b"a v1",)
+
+
+def test_node_that_stops_during_catch_up_disables_nothing():
+    fleet = running(*[letters(b"ab")] * 3)
+    node = fleet.follower
+    fleet.stop(node)
+    fleet.write(b"b")
+    with pytest.raises(MachineIncompatible, match=r"no command b\. No data was lost"):
+        fleet.deploy(Letters, node)
+    fleet.stop(node)
+    fleet.run(1.0)
+    assert fleet.write(b"b") == b"b v1"
+
+
+def test_first_schema_of_an_upgraded_cluster_waits_for_every_member():
+    fleet = running(letters(b"ab"), letters(b"ab"), Letters, feature=FEATURE_VERSIONS - 1)
+    fleet.stop(3)
+    fleet.run(2.0)
+    latest = fleet.configuration(fleet.leader)
+    raised = Configuration(2, latest.quorums, latest.members, FEATURE_VERSIONS)
+    fleet.ask(fleet.leader, Reconfigure(1, raised))
+    fleet.run(2.0)
+    assert fleet.configuration(1).feature == FEATURE_VERSIONS
+    assert fleet.status(1).activated_at == 0
+    fleet.deploy(Letters, 3)
+    assert fleet.status(1).disabled == ["b"]
+
+
+def test_members_with_conflicting_schemas_activate_nothing():
+    fleet = running(Letters, Letters, Letters)
+    before = fleet.status(1).activated_at
+    fleet.stop(3)
+    fleet.run(2.0)
+    fleet.replicas[fleet.leader].executor.versions.described("m").common_schema = lambda *_: None
+    fleet.deploy(letters(b"ab"), 3)
+    assert fleet.status(1).activated_at == before
+
+
+def test_migration_that_fails_on_a_copy_is_not_activated_and_is_retried_later():
+    fleet = running(Letters, Letters, Letters)
+    fleet.deploy(letters(b"a", machine_version=2, migration_error=KeyError("x")))
+    leader = fleet.machine[fleet.leader]
+    assert (fleet.versions(), leader.rehearsals) == ([1, 1, 1], 1)
+    assert fleet.status(fleet.leader).migration_error == "KeyError('x')"
+    leader.migration_error = None
+    fleet.run(REHEARSAL_RETRY_S, step=0.1)
+    assert (fleet.versions(), leader.rehearsals) == ([2, 2, 2], 2)
+    assert fleet.status(fleet.leader).migration_error == ""
+
+
+# --- the executor ---------------------------------------------------------------------------------
+
+
+def executor_of(machine):
+    return Executor({"m": machine}, codec.unpack_batch, 10, 10)
+
+
+def apply(executor, *items):
+    commands = b"".join(
+        versions.for_batch(item)
+        if isinstance(item, Activate)
+        else codec.wrap_submission(codec.encode_submission(item))
+        for item in items
+    )
+    executor.apply(executor.applied_through + 1, Value(5, commands, None, 5), FEATURE)
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        Activate("m", 0, 3, b""),  # from a leader that took the cluster for new
+        Activate("m", 1, 3, b""),  # derived from an earlier entry
+        Activate("m", 2, 1, b""),
+        Activate("other", 1, 3, b""),
+    ],
+    ids=str,
+)
+def test_outdated_activation_is_ignored(entry):
+    executor = executor_of(Notes3())
+    apply(executor, Activate("other", 0, 2, b""), OpenSession(1))
+    apply(executor, Activate("m", 1, 2, b""))
+    apply(executor, entry)
+    assert executor.versions.active == {"m": (Activate("m", 1, 2, b""), 2)}
+
+
+def test_timers_and_batches_see_the_version():
+    class Timed(Notes):
+        machine_version = 2  # a change of behavior needs no migration
+
+        def due(self):
+            return None if self.notes else 0
+
+        def pass_time(self, at):
+            self.notes.append(b"timer v%d" % at.version)
+
+        def apply(self, command, at):
+            raise AssertionError("the commands arrive together")
+
+        def apply_all(self, commands, at):
+            self.notes.append(b"batch v%d" % at.moved_to(1).version)
+            return commands
+
+    machine = Timed()
+    first = Activate("m", 0, 2, b"")
+    apply(executor_of(machine), first, OpenSession(1), Submit(1, 1, 0, "m", (b"a", b"b")))
+    assert machine.notes == [b"timer v2", b"batch v2"]
+
+
+@pytest.mark.parametrize(
+    ("machine", "why"), [(Notes, "this code is not"), (Letters, "at slot 1: the state differs")]
+)
+def test_code_that_does_not_match_the_schema_stops(machine, why):
+    with pytest.raises(MachineIncompatible, match=why):
+        apply(executor_of(machine()), Activate("m", 0, 1, b"!"))
+
+
+def test_memory_error_in_a_migration_is_not_blamed_on_the_code():
+    machine = Broken()
+    machine.error = MemoryError
+    with pytest.raises(MemoryError):
+        apply(executor_of(machine), Activate("m", 0, 2, b""))
+
+
+def test_snapshot_from_before_the_first_batch_has_no_version():
+    restored = executor_of(Only3())
+    assert restored.restore(executor_of(Only3()).snapshot(()))
+    apply(restored, Activate("m", 0, 3, b""))
+    assert restored.versions.of("m") == 3
+
+
+@pytest.mark.parametrize(("oldest", "newest"), [(0, 1), (3, 2), (1, "2"), (True, 2), (1, 2**31)])
+def test_invalid_versions_are_rejected(oldest, newest):
+    machine = type("Odd", (Notes,), {"oldest_version": oldest, "machine_version": newest})()
+    with pytest.raises(ConfigurationInvalid, match="Odd has oldest_version"):
+        executor_of(machine)
+
+
+def test_oversized_schemas_and_the_reserved_name_are_rejected():
+    with pytest.raises(ConfigurationInvalid, match="delete the code of versions"):
+        executor_of(letters(b"a" * (versions.SCHEMA_BYTES_MAX + 1))())
+    with pytest.raises(InvariantBroken, match="no state machine can be named"):
+        Executor({versions.VERSIONS: Notes()}, codec.unpack_batch, 10, 10)
+
+
+def test_machine_without_a_node_is_brought_to_its_newest_version():
+    by_hand, typed = Notes3(), letters(b"a", machine_version=3)()
+    assert (start_at_newest(by_hand), start_at_newest(typed), start_at_newest(Notes())) == (3, 3, 1)
+    assert (len(by_hand.notes), typed.notes) == (2, [])
+
+
+def test_results_are_passed_to_the_callback_without_error_texts():
+    executor, seen = executor_of(Notes()), []
+    executor.on_results = lambda slot, pieces: seen.append((slot, pieces[2:]))
+    apply(executor, OpenSession(1), Submit(1, 1, 0, "m", (b"a", b"refuse", b"crash")))
+    assert seen == [(1, [b"a v1", REJECTED, CRASHED.encode() + b"KeyError"])]
+
+
+# --- error texts ----------------------------------------------------------------------------------
+
+
+def test_reworded_error_stops_no_node_although_snapshots_store_it():
+    fleet = running(Notes, Notes, Reworded)
+    fleet.write(b"refuse")
+    fleet.snapshot_all()
+    replicas = fleet.replicas.values()
+    assert len({replica.snapshots.latest.digest for replica in replicas}) == 2
+    assert len({(replica.snapshots.digest, replica.digest()) for replica in replicas}) == 1
+    fleet.deploy(Reworded)
+    assert not any(replica.snapshots.differing for replica in replicas)
+    assert fleet.write(b"refuse", number=2).decode() in (Notes.wording, Reworded.wording)
+
+
+def test_reworded_error_is_still_compared_below_feature_level_6():
+    fleet = running(Notes, Notes, Reworded, feature=FEATURE_VERSIONS - 1)
+    fleet.snapshot_all()
+    assert fleet.replicas[1].snapshots.digest.digest == fleet.replicas[1].snapshots.latest.digest
+    fleet.deploy(Notes, 1)
+    assert len({replica.digest() for replica in fleet.replicas.values()}) == 1
+    with pytest.raises(StatesDiffer):
+        for _ in range(20):
+            fleet.write(b"refuse")
+
+
+@pytest.mark.parametrize("outcome", [b"", KeyError()], ids=["success", "crash"])
+def test_refusal_on_one_node_only_is_still_divergence(outcome):
+    class Other(Notes):
+        def apply(self, command, at):
+            if command != b"refuse":
+                return super().apply(command, at)
+            if isinstance(outcome, Exception):
+                raise outcome
+            return outcome
+
+    fleet = running(Notes, Notes, Other)
+    with pytest.raises(StatesDiffer):
+        for _ in range(20):
+            fleet.write(b"refuse")
+
+
+def test_snapshot_that_arrives_too_late_to_be_restored_is_not_compared():
+    fleet = running(Notes, Notes, Notes)
+    node, other = fleet.follower, fleet.leader
+    executor = fleet.replicas[other].executor
+    through = executor.applied_through
+    snapshot = executor.snapshot(())
+    fetched = SnapshotFetched(SnapshotName(through, 1, b"x" * 16), snapshot)
+    fleet.handle(node, fetched)
+    assert fleet.replicas[node].snapshots.digest == (through, NOT_COMPUTED)
+    fleet.ask(other, TakeSnapshot(1))
+    fleet.run(2.0)
+    assert all(not r.status(fleet.now).dropped for r in fleet.replicas.values())
+
+
+def test_only_the_latest_snapshot_digests_are_kept():
+    fleet = running(Notes, Notes, Notes, limits=Limits(snapshot_entries=1))
+    for _ in range(6):
+        fleet.write(b"a")
+    digests = fleet.replicas[1].executor.snapshot_digests
+    assert digests.get(1) is None
+    assert digests.get(fleet.replicas[1].snapshots.latest.through) is not None
