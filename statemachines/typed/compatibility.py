@@ -163,6 +163,12 @@ def conflict(old: Schema, new: Schema, path: str, *, removals_ok: bool = False) 
     return next(_conflicts(old, new, path, removals_ok), "")
 
 
+def changed_default(old: Schema, new: Schema, path: str) -> str:
+    """Return the first conflict that is a changed default, or ``""``."""
+    found = _conflicts(old, new, path, True)
+    return next((each for each in found if each.startswith("the default of ")), "")
+
+
 def _conflicts(old: Schema, new: Schema, path: str, removals_ok: bool) -> Iterator[str]:
     before, after = arms_of(old), arms_of(new)
     readers = [(arm, _readers(arm, before, after)) for arm in before]
@@ -247,6 +253,12 @@ def differences(old: Schema, new: Schema, path: str) -> str:
     return next(_differences(old, new, path), "")
 
 
+def reordered(old: Schema, new: Schema, path: str) -> str:
+    """Return the first difference in the order of the fields that both have, or ``""``."""
+    found = _differences(old, new, path)
+    return next((each for each in found if each.startswith("the fields of ")), "")
+
+
 def _differences(old: Schema, new: Schema, path: str) -> Iterator[str]:
     kind, before, after = kind_of(old), content_of(old), content_of(new)
     same_kind = kind == kind_of(new)
@@ -277,5 +289,5 @@ def _field_differences(old: dict[str, Any], new: dict[str, Any], path: str) -> I
         yield from _differences(old[name][0], new[name][0], f"{path}.{name}")
         if old[name][1] != new[name][1]:
             yield f"the default of {path}.{name} has changed"
-    if list(old) != list(new):
+    if [name for name in old if name in new] != [name for name in new if name in old]:
         yield f"the fields of {path} were reordered: their order was {', '.join(old)}"

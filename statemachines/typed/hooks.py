@@ -36,6 +36,7 @@ class Hooks:
     Attributes:
         has_timers: Whether the state has ``due()`` and ``pass_time(at)``.
         has_numbers: Whether the state has ``skip_numbers(least)``.
+        guarded_commands: The commands that have ``needs(state)``, by wire name.
 
     Raises:
         TypeError: A class has a method that only a hand-written machine can use.
@@ -55,16 +56,17 @@ class Hooks:
                 guarded[wire_name(each)] = each
             elif _signature(each, "needs") is not None:
                 _warn(each, "needs", "to declare permissions, it must be needs(self, state)")
-        self._commands = {n: each for n, each in guarded.items() if n in requests.commands}
+        self.guarded_commands = {n: each for n, each in guarded.items() if n in requests.commands}
         self._reads = {n: each for n, each in guarded.items() if n not in requests.commands}
-
-    def command_needs(self, state: Any, command: bytes) -> Iterable[Any]:
-        """Return the permissions that an encoded command requires."""
-        return _needs(state, command, self._commands, _WHOLE_COMMAND)
 
     def query_needs(self, state: Any, query: bytes) -> Iterable[Any]:
         """Return the permissions that an encoded query or watch requires."""
         return _needs(state, query, self._reads, _WHOLE_QUERY)
+
+
+def command_needs(state: Any, command: bytes, guarded: Mapping[str, Any]) -> Iterable[Any]:
+    """Return the permissions that an encoded command requires, given those with ``needs``."""
+    return _needs(state, command, guarded, _WHOLE_COMMAND)
 
 
 def _needs(

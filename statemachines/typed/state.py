@@ -7,6 +7,7 @@ dictionaries and lists is a point-in-time snapshot.
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
 from operator import itemgetter
@@ -60,6 +61,15 @@ class StateCodec(Generic[S]):
                 for name, part in self._parts.items()
             }
         }
+
+    def copy(self, state: S) -> S:
+        """Return a copy of a state that shares only immutable values with it."""
+        made = copy.copy(state)
+        for part in self._parts.values():
+            value = getattr(state, part.attribute)
+            if isinstance(value, dict | list):
+                object.__setattr__(made, part.attribute, value.copy())  # the class may be frozen
+        return made
 
     def snapshot(self, state: S) -> Iterable[bytes]:
         """Capture a state, and return chunks that are encoded lazily."""

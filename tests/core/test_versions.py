@@ -7,7 +7,7 @@ import pytest
 from paxos import codec
 from paxos.core import versions
 from paxos.core.activation import REHEARSAL_RETRY_S
-from paxos.core.config import FEATURE, FEATURE_VERSIONS, Configuration, Part
+from paxos.core.config import FEATURE, FEATURE_VERSIONS, Part
 from paxos.core.divergence.detector import NOT_COMPUTED
 from paxos.core.effects import Send
 from paxos.core.errors import (
@@ -16,28 +16,25 @@ from paxos.core.errors import (
     MachineIncompatible,
     StatesDiffer,
 )
-from paxos.core.events import PeerConnected, PeerDisconnected, Received, SnapshotFetched
+from paxos.core.events import PeerConnected, Received, SnapshotFetched
 from paxos.core.executor import Executor
-from paxos.core.ids import Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import (
     Activate,
     CatchUp,
     Decided,
     OpenSession,
-    Reconfigure,
-    Results,
     SnapshotName,
     SnapshotOffer,
     Submit,
     Supports,
     TakeSnapshot,
 )
-from paxos.core.quorum import Quorums
 from paxos.core.results import REJECTED
 from paxos.core.state_machine import CRASHED, CommandFailed, start_at_newest
 from paxos.core.value import Value
 from paxos.testing.stepped import WITNESS_ROLES, Stepped
+from tests.core import deployments
 from tests.core.changes import ask, change, voting
 
 
@@ -137,68 +134,7 @@ def letters(known, **members):
     return type("Letters", (Letters,), {"known": known, **members})
 
 
-class Fleet(Stepped):
-    """A cluster whose nodes can run different code, and which reports connections."""
-
-    def __init__(self, *code, feature=FEATURE, **options):
-        self.code = dict(enumerate(code, 1))
-        self.machine = {}
-        self.sent = 0
-        voters = Quorums.majority([Voter(node, 100 + node) for node in self.code])
-        self.session = 0
-        super().__init__(founding=Configuration(1, voters, feature=feature), alpha=4, **options)
-        self.run(2.0)
-
-    def start(self, node):
-        self.machine[node] = self.code[node]()
-        self._machines = lambda: {"m": self.machine[node]}
-        replica = super().start(node)
-        for peer in [each for each in self.replicas if each != node]:
-            self.handle(node, PeerConnected(self.identity[peer]))
-            self.handle(peer, PeerConnected(self.identity[node]))
-        return replica
-
-    def stop(self, node):
-        super().stop(node)
-        self.lose(lambda transit: transit.source == node)
-        for peer in list(self.replicas):
-            self.handle(peer, PeerDisconnected(self.identity[node]))
-
-    def deploy(self, code, *nodes):
-        for node in nodes or sorted(self.code):
-            if node in self.replicas:
-                self.stop(node)
-            self.code[node] = code
-            self.start(node)
-            self.run(2.0)
-
-    @property
-    def leader(self):
-        (leader,) = self.leaders()
-        return leader
-
-    @property
-    def follower(self):
-        return max(node for node in self.replicas if node != self.leader)
-
-    def write(self, command, number=None):
-        self.session = self.session or self.open_session(self.leader, 7)
-        self.sent += number is None
-        self.submit(self.leader, 7, Submit(self.session, number or self.sent, 0, "m", (command,)))
-        self.run(0.3)
-        return [a for _, _, a in self.replies if isinstance(a, Results)][-1].results[0].data
-
-    def snapshot_all(self):
-        for node in self.replicas:
-            self.ask(node, TakeSnapshot(1))
-        self.run(1.0)
-
-    def versions(self):
-        return [replica.executor.versions.of("m") for replica in self.replicas.values()]
-
-    def status(self, node):
-        return self.replicas[node].status(self.now).machines["m"]
-
+class Fleet(deployments.Fleet):
     def notes(self):
         (notes,) = {tuple(self.machine[node].notes) for node in self.replicas}
         return notes
@@ -293,10 +229,7 @@ def test_version_stays_at_1_until_the_feature_level_is_raised():
     fleet = running(Notes2, Notes2, Notes2, feature=FEATURE_VERSIONS - 1)
     assert fleet.write(b"crash") == b"KeyError"
     assert fleet.versions() == [1, 1, 1]
-    latest = fleet.configuration(fleet.leader)
-    raised = Configuration(2, latest.quorums, latest.members, FEATURE_VERSIONS)
-    fleet.ask(fleet.leader, Reconfigure(1, raised))
-    fleet.run(2.0)
+    fleet.raise_feature_level()
     assert fleet.write(b"b") == b"b v2"
     assert fleet.write(b"crash") == CRASHED.encode() + b"KeyError"
 
@@ -402,11 +335,8 @@ def test_first_schema_of_an_upgraded_cluster_waits_for_every_member():
     fleet = running(letters(b"ab"), letters(b"ab"), Letters, feature=FEATURE_VERSIONS - 1)
     fleet.stop(3)
     fleet.run(2.0)
-    latest = fleet.configuration(fleet.leader)
-    raised = Configuration(2, latest.quorums, latest.members, FEATURE_VERSIONS)
-    fleet.ask(fleet.leader, Reconfigure(1, raised))
-    fleet.run(2.0)
-    assert fleet.configuration(1).feature == FEATURE_VERSIONS
+    fleet.raise_feature_level()
+    assert fleet.configuration(1).feature == FEATURE
     assert fleet.status(1).activated_at == 0
     fleet.deploy(Letters, 3)
     assert fleet.status(1).disabled == ["b"]

@@ -1,0 +1,128 @@
+"""One set of state and request classes, the versions that it serves, and its migrations.
+
+``typed.Machine(..., previous=old)`` adds a generation to those of ``old``. Without ``previous``,
+one generation serves every version, and its commands branch on ``at.version``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from paxos.core.state_machine import Stamp
+from statemachines.typed.compatibility import changed_default, conflict
+from statemachines.typed.hooks import Hooks
+from statemachines.typed.requests import index_requests, result_annotation
+from statemachines.typed.schema import schema_of
+from statemachines.typed.state import StateCodec
+
+Migration = Callable[[Any, Stamp], Any]
+"""Converts the previous version's state. It returns the new state, or None if it changed it."""
+
+
+class Generation:
+    """The classes that serve the versions ``first`` to ``last``.
+
+    Args:
+        state: The state class.
+        requests: The request classes.
+        first: The first version.
+        last: The last version.
+        before: The generation of version ``first - 1``, if the code still has it.
+        migrate: The migration to each version, or a single one if there is only one step.
+
+    Raises:
+        TypeError: A class cannot be replicated, or a migration is missing or ambiguous.
+    """
+
+    def __init__(
+        self,
+        state: type,
+        requests: Iterable[Any],
+        first: int,
+        last: int,
+        before: Generation | None,
+        migrate: Migration | Mapping[int, Migration] | None,
+    ) -> None:
+        self.first, self.last = first, last
+        self.state = state
+        self.codec: StateCodec[Any] = StateCodec(state)
+        self.requests = index_requests(requests)
+        self.hooks = Hooks(type(state()), self.requests)
+        self.commands = {name: schema_of(each) for name, each in self.requests.commands.items()}
+        """The schema of each command's fields."""
+        self._before = before
+        self._migrations = _by_version(migrate, range(first if before else first + 1, last + 1))
+        if before is not None:
+            self._check_succession(before)
+
+    def _check_succession(self, before: Generation) -> None:
+        name = self.state.__qualname__
+        why = conflict(before.codec.schema(), self.codec.schema(), name)
+        if why and self.first not in self._migrations:
+            raise TypeError(f"{why}, so version {self.first} needs migrate=, to convert the state")
+        for old, new in zip(before.requests, self.requests, strict=True):
+            for wire in old.keys() & new.keys():
+                if why := changed_default(schema_of(old[wire]), schema_of(new[wire]), wire):
+                    raise TypeError(
+                        f"{why} in version {self.first}. Clients omit a field that equals its"
+                        " default, so their requests would change meaning during the rollout. Keep"
+                        " the default, or give the request a new wire name"
+                    )
+
+    def describe(self) -> dict[str, Any]:
+        """Return the JSON description that ``statemachines.typed.active_schema`` compares."""
+        return {
+            "first": self.first,
+            "last": self.last,
+            "state": self.codec.schema(),
+            "timers": self.hooks.has_timers,
+            "commands": {
+                name: {
+                    "fields": self.commands[name],
+                    "result": schema_of(result_annotation(each)),
+                    "needs": name in self.hooks.guarded_commands,
+                }
+                for name, each in self.requests.commands.items()
+            },
+        }
+
+    def migrated(self, state: Any, at: Stamp) -> Any:
+        """Return the state for ``at.version``, given that of the version before."""
+        migration = self._migrations.get(at.version)
+        if migration is None:
+            if self._before is None or type(state) is self.state:
+                return state
+            return self.codec.restore(self._before.codec.snapshot(state))
+        new = migration(state, at)
+        new = state if new is None else new
+        if not isinstance(new, self.state):
+            expected, found = (f"{c.__module__}.{c.__qualname__}" for c in (self.state, type(new)))
+            raise TypeError(f"the migration must return a {expected}, not a {found}")
+        return new
+
+
+def _by_version(
+    migrate: Migration | Mapping[int, Migration] | None, steps: range
+) -> Mapping[int, Migration]:
+    if migrate is None:
+        return {}
+    if not steps:
+        raise TypeError("migrate= would never run: raise version=, or remove migrate=")
+    if not isinstance(migrate, Mapping):
+        if len(steps) > 1:
+            # Otherwise raising the version again would repeat the previous migration.
+            raise TypeError(
+                f"migrate= could belong to any of the versions {steps[0]} to {steps[-1]}: name its"
+                f" version, as in migrate={{{steps[0]}: function}}"
+            )
+        migrate = {steps[0]: migrate}
+    for version, migration in migrate.items():
+        if version not in steps:
+            raise TypeError(
+                f"the migration to version {version!r} would never run: these classes are"
+                f" migrated to versions {steps[0]} to {steps[-1]}"
+            )
+        if not callable(migration):
+            raise TypeError(f"the migration to version {version} must be a function of (state, at)")
+    return dict(migrate)

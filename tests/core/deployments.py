@@ -1,0 +1,79 @@
+"""A stepped cluster in which each node's code can be replaced."""
+
+from __future__ import annotations
+
+from paxos.core.config import FEATURE, Configuration
+from paxos.core.events import PeerConnected, PeerDisconnected
+from paxos.core.ids import Voter
+from paxos.core.messages import Reconfigure, Results, Submit, TakeSnapshot
+from paxos.core.quorum import Quorums
+from paxos.testing.stepped import Stepped
+
+
+class Fleet(Stepped):
+    """A cluster whose nodes can run different code, and which reports connections."""
+
+    def __init__(self, *code, feature=FEATURE, **options):
+        self.code = dict(enumerate(code, 1))
+        self.machine = {}
+        self.sent = 0
+        voters = Quorums.majority([Voter(node, 100 + node) for node in self.code])
+        self.session = 0
+        super().__init__(founding=Configuration(1, voters, feature=feature), alpha=4, **options)
+        self.run(2.0)
+
+    def start(self, node):
+        self.machine[node] = self.code[node]()
+        self._machines = lambda: {"m": self.machine[node]}
+        replica = super().start(node)
+        for peer in [each for each in self.replicas if each != node]:
+            self.handle(node, PeerConnected(self.identity[peer]))
+            self.handle(peer, PeerConnected(self.identity[node]))
+        return replica
+
+    def stop(self, node):
+        super().stop(node)
+        self.lose(lambda transit: transit.source == node)
+        for peer in list(self.replicas):
+            self.handle(peer, PeerDisconnected(self.identity[node]))
+
+    def deploy(self, code, *nodes):
+        for node in nodes or sorted(self.code):
+            if node in self.replicas:
+                self.stop(node)
+            self.code[node] = code
+            self.start(node)
+            self.run(2.0)
+
+    @property
+    def leader(self):
+        (leader,) = self.leaders()
+        return leader
+
+    @property
+    def follower(self):
+        return max(node for node in self.replicas if node != self.leader)
+
+    def write(self, command, number=None):
+        self.session = self.session or self.open_session(self.leader, 7)
+        self.sent += number is None
+        self.submit(self.leader, 7, Submit(self.session, number or self.sent, 0, "m", (command,)))
+        self.run(0.3)
+        return [a for _, _, a in self.replies if isinstance(a, Results)][-1].results[0].data
+
+    def snapshot_all(self):
+        for node in self.replicas:
+            self.ask(node, TakeSnapshot(1))
+        self.run(1.0)
+
+    def versions(self):
+        return [replica.executor.versions.of("m") for replica in self.replicas.values()]
+
+    def status(self, node):
+        return self.replicas[node].status(self.now).machines["m"]
+
+    def raise_feature_level(self):
+        latest = self.configuration(self.leader)
+        raised = Configuration(latest.version + 1, latest.quorums, latest.members, FEATURE)
+        self.ask(self.leader, Reconfigure(1, raised))
+        self.run(2.0)
