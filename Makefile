@@ -12,8 +12,10 @@ PYTHON ?= $(shell for each in $(CANDIDATES); do \
 	$$each -c '$(NEW_ENOUGH)' >/dev/null 2>&1 && { echo $$each; break; }; done)
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
 CODE := paxos transports statemachines jepsen_like tests hatch_build.py docs/conf.py $(wildcard benchmarks examples)
-# Only the shipped packages are type-checked; tests need no annotations.
+# The shipped packages are type-checked strictly; tests need no annotations.
 TYPED := paxos transports statemachines jepsen_like
+# The examples are checked like a user's program: with default settings, importing their neighbors.
+EXAMPLES_MYPY := --config-file= --check-untyped-defs --cache-dir .mypy_cache/examples examples
 # Tests start hundreds of processes, which load much faster with cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 # Two workers per `make test`: measured best on 2 cores; `make test WORKERS=8` on a larger machine.
@@ -81,6 +83,8 @@ check: $(VENV)/.dev  ## Check formatting, lint, types and import layers, without
 	$(VENV)/bin/ruff format --check $(CODE)
 	$(VENV)/bin/ruff check $(CODE)
 	$(VENV)/bin/mypy --strict $(TYPED)
+	$(VENV)/bin/mypy $(EXAMPLES_MYPY)
+	PYRIGHT_PYTHON_IGNORE_WARNINGS=1 $(VENV)/bin/pyright
 	$(VENV)/bin/lint-imports --no-cache
 	$(PY) -m pytest -q tests/architecture
 

@@ -19,17 +19,20 @@ from paxos.testing.processes import free_base_port
 class Link:
     """The site's link to the cluster: a transport that can be disconnected."""
 
-    schemes = ("wss",)
+    schemes: tuple[str, ...] = ("wss",)
 
     def __init__(self, transport_for):
         self.transport_for, self.is_cut, self.channels = transport_for, False, []
 
-    async def connect(self, url, poller, nursery):
+    async def connect(self, url, doorbell, nursery):
         if self.is_cut:
             raise paxos.TransportError("the link is cut")
-        channel = await self.transport_for(url).connect(url, poller, nursery)
-        self.channels.append((channel, poller))
+        channel = await self.transport_for(url).connect(url, doorbell, nursery)
+        self.channels.append((channel, doorbell))
         return channel
+
+    def listen(self, url, doorbell, accept):
+        return self.transport_for(url).listen(url, doorbell, accept)
 
     def cut(self):
         self.is_cut = True

@@ -80,7 +80,8 @@ def one_task() -> None:
         costs = ", ".join(f"{each.id} {decimal(each.cost)}" for each in explanation.candidates)
         name = policy + (" in 5 s:" if deadline else ":")
         print(f"  {name:23} {explanation.chosen}, of {costs}")
-    for each in explain(Job(data="edge-a", transfer=4_000_000), nodes, now=0).candidates:
+    explanation = explain(Job(data="edge-a", transfer=4_000_000), nodes, now=0)
+    for each in explanation.candidates:
         wait, delay, compute, price, energy = (decimal(term) for term in each.terms)
         took = f"wait {wait}, delay {delay}, compute {compute}"
         print(f"  {each.id + ':':7} {took}, price {price}, energy {energy}")

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from paxos.core.acceptor import Acceptor
 from paxos.core.ballot import BALLOT_ZERO
 from paxos.core.config import Configuration, Configurations
-from paxos.core.effects import Persist
+from paxos.core.effects import Persist, Send
 from paxos.core.ids import Instant, Voter
 from paxos.core.learner import Learner
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING
-from paxos.core.messages import Accept, Nack, PeerMessage, Prepare
+from paxos.core.messages import Accept, Accepted, Nack, PeerMessage, Prepare, Promise
 from paxos.core.proposer import Proposer
 from paxos.core.quorum import Quorums
 from paxos.core.records import Recovered
@@ -21,17 +21,24 @@ acceptors = {voter: Acceptor(Recovered(), promise_bytes_max=1000) for voter in V
 names: dict[str, str] = {}  # display name of each proposed value
 
 
-def ask(question: Prepare | Accept) -> Iterator[tuple[Voter, PeerMessage]]:
+def ask(question: PeerMessage) -> Iterator[tuple[Voter, PeerMessage]]:
     """Send a request to each live acceptor, and yield the responses that follow its disk write."""
     show(" ", question)
     for voter, acceptor in acceptors.items():
         if isinstance(question, Prepare):
             (effect,) = acceptor.handle_prepare(question, 0, BALLOT_ZERO, clock=1)
         else:
-            (effect,) = acceptor.handle_accept(question, 0, BALLOT_ZERO) or ()
+            assert isinstance(question, Accept)
+            (effect,) = acceptor.handle_accept(question, 0, BALLOT_ZERO) or []
         show(f"    acceptor {voter.node}:", effect)
-        (send,) = effect.then if isinstance(effect, Persist) else (effect,)
-        yield voter, send.message
+        yield voter, message_of(effect)
+
+
+def message_of(effect: object) -> PeerMessage:
+    """Return the message that an effect sends, at once or after its disk write."""
+    (send,) = effect.then if isinstance(effect, Persist) else (effect,)
+    assert isinstance(send, Send)
+    return send.message
 
 
 def show(who: str, what: object) -> None:
@@ -47,10 +54,10 @@ for node, wish in (2, "red"), (1, "green"), (3, "blue"):
     highest = BALLOT_ZERO  # highest ballot that this proposer has seen
     while not proposer.start_leading(decided_through=0):  # phase 1
         (issued,) = proposer.campaign(highest, 0, {}, NOW)
-        for voter, answer in ask(issued.then[0].message):
+        for voter, answer in ask(message_of(issued)):
             if isinstance(answer, Nack):
                 highest = answer.promised
-            else:
+            elif isinstance(answer, Promise):
                 proposer.handle_promise(voter, answer, 0, NOW)
     proposer.submit(1, wish.encode())  # phase 2: its value, unless a promise reported another
     (accept,) = proposer.propose(0, 0, NOW)
@@ -59,5 +66,5 @@ for node, wish in (2, "red"), (1, "green"), (3, "blue"):
     learner.count_at(proposer.ballot)
     learner.open(accept.slot, accept.value)
     for voter, answer in ask(accept):
-        if learner.handle_accepted(voter, answer):
+        if isinstance(answer, Accepted) and learner.handle_accepted(voter, answer):
             print("  chosen:", accept.value.commands.decode())

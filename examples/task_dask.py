@@ -38,7 +38,7 @@ async def main(dask: Client) -> None:
 
 if __name__ == "__main__":  # Dask's worker processes import this file
     with (
-        LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster,
+        LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster,  # pyright: ignore[reportArgumentType]
         Client(cluster) as dask,
     ):
         trio.run(main, dask)

@@ -35,8 +35,8 @@ def handlers(node: str) -> dict[str, Handler]:
 async def main() -> None:
     async with paxos.open_local({"tasks": TaskLog}) as client, trio.open_nursery() as nursery:
         log = TaskLogClient(client)
-        for name, kind in (("edge-1", "edge"), ("cloud-1", "cloud")):
-            node = node_spec(name, kind, lease=micro("10"))
+        for name in ("edge-1", "cloud-1"):
+            node = node_spec(name, "edge" if name == "edge-1" else "cloud", lease=micro("10"))
             nursery.start_soon(TaskWorker(log, node, handlers(name)).run)
         steps = edge_to_cloud(
             Step("process", "shrink"),

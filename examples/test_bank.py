@@ -8,7 +8,7 @@ from jepsen_like.harness import cluster_test
 
 class Bank:
     def __init__(self) -> None:
-        self.money = {"ann": 10, "bob": 10}
+        self.money: dict[str, int] = {"ann": 10, "bob": 10}
 
     def apply(self, command: bytes, at: paxos.Stamp) -> bytes:
         payer, payee, amount = command.decode().split()

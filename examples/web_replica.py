@@ -7,7 +7,7 @@ import os
 from contextlib import asynccontextmanager
 from typing import Annotated, Any
 
-from fastapi import Body, FastAPI
+from fastapi import Body, FastAPI, HTTPException
 
 import paxos
 
@@ -15,12 +15,21 @@ import paxos
 @asynccontextmanager
 async def lifespan(app: FastAPI):
     node = int(os.environ["PAXOS_NODE"])
-    async with paxos.open_node(os.environ["PAXOS_CONFIG"], node) as replica:
+    # Uvicorn keeps serving after an error in a lifespan, so let a failed replica end the process.
+    async with paxos.open_node(os.environ["PAXOS_CONFIG"], node, exit_on_failure=True) as replica:
+        app.state.replica = replica
         app.state.config = replica.client.config
         yield
 
 
 app = FastAPI(lifespan=lifespan)
+
+
+@app.get("/health")
+async def health() -> dict[str, bool]:
+    if not app.state.replica.is_running:
+        raise HTTPException(503, "the replica has stopped")
+    return {"leader": app.state.replica.is_leader}
 
 
 @app.get("/settings/{key:path}")

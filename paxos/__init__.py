@@ -19,6 +19,7 @@ from paxos import _compat  # noqa: F401 - makes the import paths of earlier rele
 
 if TYPE_CHECKING:
     from paxos import blocking, typed
+    from paxos.client.admin.requests import AdminRefused
     from paxos.client.client import Answer, Client
     from paxos.cluster import ClusterFile, ClusterFileInvalid
     from paxos.cluster.machines import MachineInvalid
@@ -43,8 +44,13 @@ if TYPE_CHECKING:
         Watchable,
     )
     from paxos.embedding import open_node
+
+    # Type checkers see only what nodes have in both trio and asyncio. At run time, ``Node`` is the
+    # trio class, which also has the methods that the runtime calls.
+    from paxos.embedding.interface import Node
     from paxos.errors import (
         CommandCrashed,
+        NodeFailed,
         NoReplicaReachable,
         OutcomeUnknown,
         RequestFailed,
@@ -52,13 +58,14 @@ if TYPE_CHECKING:
         RequestRefused,
         ResultTooLarge,
     )
-    from paxos.runtime.node import Node
     from paxos.service import memory_cluster, open_local, serve
     from paxos.storage.base import StorageError
     from paxos.transport import TransportError
     from statemachines.common.errors import LeaseLost
+    from statemachines.common.requests import RequestInvalid
 
 _HOME = {
+    "AdminRefused": "paxos.client.admin.requests",
     "Answer": "paxos.client.client",
     "Batched": "paxos.core.state_machine",
     "Client": "paxos.client.client",
@@ -77,6 +84,7 @@ _HOME = {
     "Need": "paxos.core.state_machine",
     "NoReplicaReachable": "paxos.errors",
     "Node": "paxos.runtime.node",
+    "NodeFailed": "paxos.errors",
     "Numbered": "paxos.core.state_machine",
     "Outcome": "paxos.core.client_events",
     "OutcomeUnknown": "paxos.errors",
@@ -84,6 +92,7 @@ _HOME = {
     "Refused": "paxos.core.client_events",
     "RequestFailed": "paxos.errors",
     "RequestForbidden": "paxos.errors",
+    "RequestInvalid": "statemachines.common.requests",
     "RequestRefused": "paxos.errors",
     "ResultTooLarge": "paxos.errors",
     "Stamp": "paxos.core.state_machine",
@@ -103,10 +112,11 @@ _HOME = {
 }
 """The module from which each public name is imported."""
 
-_MODULES = {"blocking": "paxos.blocking", "typed": "statemachines.typed"}
+_MODULES = {"blocking": "paxos.blocking", "typed": "paxos.typed"}
 """Public names that are modules."""
 
 __all__ = [
+    "AdminRefused",
     "Answer",
     "Batched",
     "Client",
@@ -125,6 +135,7 @@ __all__ = [
     "Need",
     "NoReplicaReachable",
     "Node",
+    "NodeFailed",
     "Numbered",
     "Outcome",
     "OutcomeUnknown",
@@ -132,6 +143,7 @@ __all__ = [
     "Refused",
     "RequestFailed",
     "RequestForbidden",
+    "RequestInvalid",
     "RequestRefused",
     "ResultTooLarge",
     "Stamp",
@@ -153,7 +165,7 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
+def _load(name: str) -> Any:
     if name in _MODULES:
         return importlib.import_module(_MODULES[name])
     home = _HOME.get(name)
@@ -162,6 +174,10 @@ def __getattr__(name: str) -> Any:
     value = getattr(importlib.import_module(home), name)
     globals()[name] = value
     return value
+
+
+if not TYPE_CHECKING:  # type checkers would accept every misspelled name
+    __getattr__ = _load
 
 
 def __dir__() -> list[str]:

@@ -90,6 +90,7 @@ def open_node(
     *,
     machines: Mapping[str, StateMachine] | None = None,
     url: str | None = None,
+    exit_on_failure: bool = False,
 ) -> BlockingNode:
     """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
 
@@ -98,4 +99,6 @@ def open_node(
     """
     from paxos import embedding  # lazy: programs with only a client do not need it
 
-    return embedding.open_blocking(cluster, node, machines=machines, url=url)
+    return embedding.open_blocking(
+        cluster, node, machines=machines, url=url, exit_on_failure=exit_on_failure
+    )

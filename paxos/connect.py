@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ from paxos.client import client as trio_client
 from paxos.client.admin import discovery as survey
 from paxos.client.admin import requests as admin
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
+from paxos.client.entry_points import async_entry_point
 from paxos.client.follower_reads import running_near
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration
@@ -48,7 +49,7 @@ Target = ClusterFile | str | os.PathLike[str] | Sequence[str]
 # --- clients ------------------------------------------------------------------------------------
 
 
-@asynccontextmanager
+@async_entry_point
 async def open_client(
     target: Target,
     *,

@@ -85,6 +85,14 @@ class NoReplicaReachable(RequestRefused):
     """The request was refused because no replica was reachable before the timeout."""
 
 
+class NodeFailed(RequestRefused):
+    """The embedded node that this client belongs to has failed: **do not retry on this client**.
+
+    The request had no effect. Every later request fails too, until the program opens the node again
+    or restarts. ``__cause__`` is the error that stopped the node.
+    """
+
+
 class OutcomeUnknown(PaxosError):
     """The command may have been applied, or may be applied later: **this is not a failure**.
 

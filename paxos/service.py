@@ -22,6 +22,7 @@ import transports
 from paxos import cluster as cluster_file
 from paxos.client import client as trio_client
 from paxos.client.admin import discovery
+from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.cluster.machines import MachineInvalid, check_machine, load_machines
 from paxos.cluster.storage import open_checked, open_storage
@@ -256,7 +257,7 @@ def memory_cluster(replicas: int = 3, name: str | None = None) -> ClusterFile:
     return ClusterFile(Path(name), secrets.token_hex(16), nodes, {}, storage="memory")
 
 
-@asynccontextmanager
+@async_entry_point
 async def open_local(
     machines: Mapping[str, Callable[[], StateMachine]],
     replicas: int = 3,

@@ -10,7 +10,13 @@ from __future__ import annotations
 import signal
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
 from functools import partial
 from pathlib import Path
 
@@ -27,6 +33,7 @@ from jepsen_like.live.plan import FINAL_TIMEOUT_S, HEAL_TIMEOUT_S, Plan
 from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.report.facts import Band, Phase
 from paxos import service
+from paxos.client.client import Client
 from paxos.exception_groups import plain_errors
 from paxos.testing.processes import ReplicaProcessFailed
 
@@ -69,7 +76,9 @@ class Load:
             near = None
             if plan.workload.asks == "replicas":
                 near = cluster.nodes[thread // SITES % len(cluster.nodes)]
-            openings = [cluster.open_client(thread % SITES, timeout=plan.timeout_s, near=near)]
+            openings: list[AbstractAsyncContextManager[Client]] = [
+                cluster.open_client(thread % SITES, timeout=plan.timeout_s, near=near)
+            ]
             for url in cluster.edges.urls if cluster.edges else ():
                 openings.append(service.open_client([url], timeout=plan.timeout_s))
             async with AsyncExitStack() as stack:

@@ -67,6 +67,7 @@ from paxos.core.messages import (
     StatusAnswer,
 )
 from paxos.errors import (
+    NodeFailed,
     NoReplicaReachable,
     OutcomeUnknown,
     RequestFailed,
@@ -79,7 +80,7 @@ from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
 from paxos.net.status import NEWS, members_from
-from paxos.net.urls import distinct, plain, troubles_text
+from paxos.net.urls import distinct, plain, troubles_text, without_secrets
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 if TYPE_CHECKING:
@@ -195,6 +196,7 @@ class Client(OffersRecipes, Administers):
         self._flush_wanted = False
         self._waits = False  # the client task is blocked, so new work must wake it
         self._closed = False
+        self._node_failure: tuple[NodeId, BaseException] | None = None
         self._connection: _Connection | None = None
         self._learned: tuple[str, ...] = ()  # the most recently reported member URLs
         self._proxied: dict[NodeId, str] = {}
@@ -207,6 +209,18 @@ class Client(OffersRecipes, Administers):
         self._own_node: OwnNode | None = None
         self._reads_anywhere = False  # any replica may serve linearizable reads
         self._measures_staleness = False  # reads use max_age, so measure system suspend time
+
+    def __repr__(self) -> str:
+        return self._describe("paxos.Client")
+
+    def _describe(self, kind: str) -> str:
+        """Return the ``repr`` of this client or its facade. This is thread-safe."""
+        state, connection = "not connected", self._connection
+        if self._closed:
+            state = "closed" if self._node_failure is None else "its node has failed"
+        elif connection is not None and connection.greeted:
+            state = f"connected to {without_secrets(connection.endpoint)}"
+        return f"<{kind} of {','.join(map(without_secrets, self.endpoints))}, {state}>"
 
     @property
     def cluster(self) -> str:
@@ -267,7 +281,7 @@ class Client(OffersRecipes, Administers):
                 that does not succeed raises no exception.
         """
         return await self._all_ended(
-            len(commands), lambda note: self.begin_commands(machine, commands, note, timeout)
+            len(commands), lambda note: self._begin_commands(machine, commands, note, timeout)
         )
 
     def submit_nowait(
@@ -287,7 +301,7 @@ class Client(OffersRecipes, Administers):
                 outcome. It must not block. If it raises, the client stops.
             timeout: The timeout in seconds. None uses the client's default.
         """
-        self.begin_commands(machine, commands, callback, timeout)
+        self._begin_commands(machine, commands, callback, timeout)
 
     # --- reads ---------------------------------------------------------------
 
@@ -327,7 +341,7 @@ class Client(OffersRecipes, Administers):
         if max_age and self._own_node is not None:
             self._deadline(timeout)  # raises if the client is closed or in another run
             await trio.lowlevel.checkpoint()
-            answer = self.read_here(machine, query, max_age)
+            answer = self._read_here(machine, query, max_age)
             if answer is not None:
                 return answer
         reader = self
@@ -370,7 +384,7 @@ class Client(OffersRecipes, Administers):
         """
         wanted = freshness(level, max_age)
         return await self._all_ended(
-            len(queries), lambda note: self.begin_queries(machine, queries, note, wanted, timeout)
+            len(queries), lambda note: self._begin_queries(machine, queries, note, wanted, timeout)
         )
 
     def read_nowait(
@@ -393,7 +407,7 @@ class Client(OffersRecipes, Administers):
             max_age: See ``read``.
             timeout: The timeout in seconds. None uses the client's default.
         """
-        self.begin_queries(machine, queries, callback, freshness(level, max_age), timeout)
+        self._begin_queries(machine, queries, callback, freshness(level, max_age), timeout)
 
     async def read_barrier(self, *, timeout: float | None = None) -> Slot:
         """Perform a read barrier (ReadIndex in Raft) and return its slot.
@@ -470,30 +484,25 @@ class Client(OffersRecipes, Administers):
 
     # --- requests from other threads -----------------------------------------
 
-    def serve(self, threads: Threads) -> None:
-        """Collect requests from ``threads`` in every loop iteration. ``ring`` wakes the loop."""
+    def _serve_threads(self, threads: Threads) -> None:
+        """Collect requests from ``threads`` in every loop iteration. ``_ring`` wakes the loop."""
         self._threads = threads
 
-    @property
-    def waits(self) -> bool:
-        """Whether the client's task is blocked, waiting for work."""
-        return self._waits
-
-    def ring(self) -> None:
+    def _ring(self) -> None:
         """Wake the client's task. This is thread-safe."""
         self._poller.ring()
 
     # --- follower reads; see ``paxos.client.follower_reads`` -----------------
 
-    def read_through(self, reader: Client) -> None:
+    def _read_through(self, reader: Client) -> None:
         """Delegate reads and watches to ``reader``, which may use any replica."""
         self._reader, reader._reads_anywhere = reader, True
 
-    def read_from(self, node: OwnNode) -> None:
+    def _read_from(self, node: OwnNode) -> None:
         """Let an embedded node in this trio run serve ``max_age`` reads directly."""
         self._own_node = node
 
-    def read_here(self, machine: str, query: bytes, max_age: float) -> Answer | None:
+    def _read_here(self, machine: str, query: bytes, max_age: float) -> Answer | None:
         """Read directly from the embedded node. Return None if a regular request is needed."""
         if self._own_node is None or self._closed:
             return None
@@ -510,7 +519,8 @@ class Client(OffersRecipes, Administers):
     @property
     def connected_to(self) -> str | None:
         """The URL of the current connection, or None if there is none."""
-        return None if self._connection is None else self._connection.endpoint
+        connection = self._connection  # read once, because other threads use this property
+        return None if connection is None else connection.endpoint
 
     def move(self, url: str) -> None:
         """Switch to the replica at ``url``, including for requests that are in flight."""
@@ -562,13 +572,13 @@ class Client(OffersRecipes, Administers):
 
     def _deadline(self, timeout: float | None) -> float:
         if self._closed:
-            raise RequestRefused("the client is closed")
+            raise self._closed_error()
         return self._owning_run.now() + (self._timeout_s if timeout is None else timeout)
 
-    def begin_commands(
+    def _begin_commands(
         self, machine: str, commands: Sequence[bytes], callback: Callback, timeout: float | None
     ) -> Sequence[int]:
-        """Like ``submit_nowait``, but return one token per command for ``give_up``."""
+        """Like ``submit_nowait``, but return one token per command for ``_give_up``."""
         check_many(machine, commands, "command")
         deadline = self._deadline(timeout)
         self._begin_calls()  # preserves the submission order
@@ -578,7 +588,7 @@ class Client(OffersRecipes, Administers):
         self._want_flush()
         return tokens
 
-    def begin_queries(
+    def _begin_queries(
         self,
         machine: str,
         queries: Sequence[bytes],
@@ -586,11 +596,11 @@ class Client(OffersRecipes, Administers):
         wanted: Freshness,
         timeout: float | None,
     ) -> Sequence[int]:
-        """Like ``read_nowait``, but return one token per query for ``give_up``."""
+        """Like ``read_nowait``, but return one token per query for ``_give_up``."""
         check_many(machine, queries, "query")
         if self._reader is not None:
             self._reader.saw(self._core.seen_through)
-            tokens = self._reader.begin_queries(machine, queries, callback, wanted, timeout)
+            tokens = self._reader._begin_queries(machine, queries, callback, wanted, timeout)
             return [~token for token in tokens]  # negative tokens belong to the reader
         tokens = self._begin_reads(machine, queries, wanted, self._deadline(timeout))
         for position, token in enumerate(tokens):
@@ -617,7 +627,7 @@ class Client(OffersRecipes, Administers):
             await all_ended.wait()
         finally:
             if not ended:
-                self.give_up(tokens)
+                self._give_up(tokens)
         return ended
 
     def _want_flush(self) -> None:
@@ -671,16 +681,16 @@ class Client(OffersRecipes, Administers):
         if call in self._calls:
             del self._calls[call]
         else:
-            self.give_up((call.token,))
+            self._give_up((call.token,))
 
-    def give_up(self, tokens: Sequence[int]) -> None:
+    def _give_up(self, tokens: Sequence[int]) -> None:
         """Cancel pending requests. A cancelled command may still be applied."""
         for token in tokens:
             if self._waiting.pop(token, None) is not None:
                 self._core.cancel(token)
         self._want_flush()
         if self._reader is not None:
-            self._reader.give_up([~token for token in tokens if token < 0])
+            self._reader._give_up([~token for token in tokens if token < 0])
 
     def _answer(self, call: AwaitedCall) -> Answer:
         outcome = call.outcome
@@ -688,7 +698,7 @@ class Client(OffersRecipes, Administers):
             return Answer.of(outcome)
         if isinstance(outcome, Unknown):
             # A read has no side effects, so it is always safe to retry.
-            raise RequestRefused(outcome.reason)
+            raise self._closed_error() if self._closed else RequestRefused(outcome.reason)
         raise self._error_of(call)
 
     def _error_of(self, call: AwaitedCall) -> PaxosError:
@@ -702,6 +712,8 @@ class Client(OffersRecipes, Administers):
             return RequestForbidden(outcome.reason, slot)
         if isinstance(outcome, Failed):
             return decode_failed(outcome.reason, outcome.slot)
+        if self._closed and self._node_failure is not None:
+            return self._closed_error(in_flight=isinstance(outcome, Unknown))
         if isinstance(outcome, Unknown):
             if outcome.request is None:
                 return OutcomeUnknown(outcome.reason)
@@ -714,10 +726,34 @@ class Client(OffersRecipes, Administers):
         troubles = troubles_text(self._errors)
         return NoReplicaReachable(f"{outcome.reason} ({troubles})" if troubles else outcome.reason)
 
+    def _note_node_failure(self, node: NodeId, error: BaseException) -> None:
+        """Record that the client is about to be closed because its embedded node failed."""
+        self._node_failure = node, error
+        if self._reader is not None:
+            self._reader._note_node_failure(node, error)
+
+    def _closed_error(self, *, in_flight: bool = False) -> RequestRefused | OutcomeUnknown:
+        """Return the error for a request that ends because the client is closed."""
+        if self._node_failure is None:
+            if in_flight:
+                return OutcomeUnknown("the client was closed before the response arrived")
+            return RequestRefused("the client is closed")
+        node, cause = self._node_failure
+        why = f"{type(cause).__name__}: {cause}"
+        error = (
+            OutcomeUnknown(f"embedded node {node} failed before the response arrived: {why}")
+            if in_flight
+            else NodeFailed(f"embedded node {node} has failed and must be restarted: {why}")
+        )
+        error.__cause__ = cause
+        return error
+
     # --- the client task -----------------------------------------------------
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """Serve requests until cancelled."""
+        """Serve requests until cancelled. ``open_client`` calls this, so programs must not."""
+        if self._nursery is not None:
+            raise RuntimeError("the client is already running")
         self._nursery = self._background = nursery
         try:
             await self._serve()
@@ -807,7 +843,7 @@ class Client(OffersRecipes, Administers):
             self._reader.close()
         self._leave()
         self._begin_calls()
-        unknown = Unknown("the client was closed before the response arrived")
+        unknown = Unknown(self._closed_error(in_flight=True).reason)
         self._carry_out([Ended(token, unknown) for token in self._waiting])
 
     # --- the connection ------------------------------------------------------

@@ -46,7 +46,7 @@ async def running_near(
         run(endpoints, transport_for, rng) as client,
         run((near, *endpoints), transport_for, rng) as reader,
     ):
-        client.read_through(reader)
+        client._read_through(reader)
         with plain_errors():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_return, reader, near, transport_for, cluster)

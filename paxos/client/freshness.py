@@ -59,6 +59,10 @@ class Answer(_SlotAndData):
 
     age: float | None = None
 
+    def __repr__(self) -> str:
+        age = "" if self.age is None else f", age={self.age!r}"
+        return f"Answer(slot={self.slot}, data={self.data!r}{age})"
+
     @classmethod
     def of(cls, done: Done) -> Answer:
         """Convert the outcome of a successful read."""

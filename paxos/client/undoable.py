@@ -58,7 +58,7 @@ class _Request:
 
     async def send(self, client: Client) -> Done:
         await trio.lowlevel.checkpoint_if_cancelled()
-        self._tokens = client.begin_commands(
+        self._tokens = client._begin_commands(
             self._machine, [self._command], self._note, self._timeout_s
         )
         await self._answered.wait()
@@ -79,4 +79,4 @@ class _Request:
                 await self._answered.wait()
             if isinstance(self._outcome, Done):
                 await client.submit_many(self._machine, self._undo(self._outcome.data))
-        client.give_up(self._tokens)
+        client._give_up(self._tokens)

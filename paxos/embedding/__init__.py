@@ -7,24 +7,30 @@ signal handlers and logging configuration.
 
 from __future__ import annotations
 
+import logging
 import os
+import sys
+import traceback
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import trio
 
 import transports
 from paxos import cluster as cluster_file
 from paxos import service
+from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile
 from paxos.core.config import Part
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
+from paxos.embedding import interface
+from paxos.logging.setup import logger
 from paxos.runtime.node import Node
 from paxos.storage.base import Storage
 
@@ -32,7 +38,7 @@ if TYPE_CHECKING:
     from paxos.embedding.node_thread import BlockingNode
 
 
-@asynccontextmanager
+@async_entry_point
 async def open_node(
     cluster: ClusterFile | str | os.PathLike[str],
     node: NodeId,
@@ -43,13 +49,14 @@ async def open_node(
     rng: Random | None = None,
     wall_clock_us: Callable[[], int] | None = None,
     url: str | None = None,
-) -> AsyncIterator[Node]:
+    exit_on_failure: bool = False,
+) -> AsyncIterator[interface.Node]:
     """Run a node in this process for the duration of the context.
 
     On entry, the node has recovered from its write-ahead log and accepts requests. Its ``client``
     attribute is a client of the cluster. On exit, the node stops and releases its resources.
     Acknowledged commands survive both a normal exit and a crash. If the node fails, the body is
-    cancelled and the error is raised.
+    cancelled and the error is raised. Calls on its client from other tasks raise ``NodeFailed``.
 
     In an asyncio program, the node runs in a background thread.
 
@@ -64,6 +71,9 @@ async def open_node(
         wall_clock_us: Returns the Unix time in microseconds. None uses the system clock.
         url: Overrides the listen address. Use it after an initial member has moved, because the
             cluster file keeps that member's original address.
+        exit_on_failure: If the node fails after it has started, log the error and end the process
+            at once with status 1, so that a supervisor restarts it. No ``finally`` block or exit
+            handler runs. Use it in a web server, which keeps serving after an error in a lifespan.
 
     Raises:
         ConfigurationInvalid: The cluster file or a state machine is invalid.
@@ -80,6 +90,7 @@ async def open_node(
         node,
         transport_for,
         rng,
+        exit_on_failure,
         machines=machines,
         storage=storage,
         wall_clock_us=wall_clock_us,
@@ -93,8 +104,7 @@ async def open_node(
 
         service.for_threads(cluster)
         async with node_thread.beside_asyncio(opening) as beside:
-            # The facade has the public methods and signatures of Node. A test checks this.
-            yield cast(Node, beside)
+            yield beside
 
 
 def open_blocking(
@@ -103,6 +113,7 @@ def open_blocking(
     *,
     machines: Mapping[str, StateMachine] | None = None,
     url: str | None = None,
+    exit_on_failure: bool = False,
 ) -> BlockingNode:
     """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
 
@@ -114,11 +125,8 @@ def open_blocking(
     from paxos.embedding.node_thread import BlockingNode
 
     service.for_threads(cluster)
-    transport_for = transports.transport_for
-    opening = partial(
-        _open_with_client, cluster, node, transport_for, None, machines=machines, url=url
-    )
-    return BlockingNode(opening)
+    opening = partial(_open_with_client, cluster, node, transports.transport_for, None)
+    return BlockingNode(partial(opening, exit_on_failure, machines=machines, url=url))
 
 
 @asynccontextmanager
@@ -127,6 +135,7 @@ async def _open_with_client(
     node: NodeId,
     transport_for: service.TransportFor,
     rng: Random | None,
+    exit_on_failure: bool,
     **more: Any,
 ) -> AsyncIterator[Node]:
     transport_for = service.transports_for(cluster, transport_for, node)  # also used by the client
@@ -141,6 +150,35 @@ async def _open_with_client(
             known, near=near, transport_for=transport_for, rng=rng
         ) as client:
             if near is not None:
-                client.read_from(running.read_at_once)
+                client._read_from(running.read_at_once)
             running.client = client
+            running.lifecycle.on_failure = partial(_report_failure, running, exit_on_failure)
             yield running
+
+
+def _report_failure(node: Node, exit_on_failure: bool, error: BaseException) -> None:
+    """Pass a node's error to its client, and log it in case the program makes no further call."""
+    node.client._note_node_failure(node.id, error)
+    try:
+        logger(node=node.id).error(
+            "node failed",
+            why=f"{type(error).__name__}: {error}",
+            exception="".join(traceback.format_exception(error)).rstrip(),
+        )
+    finally:
+        if exit_on_failure:
+            _exit_process()
+
+
+def _exit_process() -> NoReturn:
+    """Flush the logs and exit with status 1.
+
+    ``sys.exit`` would end only the calling thread. SIGTERM can be ignored, and systemd treats it as
+    a clean exit that needs no restart.
+    """
+    try:
+        logging.shutdown()
+        sys.stderr.flush()
+        sys.stdout.flush()
+    finally:
+        os._exit(1)

@@ -7,12 +7,13 @@ that stops the node always reaches the program, and no caller is left waiting on
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from types import TracebackType
-from typing import Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 import trio
 
@@ -20,11 +21,13 @@ from paxos.client.aio.client import AsyncioClient
 from paxos.client.bridge.requests import Call
 from paxos.client.bridge.thread import ClientThread
 from paxos.client.client import Client
+from paxos.client.entry_points import refuse_async_with
 from paxos.client.sync.client import Client as BlockingClient
 from paxos.core.ids import NodeId, Slot
 from paxos.core.replica import ReplicaStatus
 from paxos.errors import OutcomeUnknown, RequestRefused
-from paxos.logging.setup import logger
+from paxos.exception_groups import plain_errors
+from paxos.runtime.lifecycle import Leadership
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
 
@@ -57,11 +60,18 @@ class _Opening:
         # and then reads the token, so at least one of the two threads sees the other's write.
         self.token = trio.lowlevel.current_trio_token()
         if not self._is_abandoned:
-            with self._scope:
-                async with self._open_here() as self.node:
-                    threading.current_thread().name = f"paxos node {self.node.id}"
-                    yield self.node.client
-                    return
+            node = None
+            try:
+                with self._scope, plain_errors():
+                    async with self._open_here() as node:
+                        self.node = node
+                        threading.current_thread().name = f"paxos node {node.id}"
+                        yield node.client
+                        return
+            except BaseException as error:
+                if node is not None:  # any error in this thread, such as a callback's, stops it
+                    node.lifecycle.fail(error)
+                raise
         raise RequestRefused("opening the node was cancelled")
 
     def abandon(self) -> None:
@@ -85,7 +95,24 @@ class _NodeFacade:
         """The member role that the node was started with."""
         self.url = node.url
         """The node's listen URL, with the port that was actually bound."""
-        thread.ended.add_done_callback(self._log_failure)
+
+    def __repr__(self) -> str:
+        return repr(self._node)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the node has neither stopped nor failed. This never blocks."""
+        return self._node.is_running and self._thread.process == os.getpid()
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that stopped the node, or None. This never blocks."""
+        return self._node.failure
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node believes that it is the leader; see ``paxos.Node.is_leader``."""
+        return self._node.is_leader and self.is_running
 
     @property
     def applied_through(self) -> Slot:
@@ -135,12 +162,6 @@ class _NodeFacade:
             " use until the node stops or this process exits"
         )
 
-    def _log_failure(self, ended: Future[None]) -> None:
-        """Log the node's failure, in case the program never calls the node again."""
-        error = ended.exception()
-        if error is not None:
-            logger(node=self.id).error("node failed", why=f"{type(error).__name__}: {error}")
-
 
 # --- asyncio --------------------------------------------------------------------------------------
 
@@ -172,6 +193,19 @@ class AsyncioNode(_NodeFacade):
     async def released(self) -> Removal:
         """Wait until this node has been removed and is safe to stop; see ``Node``."""
         return await self._in_thread(self._node.released)
+
+    def leadership(self) -> AsyncIterator[bool]:
+        """Iterate over the values of ``is_leader``; see ``paxos.Node.leadership``."""
+        return Leadership(self._wait_leadership)
+
+    async def _wait_leadership(self, known: bool | None) -> bool | None:
+        lifecycle = self._node.lifecycle
+        try:
+            return await self._in_thread(lambda: lifecycle.wait_leadership(known))
+        except Exception:
+            if lifecycle.is_running:
+                raise
+        return lifecycle.next_leadership(known)
 
     async def _in_thread(self, ask: Callable[[], Awaitable[R]]) -> R:
         call, future = self._begin(ask)
@@ -265,6 +299,21 @@ class BlockingNode(_NodeFacade):
         """Block until this node has been removed and is safe to stop; see ``Node``."""
         return self._in_thread(self._node.released)
 
+    def leadership(self) -> Iterator[bool]:
+        """Iterate over the values of ``is_leader``; see ``paxos.Node.leadership``."""
+        known = None
+        while (known := self._wait_leadership(known)) is not None:
+            yield known
+
+    def _wait_leadership(self, known: bool | None) -> bool | None:
+        lifecycle = self._node.lifecycle
+        try:
+            return self._in_thread(lambda: lifecycle.wait_leadership(known))
+        except Exception:
+            if lifecycle.is_running:
+                raise
+        return lifecycle.next_leadership(known)
+
     def _in_thread(self, ask: Callable[[], Awaitable[R]]) -> R:
         call, future = self._begin(ask)
         try:
@@ -286,6 +335,9 @@ class BlockingNode(_NodeFacade):
         self._thread.check_process()
         self._thread.stop()
         self._wait_for_end()
+
+    if not TYPE_CHECKING:
+        __aenter__ = __aexit__ = refuse_async_with
 
     def __enter__(self) -> Self:
         return self

@@ -5,6 +5,7 @@ Host names are not resolved, so ``localhost`` and ``127.0.0.1`` are different ad
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from urllib.parse import urlsplit
 
@@ -16,6 +17,11 @@ def plain(url: str) -> str:
     except ValueError:
         return url  # the transport reports the error when the URL is dialed
     return f"{parts.scheme}://{parts.netloc.lower()}{parts.path.rstrip('/')}"
+
+
+def without_secrets(url: str) -> str:
+    """Remove the user, password and query, which the URL of a custom transport may have."""
+    return re.sub(r"(?<=://)[^/]*@|[?#].*", "", url)
 
 
 def distinct(urls: Iterable[str]) -> tuple[str, ...]:

@@ -74,7 +74,7 @@ from paxos.core.records import PeerLogRecord
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
-from paxos.errors import NoReplicaReachable
+from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.exception_groups import plain_errors
 from paxos.logging import setup as log_setup
 from paxos.logging.flight_recorder import FlightRecorder
@@ -97,6 +97,7 @@ from paxos.runtime.connections import (
 from paxos.runtime.disk_space import DiskSpaceKeeper
 from paxos.runtime.forwarder import Forwarder
 from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
+from paxos.runtime.lifecycle import Leadership, Lifecycle
 from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
 from paxos.runtime.membership import Membership, part_at_start
 from paxos.runtime.metrics import NodeMetrics
@@ -264,6 +265,7 @@ class Node(StepOrder):
         )
         self._react, self._execute = self._replica.take, self._replica.execute
         self._serves = False
+        self.lifecycle = Lifecycle()
         self._name = node_name(self._me.node)  # the embedding application's name in ACLs
         self._troubles = CommandErrors(self._log)
         self._replica.executor.note = self._troubles.note_exception
@@ -344,6 +346,28 @@ class Node(StepOrder):
     def id(self) -> NodeId:
         """This node's ID."""
         return self._me.node
+
+    def __repr__(self) -> str:
+        return f"<paxos.Node {self.id} at {self.url}, {self.lifecycle}>"
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the node has neither stopped nor failed."""
+        return self.lifecycle.is_running
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that stopped the node, or None."""
+        return self.lifecycle.failure
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node believes that it is the leader. Two nodes can believe it at once."""
+        return self.lifecycle.is_leader
+
+    def leadership(self) -> AsyncIterator[bool]:
+        """Iterate over the values of ``is_leader``: the current one, and then each change."""
+        return Leadership(self.lifecycle.wait_leadership)
 
     @property
     def applied_through(self) -> int:
@@ -438,7 +462,11 @@ class Node(StepOrder):
         self._waiters.append((condition, changed))
         try:
             if not condition(self._status()):
-                await changed.wait()
+                if self.is_running:
+                    await changed.wait()
+                if not self.is_running:
+                    await trio.lowlevel.checkpoint()  # a task in the node's block is cancelled
+                    raise self.failure or RequestRefused("the node is closed")
         finally:
             self._waiters.remove((condition, changed))
 
@@ -464,14 +492,15 @@ class Node(StepOrder):
             timing = asdict(self._setup.timing)
             self._setup.recorder.note("began", node=self.id, voters=voters, timing=timing)
         self._follow_members()
-        self.url = await nursery.start(self._connections.run, self.url)
+        guard = self.lifecycle.guard
+        self.url = await nursery.start(guard, self._connections.run, self.url)
         for task in (
             self._room.run,
             *self._snapshots.tasks,
             self._removal_watcher.run,
             self._serve,
         ):
-            nursery.start_soon(task)
+            nursery.start_soon(guard, task)
         for finding in self._findings:
             self._log.error("damaged", what=finding)
         self._log.info(
@@ -494,7 +523,10 @@ class Node(StepOrder):
         self.url = await nursery.start(self._connections.listen, url)
 
     def close(self) -> None:
-        """Wait for any write in flight."""
+        """Wake the tasks that wait for this node, and wait for any write in flight."""
+        self.lifecycle.stop()
+        for _, changed in self._waiters:
+            changed.set()
         self._writer.close()
 
     async def _serve(self) -> None:
@@ -528,6 +560,8 @@ class Node(StepOrder):
         if self._findings:
             self._check_repaired()
         self._follow_members()
+        if self._replica.proposer.leading is not self.lifecycle.is_leader:
+            self.lifecycle.lead(self._replica.proposer.leading)
         if self._waiters:
             status = self._status()
             for condition, changed in self._waiters:

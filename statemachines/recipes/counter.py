@@ -28,6 +28,9 @@ class Counter:
         self._machine = machine
         self._key = single_key("counter", name)
 
+    def __repr__(self) -> str:
+        return f"<Counter at key {self._key!r}>"
+
     async def get(self) -> int:
         """Return the current value."""
         item = (await EdgeConfigClient(self._client, self._machine).get(self._key)).item

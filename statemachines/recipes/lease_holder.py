@@ -65,6 +65,9 @@ class Held(ABC):
         self._kept: KeptLease | None = None
         self._body: AbstractContextManager[object] | None = None
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}: {self._what}, {'held' if self.held else 'not held'}>"
+
     @abstractmethod
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
         """Wait until the resource is available, and take it under ``lease``.

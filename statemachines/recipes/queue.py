@@ -211,6 +211,9 @@ class Queue:
         self._store = EdgeConfigClient(client, machine)
         self._prefix = place("queue", name)
 
+    def __repr__(self) -> str:
+        return f"<Queue {self._name!r}>"
+
     async def put(self, value: object) -> None:
         """Append a value. After ``OutcomeUnknown``, it was appended once or not at all."""
         data, content_type = stored(value)

@@ -66,6 +66,9 @@ class Registry:
         self._store = EdgeConfigClient(client, machine)
         self._prefix = place("registry", name)
 
+    def __repr__(self) -> str:
+        return f"<Registry {self._name!r}>"
+
     def entry(self, value: object, *, seconds: float = SECONDS) -> Entry:
         """Return a context manager that registers ``value`` for the duration of its block."""
         return Entry(self._client, self._name, value, seconds=seconds, machine=self._machine)

@@ -12,12 +12,11 @@ import pytest
 import paxos
 from paxos.cli.connect import exit_statuses
 from paxos.cli.exits import CommandError, Exit
-from paxos.core.state_machine import CRASHED
 from tests.client.ways import WAYS, Counter
 
 
 class Buggy(Counter):
-    """Fails in every method with the text that the executor gives to a ``KeyError``."""
+    """Raises ``KeyError`` in every method; ``apply`` changes the state first."""
 
     def apply(self, command: bytes, at: paxos.Stamp) -> bytes:
         super().apply(command, at)
@@ -27,7 +26,7 @@ class Buggy(Counter):
         return self.watch(query) if query else super().query(query)
 
     def watch(self, query: bytes) -> bytes:
-        raise paxos.CommandFailed(CRASHED + "KeyError")
+        raise KeyError(query)
 
 
 @pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)

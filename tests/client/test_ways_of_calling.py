@@ -21,21 +21,9 @@ from statemachines.edge_config.json_client import ConfigStore
 from statemachines.recipes import counter, lease, lock, queue, registry, semaphore
 from tests.client.ways import MACHINES, WAYS
 
-# How the client's own machinery calls a Client, and nobody else.
-MACHINERY = {
-    "begin_commands",
-    "begin_queries",
-    "cancelled_with",
-    "close",
-    "end_leases",
-    "error",
-    "execute_or_undo",
-    "give_up",
-    "ring",
-    "run",
-    "serve",
-    "waits",
-    *("connected_to", "move", "read_from", "read_here", "read_through", "rest", "saw", "urls"),
+# The blocking client is a type of its own, and omits what only async code can use.
+ASYNC_ONLY = {
+    *("cancelled_with", "end_leases", "error", "execute_or_undo", "move", "rest", "run", "saw"),
 }
 
 
@@ -59,7 +47,9 @@ MACHINERY = {
 def test_other_ways_of_calling_have_the_same_names_and_arguments(
     trio_class: type, other_class: type
 ) -> None:
-    names = {name for name in dir(trio_class) if not name.startswith("_")} - MACHINERY
+    names = {name for name in dir(trio_class) if not name.startswith("_")}
+    if other_class is paxos.blocking.Client:
+        names -= ASYNC_ONLY
     missing = names - set(dir(other_class))
     assert missing == set()
     for name in names:
@@ -103,6 +93,77 @@ def test_requests_end_in_each_way_as_in_every_other(run: Any) -> None:
         assert [each["reachable"] for each in (await client.status()).values()] == [True]
 
     run(scenario)
+
+
+@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+def test_repr_of_a_client_and_its_parts_shows_their_state(run: Any) -> None:
+    clients = []
+
+    async def scenario(client: Any) -> None:
+        clients.append(shown := getattr(client, "_blocking", client))
+        assert repr(shown).endswith(f"Client of {client.endpoints[0]}, not connected>")
+        answer = await client.read("counter", b"", max_age=5)
+        assert repr(answer) == f"Answer(slot={answer.slot}, data=b'0', age={answer.age})"
+        assert repr(shown).endswith(f", connected to {client.connected_to}>")
+        assert repr(shown.config) == f"<ConfigStore 'config' on {shown!r}>"
+        assert repr(shown.lock("door")) == "<Lock: the lock 'door', not held>"
+
+    run(scenario)
+    assert repr(clients[0]).endswith(", closed>")
+
+
+def test_repr_of_a_client_omits_credentials_in_its_urls() -> None:
+    async def main() -> None:
+        url = "own://ann:secret@broker/queue?token=secret"
+        async with paxos.open_client([url], transport_for=lambda _: object()) as client:
+            assert repr(client) == "<paxos.Client of own://broker/queue, not connected>"
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("name", ["open_client", "open_local", "open_node"])
+def test_async_entry_point_without_async_with_names_the_right_call(name: str) -> None:
+    opening = getattr(paxos, name)(*["cluster.toml", 1][: 1 + (name == "open_node")])
+    advice = rf"async with paxos\.{name}.*with paxos\.blocking\.{name}"
+
+    async def awaited() -> None:
+        await opening
+
+    with pytest.raises(TypeError, match=advice), opening:
+        pass
+    with pytest.raises(TypeError, match=advice):
+        asyncio.run(awaited())
+    with pytest.raises(AttributeError, match=advice):
+        _ = opening.config
+
+
+def test_blocking_client_in_async_with_names_the_right_call() -> None:
+    async def main() -> None:
+        async with paxos.blocking.open_local(MACHINES, replicas=1):
+            pass
+
+    with pytest.raises(TypeError, match="use a plain `with`"):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("way", ["trio", "asyncio"])
+def test_async_client_has_working_connection_methods(way: str) -> None:
+    async def scenario(client: Any) -> None:
+        assert isinstance(client, paxos.Client)
+        done = await client.submit("counter", b"x")
+        client.rest()
+        client.move(client.urls[0])
+        await client.end_leases()
+        assert isinstance(client.error(paxos.Failed(1, "no")), paxos.RequestFailed)
+        client.saw(done.slot + 1000)
+        with pytest.raises(paxos.RequestRefused):
+            await client.read("counter", b"", level="session", timeout=0.05)
+        assert client.seen_through == done.slot + 1000
+        client.close()
+        with pytest.raises(paxos.RequestRefused, match="closed"):
+            await client.submit("counter", b"x")
+
+    WAYS[way](scenario)
 
 
 # --- asyncio --------------------------------------------------------------------------------------

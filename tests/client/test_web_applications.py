@@ -108,3 +108,4 @@ def test_web_applications_with_replicas_inside_need_nothing_else(
         for fps, ask in enumerate(applications):
             assert ask("PUT", "/settings/fps", json=fps).status_code == 200
             assert [other("GET", "/settings/fps").json() for other in applications] == [fps] * 3
+        assert any(ask("GET", "/health").json()["leader"] for ask in applications)

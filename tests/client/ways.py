@@ -67,7 +67,7 @@ class Awaited:
         if name in RECIPES | {"entry", "take"}:
             return lambda *arguments, **named: Awaited(found(*arguments, **named))
         if name in {"leaders", "watch"}:
-            return lambda *arguments, **named: _awaited(found(*arguments, **named))
+            return lambda *arguments, **named: iterated(found(*arguments, **named))
 
         async def call(*arguments: Any, **named: Any) -> Any:
             return found(*arguments, **named)
@@ -82,7 +82,7 @@ class Awaited:
         return self._blocking.__exit__(*error)
 
 
-async def _awaited(changes: Iterable[Any]) -> AsyncIterator[Any]:
+async def iterated(changes: Iterable[Any]) -> AsyncIterator[Any]:
     for change in changes:
         yield change
 

@@ -28,7 +28,6 @@ from paxos.core.messages import (
     Status,
     Submit,
 )
-from paxos.core.state_machine import CRASHED
 from paxos.edge.site import open_edge
 from tests.cli.replicas import Replicas, objects, replicas, wait_until
 from tests.cli.replicas import paxos as command
@@ -49,7 +48,7 @@ class Counter:
 
     def query(self, query: bytes) -> bytes:
         if query == b"crash":
-            raise paxos.CommandFailed(CRASHED + "KeyError")
+            raise KeyError(query)
         return b"%d" % self.total
 
     def snapshot(self) -> list[bytes]:

@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -23,15 +23,10 @@ from paxos import cluster as cluster_file
 from paxos import embedding, service
 from paxos.cluster import ClusterFile
 from paxos.core.config import Part
-from paxos.embedding import node_thread
+from paxos.embedding import interface, node_thread
 from paxos.embedding.node_thread import AsyncioNode, BlockingNode
 from paxos.storage.base import DirectoryInUse
-
-# How the node's own machinery calls a Node, and nobody else.
-MACHINERY = {
-    *("answer", "start", "close", "figures", "has_process", "forward_to", "listen", "tell_ages"),
-    "read_at_once",
-}
+from tests.client.ways import iterated
 
 
 class Fragile:
@@ -53,6 +48,9 @@ class Fragile:
 
     def query(self, query: bytes) -> bytes:
         return b"%d" % self.count
+
+    def watch(self, query: bytes) -> None:
+        return None
 
     def snapshot(self) -> Iterable[bytes]:
         return [b"%d" % self.count]
@@ -81,6 +79,8 @@ class Awaited:
             return Awaited(found)
         if not callable(found) or name in ("status", "submit_nowait"):
             return found
+        if name == "leadership":
+            return lambda: iterated(found())
 
         async def call(*arguments: Any, **named: Any) -> Any:
             return found(*arguments, **named)
@@ -108,11 +108,12 @@ WAYS: dict[str, Callable[[Callable[[Any], Any]], None]] = {
 each_way = pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
 
 
-@pytest.mark.parametrize("other", [AsyncioNode, BlockingNode])
-def test_node_in_a_thread_has_the_names_and_arguments_of_a_node(other: type) -> None:
-    names = {name for name in vars(paxos.Node) if not name.startswith("_")} - MACHINERY
+@pytest.mark.parametrize("other", [paxos.Node, AsyncioNode, BlockingNode])
+def test_node_in_each_way_has_the_names_and_arguments_of_the_declared_type(other: type) -> None:
+    names = {name for name in vars(interface.Node) if not name.startswith("_")}
+    assert names - {"id"} <= set(dir(other))
     for name in names:
-        method = getattr(paxos.Node, name)
+        method = getattr(interface.Node, name)
         if callable(method):
             assert parameters(getattr(other, name)) == parameters(method), name
 
@@ -231,6 +232,113 @@ def test_error_that_ends_a_node_is_raised_to_the_program(run: Any, file: Cluster
 
 
 @each_way
+def test_calls_after_a_node_failed_name_and_chain_the_cause(run: Any, file: ClusterFile) -> None:
+    async def main(open_node: Any) -> None:
+        with pytest.raises(MemoryError) as cause:
+            async with open_node(file, 1) as node:
+                assert (node.is_running, node.failure) == (True, None)
+                node.client.submit_nowait("m", [b"fail"], lambda *_: None)
+                await node.released()
+        assert (node.is_running, node.is_leader, node.failure) == (False, False, cause.value)
+        for call in (node.client.submit, node.client.read, node.client.watch_once):
+            with pytest.raises(paxos.NodeFailed, match=r"node 1 .*MemoryError: no room") as caught:
+                await call("m", b"x")
+            assert caught.value.__cause__ is cause.value
+        with pytest.raises(MemoryError):
+            await node.wait_applied(10**6)
+
+    run(main)
+
+
+@pytest.mark.parametrize("way", ["trio", "asyncio"])
+def test_calls_pending_outside_the_block_of_a_failed_node_raise_its_cause(
+    way: str, file: ClusterFile
+) -> None:
+    """The tasks are arranged as in a web server, whose handlers are outside the lifespan."""
+    errors: dict[str, BaseException] = {}
+
+    async def note(name: str, call: Callable[[], Any]) -> None:
+        try:
+            await call()
+        except Exception as error:  # noqa: BLE001 - the test inspects it
+            errors[name] = error
+
+    async def lifespan(start: Callable[..., object]) -> None:
+        async with paxos.open_node(file, 1) as node:
+            start(note, "watch", lambda: node.client.watch_once("m", b""))
+            start(note, "wait", lambda: node.wait_applied(10**6))
+            await node.client.submit("m", b"x")
+            start(note, "command", lambda: node.client.submit("m", b"fail"))
+            await node.released()
+
+    async def in_trio() -> None:
+        async with trio.open_nursery() as nursery:
+            await note("block", lambda: lifespan(nursery.start_soon))
+
+    async def in_asyncio() -> None:
+        async with asyncio.TaskGroup() as tasks:
+            await note("block", lambda: lifespan(lambda f, *a: tasks.create_task(f(*a))))
+
+    trio.run(in_trio) if way == "trio" else asyncio.run(in_asyncio())
+    assert {name: type(error) for name, error in errors.items()} == {
+        "block": MemoryError,
+        "wait": MemoryError,
+        "watch": paxos.NodeFailed,
+        "command": paxos.OutcomeUnknown,
+    }
+    for name in ("watch", "command"):
+        assert errors[name].__cause__ is errors["block"]
+        assert "MemoryError: no room for this" in str(errors[name])
+
+
+def test_callback_that_raises_in_the_thread_of_a_node_is_its_failure(file: ClusterFile) -> None:
+    with pytest.raises(ZeroDivisionError), embedding.open_blocking(file, 1) as node:
+        node.client.submit_nowait("m", [b"x"], lambda *_: 1 // 0)
+        node.released()
+    with pytest.raises(paxos.NodeFailed, match="ZeroDivisionError"):
+        node.client.submit("m", b"x")
+
+
+@each_way
+@pytest.mark.parametrize("fails", [False, True])
+def test_leadership_of_a_leader_that_stops_ends_with_false(
+    run: Any, file: ClusterFile, fails: bool
+) -> None:
+    async def main(open_node: Any) -> None:
+        with pytest.raises(MemoryError) if fails else nullcontext():
+            async with open_node(file, 1) as node:
+                changes = node.leadership()
+                while not await anext(changes):
+                    pass
+                assert node.is_leader
+                if fails:
+                    node.client.submit_nowait("m", [b"fail"], lambda *_: None)
+                    await node.released()
+        assert await anext(changes) is False
+        with pytest.raises(MemoryError if fails else StopAsyncIteration):
+            await anext(changes)
+
+    run(main)
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_leadership_after_a_transfer_changes_on_both_nodes() -> None:
+    cluster = paxos.memory_cluster(3)
+    async with AsyncExitStack() as stack:
+        nodes = [
+            await stack.enter_async_context(paxos.open_node(cluster, node, machines={}))
+            for node in cluster.urls
+        ]
+        await nodes[0].client.read_barrier()
+        heir, _, leader = sorted(nodes, key=lambda node: node.is_leader)
+        assert repr(leader) == f"<paxos.Node {leader.id} at {leader.url}, leader>"
+        changes = [leader.leadership(), heir.leadership()]
+        assert [await anext(each) for each in changes] == [True, False]
+        await heir.client.transfer_leader(heir.id)
+        assert [await anext(each) for each in changes] == [False, True]
+
+
+@each_way
 def test_error_of_the_body_is_raised_as_it_is(run: Any, file: ClusterFile) -> None:
     async def main(open_node: Any) -> None:
         with pytest.raises(ZeroDivisionError):
@@ -313,7 +421,6 @@ def test_blocking_program_that_uses_the_client_alone_hears_why_its_node_failed(
         with pytest.raises(paxos.RequestRefused) as caught:
             node.client.submit("m", b"x")
         assert isinstance(caught.value.__cause__, MemoryError)
-    node._thread.join(30)  # it logs last
     assert "node failed: node=1 why=MemoryError: no room for this" in caplog.text
 
 
@@ -394,3 +501,28 @@ def test_program_that_forgets_its_node_ends_all_the_same(file: ClusterFile) -> N
         check=True,
     )
     assert (done.stdout, done.stderr) == ("b'1'\n", "")
+
+
+FAILING = """
+import sys, threading
+import paxos
+node = paxos.blocking.open_node(sys.argv[1], 1, exit_on_failure=True)
+print("started")
+node.client.submit_nowait("m", [b"fail"], lambda *_: None)
+threading.Event().wait()
+"""
+
+
+@pytest.mark.processes
+def test_exit_on_failure_ends_the_process_with_the_traceback(file: ClusterFile) -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", FAILING, str(file.path)],
+        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert (done.returncode, done.stdout) == (1, "started\n")
+    assert done.stderr.startswith("node failed: node=1")
+    assert done.stderr.endswith("\nMemoryError: no room for this\n")

@@ -10,6 +10,7 @@ already sent is applied once or not at all.
 from __future__ import annotations
 
 import asyncio
+import operator
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
@@ -23,6 +24,7 @@ from paxos.client.bridge.requests import (
     Call,
     CallbackRequest,
     Commands,
+    Immediate,
     Instead,
     Many,
     Queries,
@@ -36,10 +38,13 @@ from paxos.client.client import Answer, Callback, Client, LevelName
 from paxos.client.freshness import freshness
 from paxos.client.recipes import OffersRecipes
 from paxos.client.undoable import execute_or_undo
-from paxos.core.client_events import Done, Outcome
+from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
+from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
+    import trio
+
     from statemachines.common.client import Undo
     from statemachines.recipes.protocols import KeptLease
 
@@ -63,6 +68,7 @@ def _in_thread(
     return call
 
 
+@Client.register
 class AsyncioClient(ClientFacade, OffersRecipes):
     """The methods of ``paxos.Client``, for tasks of the asyncio loop that opened the client."""
 
@@ -73,6 +79,9 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         self._wake_planned = False
         self._ended: deque[tuple[_Ended, Any, BaseException | None]] = deque()
         self._telling = False
+
+    def __repr__(self) -> str:
+        return self._thread.client._describe("paxos.Client")
 
     # The most frequent calls have a fast path that starts no task in the client thread.
 
@@ -121,6 +130,7 @@ class AsyncioClient(ClientFacade, OffersRecipes):
     transfer_leader = _in_thread(Client.transfer_leader)
     take_snapshot = _in_thread(Client.take_snapshot)
     backup = _in_thread(Client.backup)
+    end_leases = _in_thread(Client.end_leases)
     wait_for_cleanup = _in_thread(Client.wait_for_cleanup)
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
@@ -156,6 +166,31 @@ class AsyncioClient(ClientFacade, OffersRecipes):
         from paxos.client.aio.lease_scope import CancelledBody
 
         return CancelledBody(lease)
+
+    def error(self, outcome: Failed | Refused | Unknown) -> PaxosError:
+        """Return the exception that ``submit`` raises for ``outcome``."""
+        return self._thread.client.error(outcome)
+
+    def saw(self, slot: Slot) -> None:
+        """Make later session reads and watches reflect at least ``slot``."""
+        slot = operator.index(slot)  # an error in the client thread would stop the client
+        self._begin(Immediate(lambda client: client.saw(slot)))
+
+    def move(self, url: str) -> None:
+        """Switch to the replica at ``url``, including for requests that are in flight."""
+        self._begin(Immediate(lambda client: client.move(url)))
+
+    def rest(self) -> None:
+        """Close the connection if no request is pending. The next request reconnects."""
+        self._begin(Immediate(Client.rest))
+
+    def close(self) -> None:
+        """Close the connection, and complete all pending requests with an unknown outcome."""
+        self._begin(Immediate(Client.close))
+
+    async def run(self, nursery: trio.Nursery) -> None:
+        """Raise ``RuntimeError``, as ``Client.run`` does for a client that is open."""
+        raise RuntimeError("the client is already running")
 
     # --- requests to the client thread ------------------------------------------------------------
 

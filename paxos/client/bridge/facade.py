@@ -38,6 +38,16 @@ class ClientFacade(ABC):
         return self._client_thread().client.cluster
 
     @property
+    def urls(self) -> tuple[str, ...]:
+        """All known replica URLs: the configured ones, then those learned from the cluster."""
+        return self._client_thread().client.urls
+
+    @property
+    def connected_to(self) -> str | None:
+        """The URL of the current connection, or None if there is none."""
+        return self._client_thread().client.connected_to
+
+    @property
     def seen_through(self) -> Slot:
         """The highest slot reflected in any response so far."""
         return self._client_thread().client.seen_through

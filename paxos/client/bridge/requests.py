@@ -16,7 +16,6 @@ from paxos.client.client import Answer, Callback, Client
 from paxos.client.freshness import Freshness
 from paxos.client.pending_call import collector
 from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
-from paxos.errors import OutcomeUnknown
 
 ResultCallback = Callable[[Any, BaseException | None], None]
 """A callback for a request's result or error. It is called once, in the client thread."""
@@ -35,7 +34,7 @@ class Commands(NamedTuple):
 
     def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
         """Submit ``items``."""
-        return client.begin_commands(self.machine, items, callback, self.timeout)
+        return client._begin_commands(self.machine, items, callback, self.timeout)
 
 
 class Queries(NamedTuple):
@@ -48,7 +47,7 @@ class Queries(NamedTuple):
 
     def begin(self, client: Client, items: Sequence[bytes], callback: Callback) -> Sequence[int]:
         """Send ``items`` as queries."""
-        return client.begin_queries(self.machine, items, callback, self.wanted, self.timeout)
+        return client._begin_queries(self.machine, items, callback, self.wanted, self.timeout)
 
 
 # Programs reuse a few destinations, and a cache lookup is cheaper than building a tuple.
@@ -72,7 +71,7 @@ class Single:
 
     def give_up(self, client: Client) -> None:
         """Cancel the request."""
-        client.give_up((self.token,))
+        client._give_up((self.token,))
 
 
 class CallbackRequest(Single):
@@ -119,7 +118,7 @@ class Many:
 
     def give_up(self, client: Client) -> None:
         """Cancel the commands."""
-        client.give_up(self._tokens)
+        client._give_up(self._tokens)
 
 
 class Call:
@@ -131,7 +130,8 @@ class Call:
 
     def __init__(self, ask: Ask, tell: ResultCallback) -> None:
         self._ask = ask
-        self._scope = trio.CancelScope()
+        # Shielded, so that the thread can close the client first and the call can say why it ended.
+        self._scope = trio.CancelScope(shield=True)
         self.tell = tell
 
     async def run(self, client: Client) -> None:
@@ -142,7 +142,7 @@ class Call:
             except trio.Cancelled:
                 # Report an error so that the caller does not hang. If the caller itself cancelled
                 # the call, it ignores the error.
-                self.tell(None, OutcomeUnknown("the client was closed before the response arrived"))
+                self.tell(None, client._closed_error(in_flight=True))
                 raise
             except Exception as error:  # noqa: BLE001 - re-raised in the caller
                 self.tell(None, error)
@@ -154,7 +154,24 @@ class Call:
         self._scope.cancel()
 
 
-Request = Single | Many | Call
+class Immediate:
+    """A client call that neither waits nor has a result. It runs in order with other requests."""
+
+    __slots__ = ("begin",)
+
+    to = None
+
+    def __init__(self, begin: Callable[[Client], None]) -> None:
+        self.begin = begin
+
+    def tell(self, _value: Any, _error: BaseException | None) -> None:
+        """Do nothing. This is called only if the client is closed, when the call has no purpose."""
+
+    def give_up(self, _: Client) -> None:
+        """Do nothing, because no caller waits for this call."""
+
+
+Request = Single | Many | Call | Immediate
 
 Instead = Callable[[ResultCallback], Many | Call]
 """A factory that takes the result callback and builds the ``Many`` or ``Call`` to queue."""
@@ -192,7 +209,7 @@ def begin(client: Client, to: Commands | Queries, singles: Sequence[Single]) -> 
 
 
 def _answered_here(client: Client, to: Queries, max_age: float, single: Single) -> bool:
-    answer = client.read_here(to.machine, single.item, max_age)
+    answer = client._read_here(to.machine, single.item, max_age)
     if answer is not None:
         single.tell(answer, None)
     return answer is not None

@@ -29,6 +29,7 @@ from paxos.client.bridge.idle_lock import IdleLock
 from paxos.client.bridge.requests import (
     Call,
     Commands,
+    Immediate,
     Instead,
     Many,
     Queries,
@@ -38,6 +39,7 @@ from paxos.client.bridge.requests import (
 )
 from paxos.client.bridge.waiters import Waiter, WaitQueue
 from paxos.client.client import Answer, Client
+from paxos.core.errors import PaxosError
 from paxos.errors import RequestRefused
 from paxos.exception_groups import plain_errors
 
@@ -69,7 +71,7 @@ class ClientThread:
 
     def __init__(self, opening: Opening, *, alone: bool = False) -> None:
         self._alone = alone
-        self._calls = 0  # running ``Call`` tasks
+        self._calls: set[Call] = set()  # those that are running
         self._later: list[Callable[[], object]] = []  # to run at the end of this iteration
         self.process = os.getpid()
         """The ID of the process that has the thread. A forked child inherits only this object."""
@@ -150,7 +152,7 @@ class ClientThread:
             self.check_process()  # after a fork, the lock may never be released
             with self._idleness.lock:
                 if self._idleness.is_idle:
-                    return self.client.read_here(machine, query, max_age)
+                    return self.client._read_here(machine, query, max_age)
         return None
 
     def check_process(self) -> None:
@@ -191,7 +193,7 @@ class ClientThread:
         elif not self._woken:
             self._woken = True
             if self._serves:
-                self.client.ring()
+                self.client._ring()
             else:
                 self._call_soon(self.begin_all)
 
@@ -208,7 +210,12 @@ class ClientThread:
                 request = self._asked.popleft()
             except IndexError:
                 return
-            request.tell(None, RequestRefused("the client is closed"))
+            request.tell(None, self._closed_error())
+
+    def _closed_error(self) -> PaxosError:
+        if self._client is None:
+            return RequestRefused("the client is closed")
+        return self._client._closed_error()
 
     # --- shutdown -----------------------------------------------------------------------------
 
@@ -231,7 +238,7 @@ class ClientThread:
         Waking another thread for each response would make the two threads contend for the GIL.
         """
         assert self._token is not None
-        if self._serves and not self.client.waits:
+        if self._serves and not self.client._waits:
             self._later.append(function)
             return
         try:
@@ -265,7 +272,7 @@ class ClientThread:
             async with self._opening() as client, trio.open_nursery() as nursery:
                 self._client, self._nursery = client, nursery
                 if self._alone:
-                    client.serve(self)
+                    client._serve_threads(self)
                     self._serves = True
                 self.started.set_result(client)
                 try:
@@ -277,7 +284,8 @@ class ClientThread:
                     self._wait_queue.wake_all()
                     client.close()  # completes the pending requests
                     self.end_pass()  # the client will not call it again
-                    nursery.cancel_scope.cancel()
+                    for call in self._calls:
+                        call.give_up(client)
 
     @property
     def are_alone(self) -> bool:
@@ -323,11 +331,11 @@ class ClientThread:
             if to is not None:
                 begin(client, to, cast("list[Single]", list(together)))
                 continue
-            for call in cast("Iterable[Many | Call]", together):
-                if isinstance(call, Many):
+            for call in cast("Iterable[Many | Call | Immediate]", together):
+                if not isinstance(call, Call):
                     call.begin(client)
                     continue
-                self._calls += 1  # counted now, so that the client yields and the task can start
+                self._calls.add(call)  # now, so that the client yields and the task can start
                 self._nursery.start_soon(self._run_call, call, client)
         for request in given_up:
             request.give_up(client)
@@ -336,7 +344,7 @@ class ClientThread:
         try:
             await call.run(client)
         finally:
-            self._calls -= 1
+            self._calls.remove(call)
 
 
 _threads: set[ClientThread] = set()

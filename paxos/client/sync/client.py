@@ -24,6 +24,7 @@ from paxos.client.bridge.requests import (
 from paxos.client.bridge.thread import ClientThread, Opening
 from paxos.client.client import Answer, Callback, LevelName
 from paxos.client.client import Client as TrioClient
+from paxos.client.entry_points import refuse_async_with
 from paxos.client.freshness import freshness
 from paxos.client.recipes import OffersRecipes, call_barrier
 from paxos.client.sync import recipes
@@ -79,6 +80,12 @@ class Client(ClientFacade):
         self._threads[os.getpid()].started.result()
         weakref.finalize(self, _stop, self._threads).atexit = False  # ``_stop_all`` handles exit
 
+    def __repr__(self) -> str:
+        thread = self._threads.get(os.getpid())
+        if thread is None:
+            return "<paxos.blocking.Client, not used since the fork>"
+        return thread.client._describe("paxos.blocking.Client")
+
     def close(self) -> None:
         """Close the connection and end the pending calls of other threads. This is idempotent.
 
@@ -101,6 +108,9 @@ class Client(ClientFacade):
         traceback: TracebackType | None,
     ) -> None:
         self.close()
+
+    if not TYPE_CHECKING:
+        __aenter__ = __aexit__ = refuse_async_with
 
     @property
     def config(self) -> Config:

@@ -38,6 +38,9 @@ class AsyncAdapter:
     def __init__(self, client: Client) -> None:
         self._client = client
 
+    def __repr__(self) -> str:
+        return repr(self._client)
+
     async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Call ``Client.submit``."""
         return self._client.submit(machine, command, timeout=timeout)
@@ -110,6 +113,9 @@ class SyncWrapper(Generic[T_co]):
 
     def __init__(self, awaited: T_co) -> None:
         self._awaited = awaited
+
+    def __repr__(self) -> str:
+        return repr(self._awaited)
 
 
 def synchronous(

@@ -1,0 +1,60 @@
+"""Clear errors for programs that mix up the async and the blocking entry points."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import wraps
+from typing import Any, Generic, NoReturn, ParamSpec, TypeVar
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def async_entry_point(
+    function: Callable[P, AsyncIterator[T]],
+) -> Callable[P, AbstractAsyncContextManager[T, None]]:
+    """Like ``asynccontextmanager``, but any use other than ``async with`` names the right call."""
+    manager = asynccontextmanager(function)
+
+    @wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> _AsyncOnly[T]:
+        return _AsyncOnly(manager(*args, **kwargs), function.__name__)
+
+    return call
+
+
+class _AsyncOnly(Generic[T]):
+    def __init__(self, manager: AbstractAsyncContextManager[T], name: str) -> None:
+        self._manager = manager
+        self._advice = (
+            f"paxos.{name}() is an async context manager: use `async with paxos.{name}(...)`, or"
+            f" `with paxos.blocking.{name}(...)` in code without an event loop"
+        )
+
+    def __aenter__(self) -> Any:
+        return self._manager.__aenter__()
+
+    def __aexit__(self, *error: Any) -> Any:
+        return self._manager.__aexit__(*error)
+
+    def __enter__(self, *_: object) -> NoReturn:
+        raise TypeError(self._advice)
+
+    __exit__ = __await__ = __enter__
+
+    def __call__(self, function: Callable[..., Any]) -> Any:
+        """Decorate an async function, as the result of ``asynccontextmanager`` does."""
+        return self._manager(function)  # type: ignore[operator]
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(f"no attribute {name!r}: {self._advice}")
+
+
+def refuse_async_with(self: Any, *_: object) -> NoReturn:
+    """Close a blocking client or node, and raise. Use this as its ``__aenter__``."""
+    self.close()
+    raise TypeError(
+        "paxos.blocking is for code without an event loop: use a plain `with`, or `async with"
+        " paxos.open_client(...)`, `paxos.open_node(...)` or `paxos.open_local(...)`"
+    )

@@ -1,0 +1,71 @@
+"""The interface of an embedded node, which is the same in trio and asyncio programs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
+
+if TYPE_CHECKING:
+    from paxos.client.client import Client
+    from paxos.core.config import Part
+    from paxos.core.ids import NodeId, Slot
+    from paxos.core.replica import ReplicaStatus
+    from paxos.runtime.removal import Removal
+
+
+@runtime_checkable
+class Node(Protocol):
+    """A replica in this process, as ``paxos.open_node`` yields it."""
+
+    client: Client
+    """A client of the cluster whose reads this node serves."""
+    part: Part
+    """The member role that the node was started with."""
+    url: str
+    """The URL that the node listens on, with the port that was actually bound."""
+
+    @property
+    def id(self) -> NodeId:
+        """This node's ID."""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the node has neither stopped nor failed. This never blocks."""
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that stopped the node, or None. This never blocks."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node believes that it is the leader. This never blocks.
+
+        It is only a hint: during a failover, two nodes can believe it at once. For mutual
+        exclusion, use a lock or check a condition inside ``apply``.
+        """
+
+    @property
+    def applied_through(self) -> Slot:
+        """The last slot applied to this node's state machines."""
+
+    def status(self) -> dict[str, Any]:
+        """Return this node's status, as shown by ``paxos status``."""
+
+    def leadership(self) -> AsyncIterator[bool]:
+        """Iterate over the values of ``is_leader``: the current one, and then each change.
+
+        A change that is reversed before the program asks for the next value may be skipped. The
+        iteration ends when the node stops, and raises the node's error if it failed.
+        """
+
+    async def wait_applied(self, slot: Slot) -> None:
+        """Wait until this node has applied ``slot``."""
+
+    async def wait_leader(self) -> NodeId:
+        """Wait until this node knows of a leader, and return its ID. The ID may be outdated."""
+
+    async def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
+        """Wait until ``condition`` is true. It runs in the node's loop, so it must be cheap."""
+
+    async def released(self) -> Removal:
+        """Wait until this node was removed and a leader has confirmed that it is not needed."""
