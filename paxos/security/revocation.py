@@ -10,6 +10,7 @@ after it to one CA. It has its own line because any text after a serial number i
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
@@ -86,23 +87,25 @@ def is_revoked(revoked: Revocations, certificate: Mapping[str, Any], *, is_ca: b
     if any(issuer and issuer <= name for issuer in issuers):
         return True
     if _ANY_ISSUER not in issuers:
+        _warn_unrevoked(serial, "the entry names another issuer")
         return False
     if is_ca and len(serial) < UNIQUE_SERIAL_DIGITS:
         # With sequential serials, a CA often has the same one as a certificate that it issued.
         # Revoking that certificate must not lock out the whole cluster.
-        _warn_ambiguous(serial)
+        _warn_unrevoked(serial, "it is a CA, and the entry names no issuer")
         return False
     return True
 
 
 @lru_cache(maxsize=256)  # warns once per serial number
-def _warn_ambiguous(serial: str) -> None:
+def _warn_unrevoked(serial: str, why: str) -> None:
     from paxos.logging.setup import logger  # lazy, for faster client startup
 
     logger().warning(
-        "a CA has a revoked serial number, but stays valid because the entry names no issuer",
+        "certificate with a revoked serial number stays valid",
         serial=serial,
-        advice=f"to revoke the CA, add the output of {_COMMAND} to the revocation list",
+        why=why,
+        advice=f"to revoke it, add the output of {_COMMAND} to the revocation list",
     )
 
 
@@ -132,4 +135,4 @@ def _attribute_value(text: str) -> str:
 
 
 def _folded(value: str) -> str:
-    return " ".join(value.casefold().split())
+    return " ".join(unicodedata.normalize("NFKC", value).casefold().split())

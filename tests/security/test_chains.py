@@ -144,7 +144,7 @@ def test_short_serial_without_issuer_revokes_only_the_leaf_as_before(site, caplo
     node = site.credentials("db1", branch)
     _, first = connect(site.credentials("cam1", branch, serial=0x1000), node)
     _, second = connect(site.credentials("cam2", branch, serial=0x1001), node)
-    revocation._warn_ambiguous.cache_clear()
+    revocation._warn_unrevoked.cache_clear()
     site.revoked.write_text("1000 issuer=anything is a comment here\n")
     assert first.who.fault == "its certificate was revoked"
     assert not second.who.fault
@@ -162,9 +162,11 @@ def test_short_serial_without_issuer_revokes_only_the_leaf_as_before(site, caplo
         r"CN=east,O=M\C3\BCller\, Inc.",
         r" /O=M\xC3\xBCller, Inc./CN=east",
         "CN=East",
+        "O=Mu\u0308ller\\, Inc., CN=east",
     ],
 )
-def test_serial_with_issuer_spares_the_same_serial_of_another_ca(site, issuer):
+def test_serial_with_issuer_spares_the_same_serial_of_another_ca(site, issuer, caplog):
+    revocation._warn_unrevoked.cache_clear()
     node = site.credentials("db1")
     east, west = (
         connect(site.credentials("cam1", issue(name, site.root, ca=True), serial=7), node)[1]
@@ -172,6 +174,7 @@ def test_serial_with_issuer_spares_the_same_serial_of_another_ca(site, issuer):
     )
     site.revoked.write_text(f"issuer={issuer}\nserial=07\n", encoding="utf-8")
     assert (east.who.fault, west.who.fault) == ("its certificate was revoked", "")
+    assert "names another issuer" in caplog.text  # in case the name has a typo
 
 
 @pytest.mark.parametrize(
