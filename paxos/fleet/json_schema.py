@@ -1,16 +1,21 @@
 """Validation of values against a JSON Schema.
 
-This is the only module that uses the ``jsonschema`` library. Validation runs in the client, before
-a write is proposed. Replicas never run it.
+Validation runs in the client, before a write is proposed. Replicas never run it. Values are parsed
+as strict JSON, and numbers are compared as exact decimals.
 """
 
 from __future__ import annotations
 
 import json
+import re
+from fractions import Fraction
+from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from paxos.core.errors import ConfigurationInvalid
+from paxos.fleet.schema_patterns import MatchTimedOut, bounded_keywords
+from paxos.input.json_document import json_text, parse_json
 from statemachines.common.requests import RequestInvalid
 from statemachines.edge_config.format import JSON, TEXT
 
@@ -19,6 +24,19 @@ FAULTS_MAX: Final = 5
 
 _SHOWN_MAX: Final = 200
 """Maximum length of an error text. The library quotes the whole value, however long it is."""
+
+_EXPONENT_MAX: Final = 1000
+"""Maximum decimal exponent of a number. An exact 1e999999999 would take gigabytes."""
+
+_DIALECTS: Final = {
+    "draft-03": "Draft3Validator",
+    "draft-04": "Draft4Validator",
+    "draft-06": "Draft6Validator",
+    "draft-07": "Draft7Validator",
+    "draft/2019-09": "Draft201909Validator",
+    "draft/2020-12": "Draft202012Validator",
+}
+"""The library's class for each ``$schema``, by its path at json-schema.org."""
 
 
 class SchemasUnavailable(ConfigurationInvalid):
@@ -49,15 +67,17 @@ class Validator:
 
     Args:
         schema: The parsed schema document.
+        strict: Also reject an unknown ``$schema`` and unusable references. Use this for a new
+            schema. Earlier releases stored such schemas, and they must keep working.
 
     Raises:
         SchemaInvalid: The document is not a valid JSON Schema.
         SchemasUnavailable: The validation library is not installed.
     """
 
-    def __init__(self, schema: object) -> None:
+    def __init__(self, schema: object, *, strict: bool = False) -> None:
         try:
-            from jsonschema import Draft202012Validator, SchemaError, validators
+            from jsonschema import Draft202012Validator
             from jsonschema_specifications import REGISTRY
         except ModuleNotFoundError as error:
             if (error.name or "").partition(".")[0] not in (
@@ -71,13 +91,19 @@ class Validator:
             ) from None
         if not isinstance(schema, dict | bool):
             raise SchemaInvalid('a schema must be a JSON object, such as {"type": "integer"}')
-        kind = validators.validator_for(schema, default=Draft202012Validator)
+        kind = _dialect(schema) or Draft202012Validator
+        # In drafts 3 and 4, 1.0 is not an integer.
+        self._number = partial(_exact, whole_as_int=kind.TYPE_CHECKER.is_type(1.0, "integer"))
         try:
-            kind.check_schema(schema)
-        except SchemaError as error:
-            raise SchemaInvalid(f"invalid JSON Schema: {_fault(error)}") from None
+            _check_schema(kind, schema)
+            own = json.loads(json_text(schema), parse_float=self._number)
+            _prepare(own, kind, strict=strict)
+        except RecursionError:
+            raise SchemaInvalid("the schema is nested too deeply; move parts to $defs") from None
+        except (ValueError, TypeError) as error:
+            raise SchemaInvalid(str(error)) from None
         # This registry contains only the standard meta-schemas and never fetches remote references.
-        self._validator = kind(schema, registry=REGISTRY)
+        self._validator = _bounded(kind)(own, registry=REGISTRY)
 
     def faults(self, value: bytes, content_type: str) -> list[Fault]:
         """Return the validation errors of a stored value, or an empty list if it is valid.
@@ -98,7 +124,8 @@ class Validator:
         if found == []:
             return []
         try:
-            document = json.loads(text)
+            parse_json(text)  # rejects NaN and duplicate names
+            document = json.loads(text, parse_float=self._number)
         except (ValueError, RecursionError) as error:
             return found or [Fault("", f"it is not JSON: {error}")]
         return found if found and isinstance(document, str) else self._judge(document)
@@ -106,15 +133,80 @@ class Validator:
     def _judge(self, document: Any) -> list[Fault]:
         from referencing.exceptions import Unresolvable
 
+        from paxos.fleet.schema_references import dangling
+
         try:
             errors = islice(self._validator.iter_errors(document), FAULTS_MAX)
             return [_fault(error) for error in errors]
         except Unresolvable as error:
-            raise SchemaInvalid(
-                f"the schema refers to {error.ref!r}, which it does not contain; add it to $defs"
-            ) from None
+            raise SchemaInvalid(dangling(error.ref)) from None
+        except MatchTimedOut as error:
+            return [Fault("", str(error))]
         except RecursionError:
             return [Fault("", "it is nested too deeply to be checked")]
+
+
+class _Decimal(Fraction):
+    """An exact number that error messages show as it was written."""
+
+    __slots__ = ("text",)
+    text: str
+
+    def __repr__(self) -> str:
+        return self.text
+
+    __str__ = __repr__
+
+
+def _exact(text: str, *, whole_as_int: bool) -> Fraction | int:
+    if abs(int(text.lower().partition("e")[2] or 0)) > _EXPONENT_MAX:
+        raise ValueError(f"the exponent of {text[:40]} is beyond {_EXPONENT_MAX}")
+    number = _Decimal(text)
+    number.text = text
+    return number.numerator if whole_as_int and number.denominator == 1 else number
+
+
+def _dialect(schema: Any) -> Any:
+    """Return the library's class for a schema's ``$schema``, or None if it is absent or unknown."""
+    import jsonschema
+
+    uri = schema.get("$schema") if isinstance(schema, dict) else None
+    found = re.fullmatch(r"https?://json-schema\.org/(.*)/schema#?", str(uri), re.I)
+    return getattr(jsonschema, _DIALECTS[found[1]]) if found and found[1] in _DIALECTS else None
+
+
+def _check_schema(kind: Any, schema: object) -> None:
+    from jsonschema import SchemaError
+
+    try:
+        kind.check_schema(schema)
+    except SchemaError as error:
+        raise SchemaInvalid(f"invalid JSON Schema: {_fault(error)}") from None
+
+
+def _prepare(schema: Any, kind: Any, *, strict: bool) -> None:
+    """Remove each redundant ``$schema``, at which the library would drop our keywords."""
+    from referencing.jsonschema import specification_with
+
+    from paxos.fleet.schema_references import check_references, subschemas
+
+    specification = specification_with(kind.META_SCHEMA["$schema"])
+    for each in subschemas(schema, specification):
+        if _dialect(each) is kind:
+            del each["$schema"]
+        elif strict and "$schema" in each and _dialect(each) is None:
+            raise SchemaInvalid(
+                f"unknown $schema {each['$schema']!r}; remove it to use draft 2020-12, or write"
+                f" https://json-schema.org/DRAFT/schema with one of {', '.join(_DIALECTS)}"
+            )
+    if strict:
+        check_references(schema, specification, partial(_check_schema, kind))
+
+
+def _bounded(kind: Any) -> Any:
+    from jsonschema.validators import extend
+
+    return extend(kind, bounded_keywords(kind.VALIDATORS))
 
 
 def _fault(error: Any) -> Fault:

@@ -72,7 +72,7 @@ class Schemas:
             RequestInvalid: The prefix is invalid, or there are too many schemas.
         """
         prefix = _checked(prefix)
-        judge = Validator(schema)
+        judge = Validator(schema, strict=True)
         value = json_value(schema)
         while True:
             there, known = await self._listed()
@@ -93,7 +93,7 @@ class Schemas:
 
         This raises the same errors as ``set`` for an invalid prefix or schema.
         """
-        return await self._misfits(_checked(prefix), Validator(schema))
+        return await self._misfits(_checked(prefix), Validator(schema, strict=True))
 
     async def misfits(self, prefix: str) -> tuple[SchemaViolation, ...]:
         """Return the values that violate the prefix's schema. Empty if it has no schema."""

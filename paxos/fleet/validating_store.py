@@ -17,6 +17,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.fleet.json_schema import Fault, SchemaInvalid, Validator
 from paxos.fleet.key_layout import SCHEMAS, is_setting
+from paxos.input.json_document import parse_json
 from statemachines.common.client import Level, MachineClient
 from statemachines.edge_config.client import (
     CompareAndSetResult,
@@ -300,7 +301,7 @@ def judge_of(prefix: str, item: KeyValue) -> Validator:
         SchemaInvalid: The stored value is not a valid JSON Schema.
     """
     try:
-        return Validator(item.json())
+        return Validator(parse_json(item.value))
     except ValueError as error:
         raise SchemaInvalid(
             f"the schema of {prefix} cannot be used: {error}; set it again or remove it"

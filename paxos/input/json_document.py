@@ -82,17 +82,29 @@ def parse_json_lines(text: str | bytes) -> Iterator[tuple[int, Any]]:
         InputInvalid: See ``parse_json``.
     """
     text = decode_text(text) if isinstance(text, bytes) else text
-    lines = text.split("\n")
-    if not all(line.lstrip("\ufeff \t")[:1] in ("{", "") for line in lines):
+    try:
         yield from _documents(text)
-        return
-    # Parse each line separately. Otherwise the parser could report an error on the following line.
+    except InputInvalid as error:
+        raise _error_in_json_lines(text) or error from None
+
+
+def _error_in_json_lines(text: str) -> InputInvalid | None:
+    """Return the first error of JSON Lines, or None if the text looks like a multi-line document.
+
+    For a truncated line, a parser of the whole text reports the error on the following line.
+    """
+    lines = text.split("\n")
+    if not all(line.lstrip("\ufeff \t\r")[:1] in ("{", "") for line in lines):
+        return None
+    first, any_valid = None, False
     for number, line in enumerate(lines, 1):
         try:
-            for _, document in _documents(line):
-                yield number, document
+            any_valid |= bool(list(_documents(line)))
         except InputInvalid as error:
-            raise InputInvalid(error.reason, number, error.column) from None
+            first = first or InputInvalid(error.reason, number, error.column)
+        if first and any_valid:
+            return first
+    return None
 
 
 def _documents(text: str) -> Iterator[tuple[int, Any]]:
@@ -193,14 +205,19 @@ def _read(text: str, start: int) -> tuple[Any, int]:
     except _Refused:
         raise _refused(text, start) from None
     except RecursionError:
-        raise _too_deep() from None
+        raise too_deep() from None
     except ValueError:
         # Python limits the number of digits in an integer, because conversion takes quadratic time.
         raise InputInvalid("an integer has thousands of digits; write it as a string") from None
+    check_depth(document)
+    return document, end
+
+
+def check_depth(document: object) -> None:
+    """Raise ``InputInvalid`` if a document is nested deeper than ``DEPTH_MAX`` levels."""
     for depth, _ in enumerate(_levels(document)):
         if depth > DEPTH_MAX:
-            raise _too_deep()
-    return document, end
+            raise too_deep()
 
 
 def _levels(document: object) -> Iterator[list[Any]]:
@@ -242,7 +259,8 @@ def line_of(text: str, path: Sequence[str | int]) -> int:
     raise LookupError(f"nothing is at {path}")
 
 
-def _too_deep() -> InputInvalid:
+def too_deep() -> InputInvalid:
+    """Return the error for a document that exceeds ``DEPTH_MAX``."""
     return InputInvalid(f"the document is nested deeper than {DEPTH_MAX} levels")
 
 

@@ -7,9 +7,23 @@ import tomllib
 from collections.abc import Callable
 from typing import Any
 
+from paxos.input.json_document import DEPTH_MAX, check_depth, too_deep
 from paxos.input.text import InputInvalid
 
 _PLACE = re.compile(r"(.*) \(at (?:line (\d+), column (\d+)|end of document)\)", re.DOTALL)
+# Closing quotes are optional, so that scanning takes linear time on invalid input too.
+_STRING_OR_COMMENT = "|".join(
+    (
+        r'"""(?:[^"\\]|\\[\s\S]|"(?!""))*+"{0,5}',
+        r"\'{3}(?:[^']|'(?!''))*+'{0,5}",
+        r'"(?:[^"\\\n]|\\.)*+"?',
+        r"'[^'\n]*+'?",
+        r"#.*",
+    )
+)
+_DATE = r"\d{4}-\d\d-\d\d"
+_TIME = r"\d\d:\d\d(?::\d\d(?:\.\d+)?)?"
+_DATE_TIME = rf"{_DATE}(?:[Tt ]{_TIME}(?:[Zz]|[-+]\d\d:\d\d)?)?|{_TIME}"
 _LINE_SHOWN_MAX = 60
 _CLEARER = {
     "Cannot overwrite a value": "duplicate key",
@@ -28,8 +42,12 @@ def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str
     Raises:
         InputInvalid: The text is not valid TOML. The message gives the position.
     """
+    # tomllib needs quadratic time and memory for a dotted key, so check its length first.
+    for key in re.finditer(r"[\w. \t-]+", re.sub(_STRING_OR_COMMENT, "", text)):
+        if key[0].count(".") > DEPTH_MAX:
+            raise too_deep()
     try:
-        return tomllib.loads(text, parse_float=parse_float)
+        document = tomllib.loads(text, parse_float=parse_float)
     except tomllib.TOMLDecodeError as error:
         reason, line = str(error), None
         if found := _PLACE.fullmatch(reason):
@@ -37,7 +55,24 @@ def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str
             line = int(found[2]) if found[2] else text.rstrip("\n").count("\n") + 1
         if line is None:
             raise InputInvalid(f"not TOML: {reason}") from None
-        here = text.split("\n")[line - 1].strip()
+        here = text.split("\n")[line - 1].strip(" \t\r")
+        if "\xa0" in re.sub(_STRING_OR_COMMENT, "", here):
+            reason = "a no-break space (use a normal space)"
         raise InputInvalid(f"not TOML: {reason} in {here[:_LINE_SHOWN_MAX]!r}", line) from None
     except RecursionError:
         raise InputInvalid("the document is nested too deeply") from None
+    check_depth(document)
+    return document
+
+
+def quote_times(text: str) -> str:
+    """Replace the dates and times in a valid TOML document with ISO 8601 strings.
+
+    The ``datetime`` objects from ``tomllib`` would lose nanoseconds, trailing zeros and ``Z``. A
+    bare key that looks like a date is also quoted, which does not change its meaning.
+    """
+
+    def quoted(found: re.Match[str]) -> str:
+        return '"' + found[1].upper().replace(" ", "T") + '"' if found[1] else found[0]
+
+    return re.sub(rf"{_STRING_OR_COMMENT}|(?<![\w-])({_DATE_TIME})(?![\w-])", quoted, text)

@@ -1,0 +1,70 @@
+"""JSON Schema keywords that match regular expressions with a time limit.
+
+The ``jsonschema`` library uses ``re``, which cannot be interrupted, and an ordinary pattern such as
+``^([a-z]+-?)+$`` can backtrack for hours. These keywords use the ``regex`` package instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+MATCH_TIMEOUT_S: Final = 1.0
+"""Maximum time for one match. A linear match of the largest value takes milliseconds."""
+
+
+class MatchTimedOut(Exception):
+    """A pattern took too long. This aborts validation, so that ``not`` cannot invert the result."""
+
+
+def bounded_keywords(stock: dict[str, Any]) -> dict[str, Callable[..., Iterator[Any]]]:
+    """Return replacements for the keywords in ``stock`` that match patterns."""
+    try:
+        import regex  # noqa: F401 - the keywords import it again
+    except ModuleNotFoundError:
+        return {}  # the `schemas` extra of releases before 0.5.0 did not install it
+    return {
+        "pattern": _pattern,
+        "patternProperties": _pattern_properties,
+        "additionalProperties": partial(_additional_properties, stock["additionalProperties"]),
+    }
+
+
+def _matches(pattern: str, text: str) -> bool:
+    import regex
+
+    try:
+        return regex.search(pattern, text, timeout=MATCH_TIMEOUT_S) is not None
+    except TimeoutError:
+        raise MatchTimedOut(
+            f"matching it against {pattern!r} takes more than {MATCH_TIMEOUT_S:g} s; correct the"
+            " value, or simplify the pattern"
+        ) from None
+
+
+def _pattern(_validator: Any, pattern: str, instance: Any, _schema: Any) -> Iterator[Any]:
+    from jsonschema import ValidationError
+
+    if isinstance(instance, str) and not _matches(pattern, instance):
+        yield ValidationError(f"{instance!r} does not match {pattern!r}")
+
+
+def _pattern_properties(
+    validator: Any, patterns: Any, instance: Any, _schema: Any
+) -> Iterator[Any]:
+    if not isinstance(instance, dict):
+        return
+    for pattern, subschema in patterns.items():
+        for name in filter(partial(_matches, pattern), instance):
+            yield from validator.descend(instance[name], subschema, path=name, schema_path=pattern)
+
+
+def _additional_properties(
+    stock: Any, validator: Any, additional: Any, instance: Any, schema: Any
+) -> Iterator[Any]:
+    patterns = schema.get("patternProperties")
+    if patterns and isinstance(instance, dict):
+        matched = [name for name in instance if any(_matches(each, name) for each in patterns)]
+        schema = {"properties": dict.fromkeys([*schema.get("properties", ()), *matched], True)}
+    yield from stock(validator, additional, instance, schema)
