@@ -54,7 +54,9 @@ def flatten(document: object) -> list[Put]:
     pending: list[tuple[str, object]] = list(document.items())
     while pending:
         path, value = pending.pop()
-        if isinstance(value, dict) and value and _LITERALS.isdisjoint(value):
+        # Stop at a path that is already too long, instead of copying it for each member.
+        fits = len(str(path)) <= DEFAULT_LIMITS.key_bytes_max
+        if fits and isinstance(value, dict) and value and _LITERALS.isdisjoint(value):
             pending.extend((f"{path}/{name}", inner) for name, inner in value.items())
             continue
         if path in entries:

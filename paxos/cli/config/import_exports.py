@@ -11,13 +11,19 @@ import base64
 import binascii
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, TypeVar
 
+from paxos.input.json_document import json_text
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import Put
 from statemachines.edge_config.format import BYTES, TEXT
 
 _OWN_FIELDS = {"key", "content_type", "revision"}
+_ETCD_HEADER = {"cluster_id", "member_id", "revision", "raft_term"}
+_LISTED_MAX = 5
+_TYPE_NAMES = {str: "a string", int: "a whole number", list: "a list", dict: "an object"}
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +46,12 @@ def text_entry(key: str, value: str) -> Put:
     return Put(key, value.encode("utf-8", "surrogatepass"), TEXT)
 
 
+def listed(items: Sequence[object]) -> str:
+    """Join the first few items for a remark."""
+    more = len(items) - _LISTED_MAX
+    return ", ".join(map(str, items[:_LISTED_MAX])) + (f" and {more} more" if more > 0 else "")
+
+
 def known_export(documents: Sequence[Any]) -> Found | None:
     """Parse a known export format; return None if the documents match none.
 
@@ -58,10 +70,8 @@ def known_export(documents: Sequence[Any]) -> Found | None:
     if len(documents) != 1:
         return None
     (document,) = documents
-    if isinstance(document, dict) and {"header", "kvs"} <= document.keys():
+    if isinstance(document, dict) and _is_etcd(document):
         return _etcd(document)
-    if isinstance(document, dict) and document.keys() == {"header"}:
-        return Found("an etcd response", [])
     if isinstance(document, list) and document and all(map(_is_consul, document)):
         return _consul(document)
     return None
@@ -70,7 +80,7 @@ def known_export(documents: Sequence[Any]) -> Found | None:
 def _own(rows: Sequence[dict[str, Any]]) -> Found:
     entries = []
     for row in rows:
-        key, content_type = row["key"], row["content_type"]
+        key, content_type = _field(row, "key", str), _field(row, "content_type", str)
         if "type" in row:
             raise InputInvalid(
                 "this is the output of `paxos config watch` or `history`; import the output "
@@ -88,13 +98,26 @@ def _own(rows: Sequence[dict[str, Any]]) -> Found:
     return Found("keys as `paxos config get --json` and `list --json` print them", entries)
 
 
+def _is_etcd(document: dict[str, Any]) -> bool:
+    header = document.get("header")
+    if not isinstance(header, dict) or not header.keys() <= _ETCD_HEADER:
+        return False
+    # etcd omits "kvs" if no key matches. A header with only a revision could be anyone's.
+    return "kvs" in document or (
+        "cluster_id" in header and document.keys() <= {"header", "count", "more"}
+    )
+
+
 def _etcd(document: dict[str, Any]) -> Found:
     entries = []
-    for row in document["kvs"]:
-        key = _text(_decoded(row["key"], "a key"))
+    for row in _field(document, "kvs", list, []):
+        key = _text(_decoded(_field(row, "key", str), "a key"))
         entries.append(_any_entry(key, _decoded(row.get("value") or "", key)))
-    missing = document.get("count", len(entries)) - len(entries)
-    remark = f"{missing} more keys are not in it: it was taken with --limit" if missing > 0 else ""
+    missing = _field(document, "count", int, 0) - len(entries)
+    options = "--limit" if entries else "--count-only"
+    remark = (
+        f"{missing} more keys are not in it: it was taken with {options}" if missing > 0 else ""
+    )
     return _without_slash(Found("an export of etcd (etcdctl get -w json)", entries, remark))
 
 
@@ -105,7 +128,8 @@ def _is_consul(row: object) -> bool:
 def _consul(rows: Sequence[dict[str, Any]]) -> Found:
     entries = []
     for row in rows:
-        key, value = row["key"], _decoded(row["value"] or "", row["key"])
+        key = _field(row, "key", str)
+        value = _decoded(row["value"] or "", key)
         if value or not key.endswith("/"):
             entries.append(_any_entry(key, value))
     folders = len(rows) - len(entries)
@@ -127,19 +151,45 @@ def _without_slash(found: Found) -> Found:
 def _kubernetes(documents: Sequence[dict[str, Any]]) -> Found:
     found: list[dict[str, Any]] = []
     for document in documents:
-        found += document.get("items") or [] if document["kind"].endswith("List") else [document]
+        is_list = _field(document, "kind", str).endswith("List")
+        found += _field(document, "items", list, []) if is_list else [document]
     entries = []
     for each in found:
-        if each.get("kind", "ConfigMap") != "ConfigMap":
+        if _field(each, "kind", str, "ConfigMap") != "ConfigMap":
             raise InputInvalid(f"it holds a {each['kind']} of Kubernetes; only ConfigMaps are read")
         # Prefix each ConfigMap's keys with its name, so that they cannot collide.
-        below = f"{each['metadata']['name']}/" if len(found) > 1 else ""
-        entries += [text_entry(f"{below}{k}", v) for k, v in (each.get("data") or {}).items()]
-        for key, value in (each.get("binaryData") or {}).items():
+        below = ""
+        if len(found) > 1:
+            below = f"{_scalar_text('name', _field(each, 'metadata', dict).get('name'))}/"
+        for key, value in _field(each, "data", dict, {}).items():
+            entries.append(text_entry(f"{below}{key}", _scalar_text(key, value)))
+        for key, value in _field(each, "binaryData", dict, {}).items():
             entries.append(Put(f"{below}{key}", _decoded(value, key), BYTES))
     if len(found) == 1:
         return Found("a ConfigMap of Kubernetes", entries)
     return Found(f"{len(found)} ConfigMaps of Kubernetes, each below its name", entries)
+
+
+def _scalar_text(key: str, value: object) -> str:
+    """Return a ConfigMap value as text. Handwritten files often omit the quotes of a number."""
+    if isinstance(value, dict | list):
+        raise InputInvalid(f"{key}: a ConfigMap value must be text; write it as a block after |")
+    if value is None:
+        return ""
+    return value if isinstance(value, str) else json_text(value)
+
+
+def _field(row: object, name: str, kind: type[T], default: T | None = None) -> T:
+    """Return a member of an export's object, or ``default`` if it is missing or null."""
+    value = row.get(name) if isinstance(row, dict) else None
+    if value is None and isinstance(row, dict):
+        value = default
+    if not isinstance(value, kind):
+        raise InputInvalid(
+            f'it looks like an export, but an entry has no "{name}" that is {_TYPE_NAMES[kind]};'
+            " to import JSON as it is, add --format document"
+        )
+    return value
 
 
 def _any_entry(key: str, value: bytes) -> Put:

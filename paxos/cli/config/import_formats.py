@@ -8,17 +8,18 @@ a request for ``--format``. Exports from other tools are recognized by their str
 
 from __future__ import annotations
 
-import configparser
 import io
+import re
 from collections.abc import Callable
 from pathlib import PurePath
 from typing import Final
 
 from paxos.cli.config.import_csv import read_csv
-from paxos.cli.config.import_exports import Found, known_export, text_entry
+from paxos.cli.config.import_exports import Found, known_export, listed, text_entry
+from paxos.cli.config.import_ini import read_ini
 from paxos.input.json_document import parse_json_lines, written_number
 from paxos.input.text import InputInvalid
-from paxos.input.toml_document import parse_toml
+from paxos.input.toml_document import parse_toml, quote_times
 from statemachines.edge_config.client import Put
 from statemachines.edge_config.import_export import flatten
 
@@ -34,6 +35,7 @@ _SUFFIXES: Final = {
     ".csv": "csv",
     ".tsv": "csv",
 }
+_ESCAPE_IN_WINDOWS_PATH = re.compile(r'"[A-Za-z]:(?=\\)[^"]*(?<!\\)\\[abfnrtv]').match
 
 
 def read_entries(text: str, name: str, asked: str | None = None) -> Found:
@@ -87,6 +89,8 @@ def _yaml(text: str) -> Found:
     except ModuleNotFoundError:
         raise _missing("YAML", "PyYAML") from None
     documents = parse_yaml(text)
+    if not documents:
+        raise InputInvalid("the document is empty")
     found = known_export(documents)
     if found is not None:
         return found
@@ -97,46 +101,15 @@ def _yaml(text: str) -> Found:
 
 def _toml(text: str) -> Found:
     document = parse_toml(text, _toml_number)
-    return Found("a TOML document", flatten(_without_times(document)))
+    if (quoted := quote_times(text)) != text:  # JSON has no dates or times
+        document = parse_toml(quoted, _toml_number)
+    return Found("a TOML document", flatten(document))
 
 
 def _toml_number(text: str) -> float:
+    if text.endswith(("inf", "nan")):
+        raise InputInvalid(f"JSON has no number {text}; put it in quotes")
     return written_number(text.replace("_", "").removeprefix("+"))
-
-
-def _without_times(value: object) -> object:
-    """Convert dates and times to strings, because JSON has no such types."""
-    match value:
-        case dict():
-            return {name: _without_times(inner) for name, inner in value.items()}
-        case list():
-            return [_without_times(inner) for inner in value]
-        case str() | int() | float():
-            return value
-    return str(value)
-
-
-def _ini(text: str) -> Found:
-    # Treat [DEFAULT] as an ordinary section; its special meaning is specific to Python.
-    parser = configparser.RawConfigParser(default_section="")
-    parser.optionxform = str  # type: ignore[assignment,method-assign] # preserves the case of names
-    try:
-        parser.read_string(text)
-    except configparser.MissingSectionHeaderError as error:
-        reason = "a line before the first [section]; are these NAME=VALUE lines? Add --format env"
-        raise InputInvalid(reason, error.lineno) from None
-    except (configparser.DuplicateSectionError, configparser.DuplicateOptionError) as error:
-        name = getattr(error, "option", f"[{error.section}]")
-        raise InputInvalid(f"duplicate name {name}; remove one", error.lineno) from None
-    except configparser.ParsingError as error:
-        line, what = error.errors[0]
-        raise InputInvalid(f"neither [section] nor NAME = VALUE: {what}", line) from None
-    entries = [
-        text_entry(f"{section}/{name}", value)
-        for section in parser.sections()
-        for name, value in parser.items(section)
-    ]
-    return Found("an INI file", entries)
 
 
 def _env(text: str) -> Found:
@@ -145,6 +118,7 @@ def _env(text: str) -> Found:
     except ModuleNotFoundError:
         raise _missing("an .env file", "python-dotenv") from None
     entries: dict[str, Put] = {}
+    written: dict[str, str] = {}
     for binding in parse_stream(io.StringIO(text)):
         line = binding.original.line
         # The parser's line number includes the blank lines before a binding; skip them.
@@ -157,7 +131,31 @@ def _env(text: str) -> Found:
         if binding.key in entries:
             raise InputInvalid(f"duplicate key {binding.key}; remove one", line)
         entries[binding.key] = text_entry(binding.key, binding.value)
-    return Found("an .env file", list(entries.values()))
+        written[binding.key] = whole.partition("=")[2].strip()
+    return Found("an .env file", list(entries.values()), _env_remark(entries, written))
+
+
+def _env_remark(entries: dict[str, Put], written: dict[str, str]) -> str:
+    """Name the values that other readers of the file may see differently."""
+
+    def has_variable(name: str) -> bool:
+        value = entries[name].value.decode(errors="replace")
+        # A password can contain $word, so that form counts only if it looks like a variable.
+        words = re.findall(r"\$(\w+)", value)
+        return "${" in value or any(word in entries or word.isupper() for word in words)
+
+    variables = [name for name, text in written.items() if text[:1] != "'" and has_variable(name)]
+    paths = [name for name, text in written.items() if _ESCAPE_IN_WINDOWS_PATH(text)]
+    remarks = []
+    if variables:
+        remarks.append(
+            f"variables are not expanded in {listed(variables)}; they are stored as text"
+        )
+    if paths:
+        remarks.append(
+            f"backslashes were read as escapes in {listed(paths)}; put a path in single quotes"
+        )
+    return "; ".join(remarks)
 
 
 def _missing(what: str, package: str) -> InputInvalid:
@@ -169,7 +167,7 @@ FORMATS: Final[dict[str, Callable[[str], Found]]] = {
     "document": _document,
     "yaml": _yaml,
     "toml": _toml,
-    "ini": _ini,
+    "ini": read_ini,
     "env": _env,
     "csv": read_csv,
 }

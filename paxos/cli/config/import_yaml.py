@@ -1,107 +1,220 @@
 """YAML parsing with JSON's scalar types.
 
-PyYAML parses the structure, and this module resolves plain scalars. Only numbers (with their digits
-preserved), true, false and null are converted; everything else is a string. So 1.10 keeps its zero,
-and 22:22 and "no" stay strings, unlike in YAML 1.1. Duplicate keys are rejected, and alias
-expansion is limited to ``VALUES_MAX`` values.
+PyYAML parses the syntax, and this module builds the values from its events, without recursion. Of
+the plain scalars, only numbers (with their digits preserved), true, false and null are converted;
+everything else is a string. So 1.10 keeps its zero, and 22:22 and "no" stay strings, unlike in YAML
+1.1. Core tags set the type. Other tags and duplicate keys are rejected.
+
+An alias shares the value of its anchor. Its expanded size is only counted, so an oversized document
+is rejected before it uses any memory.
 """
 
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import yaml
 
-from paxos.input.json_document import written_number
-from paxos.input.text import InputInvalid
+from paxos.input.json_document import DEPTH_MAX, too_deep, written_number
+from paxos.input.text import MEBIBYTE, TEXT_BYTES_MAX, InputInvalid
 
 VALUES_MAX: Final = 5_000_000
-"""Maximum number of values in a document after aliases are expanded."""
+"""Maximum number of values in a file after aliases are expanded."""
 
 _WHOLE = re.compile(r"-?(0|[1-9][0-9]{0,999})").fullmatch
 _FRACTION = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?").fullmatch
+_TAGGED_INT = re.compile(r"([-+]?[0-9]{1,999})|0o[0-7]{1,999}|0x[0-9a-fA-F]{1,999}").fullmatch
+_TAGGED_FLOAT = re.compile(
+    r"(?:\+|(-))?(?=\.?[0-9])([0-9]*)\.?([0-9]*)([eE][-+]?[0-9]+)?"
+).fullmatch
 _WORDS = {"true": True, "false": False, "null": None, "~": None, "": None}
+_CORE = "tag:yaml.org,2002:"
 _MERGE = "<<"
 
 
 def parse_yaml(text: str) -> list[Any]:
-    """Return the YAML documents in ``text``.
+    """Return the YAML documents in ``text``, except empty ones.
 
     Raises:
-        InputInvalid: The text is not YAML, or a mapping key is a duplicate or not a scalar.
+        InputInvalid: The text is not YAML, cannot be represented in JSON, or is too large.
     """
     loader = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
+    reader = _Reader(len(text))
     try:
-        nodes = list(yaml.compose_all(text, loader))
+        for event in yaml.parse(text, loader):
+            reader.read(event)
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
-        reason = f"not YAML: {error.problem or error.context}"
+        reason = f"not YAML: {(mark and _cause(text, mark.line)) or error.problem or error.context}"
         raise InputInvalid(reason, mark and mark.line + 1, mark and mark.column + 1) from None
     except yaml.YAMLError as error:
         raise InputInvalid(f"not YAML: {error}") from None
-    except RecursionError:
-        raise InputInvalid("the document is nested too deeply") from None
-    return [_Reader().value(node) for node in nodes if node is not None]
+    return reader.documents
+
+
+def _cause(text: str, index: int) -> str:
+    """Explain a syntax error on the line with this index, if it comes from an editor or a paste."""
+    lines = text.split("\n", index + 1)[: index + 1]
+    if lines[-1].lstrip(" ").startswith("\t"):
+        return "indent with spaces, not tabs"
+    if lines[-1].startswith("```"):
+        return "remove the Markdown code fences (```)"
+    for number, line in list(enumerate(lines, 1))[-2:]:
+        if ":\xa0" in line:
+            return f"line {number} has a no-break space after the colon; use a normal space"
+    return ""
+
+
+@dataclass(slots=True)
+class _Node:
+    """A value, with the size and depth that it has when its aliases are expanded."""
+
+    event: Any
+    value: Any
+    count: int = 1
+    characters: int = 0
+    depth: int = 0
+    children: list[_Node] | None = field(default=None, repr=False)
+    """The nodes read so far, while a collection is open."""
 
 
 class _Reader:
-    """Converts the nodes of one YAML document to Python values."""
+    """Converts the events of a YAML stream to Python values."""
 
-    def __init__(self) -> None:
-        self._count = 0
-        self._around: list[yaml.Node] = []
+    def __init__(self, length: int) -> None:
+        self.documents: list[Any] = []
+        self._open: list[_Node] = []
+        self._anchors: dict[str, _Node] = {}
+        # The limits grow with the file, so that thousands of entries can share their defaults.
+        self._values_max = min(VALUES_MAX, 100_000 + 20 * length)
+        self._characters_max = min(TEXT_BYTES_MAX, 16 * MEBIBYTE + 1000 * length)
+        self._count = self._characters = 0
 
-    def value(self, node: yaml.Node) -> Any:
-        self._count += 1
-        if self._count > VALUES_MAX:
-            raise InputInvalid(f"its aliases expand to more than {VALUES_MAX} values")
-        if isinstance(node, yaml.ScalarNode):
-            return _word(node)
-        if any(node is each for each in self._around):
-            raise _at(node, "an alias refers to a node that contains it")
-        self._around.append(node)
-        try:
-            if isinstance(node, yaml.SequenceNode):
-                return [self.value(inner) for inner in node.value]
-            assert isinstance(node, yaml.MappingNode)
-            return self._members(node)
-        finally:
-            self._around.pop()
+    def read(self, event: Any) -> None:
+        if isinstance(event, yaml.DocumentStartEvent):
+            self._anchors.clear()
+        elif isinstance(event, yaml.AliasEvent):
+            self._add(self._counted(self._aliased(event)))
+        elif isinstance(event, yaml.ScalarEvent):
+            self._add(self._new(_Node(event, _scalar(event), characters=len(event.value))))
+        elif isinstance(event, yaml.CollectionStartEvent):
+            own_tag = "map" if isinstance(event, yaml.MappingStartEvent) else "seq"
+            if event.tag not in (None, "!", _CORE + own_tag):
+                raise _unsupported(event)
+            self._open.append(self._new(_Node(event, None, children=[])))
+        elif isinstance(event, yaml.CollectionEndEvent):
+            self._add(_closed(self._open.pop()))
 
-    def _members(self, node: yaml.MappingNode) -> dict[str, Any]:
-        members: dict[str, Any] = {}
-        merged: dict[str, Any] = {}
-        for name, inner in node.value:
-            if not isinstance(name, yaml.ScalarNode):
-                raise _at(name, "a mapping key must be a scalar")
-            if name.value == _MERGE and not name.style:
-                given = self.value(inner)
-                for each in given if isinstance(given, list) else [given]:
-                    if not isinstance(each, dict):
-                        raise _at(inner, "<< can only merge mappings")
-                    merged = each | merged  # the first mapping takes precedence
-                continue
-            if name.value in members:
-                raise _at(name, f"duplicate key {name.value}; remove one")
-            members[name.value] = self.value(inner)
-        return merged | members
+    def _new(self, node: _Node) -> _Node:
+        if node.event.anchor:
+            self._anchors[node.event.anchor] = node
+        return self._counted(node)
+
+    def _aliased(self, event: Any) -> _Node:
+        node = self._anchors.get(event.anchor)
+        if node is None:
+            raise _at(
+                event, f"the alias *{event.anchor} has no anchor; quote text that starts with *"
+            )
+        if node.children is not None:
+            raise _at(event, "an alias refers to a node that contains it")
+        return node
+
+    def _counted(self, node: _Node) -> _Node:
+        self._count += node.count
+        self._characters += node.characters
+        if self._count > self._values_max:
+            raise InputInvalid(f"its aliases expand to more than {self._values_max} values")
+        if self._characters > self._characters_max:
+            raise InputInvalid(f"its aliases expand to more than {self._characters_max} characters")
+        if len(self._open) + node.depth > DEPTH_MAX:
+            raise too_deep()
+        return node
+
+    def _add(self, node: _Node) -> None:
+        siblings = self._open[-1].children if self._open else None
+        if siblings is not None:
+            siblings.append(node)
+        elif node.value is not None:
+            self.documents.append(node.value)
 
 
-def _word(node: yaml.ScalarNode) -> Any:
-    text: str = node.value
-    if node.tag == "tag:yaml.org,2002:binary":
+def _closed(node: _Node) -> _Node:
+    children, node.children = node.children or [], None
+    for child in children:
+        node.count += child.count
+        node.characters += child.characters
+        node.depth = max(node.depth, child.depth + 1)
+    is_mapping = isinstance(node.event, yaml.MappingStartEvent)
+    node.value = _members(children) if is_mapping else [child.value for child in children]
+    return node
+
+
+def _members(children: list[_Node]) -> dict[str, Any]:
+    members: dict[str, Any] = {}
+    merged: dict[str, Any] = {}
+    for key, inner in zip(children[::2], children[1::2], strict=True):
+        name = key.event
+        if not isinstance(name, yaml.ScalarEvent):
+            raise _at(name, "a mapping key must be a scalar")
+        if name.value == _MERGE and not name.style and name.tag in (None, f"{_CORE}merge"):
+            for each in inner.value if isinstance(inner.value, list) else [inner.value]:
+                if not isinstance(each, dict):
+                    raise _at(name, "<< can only merge mappings")
+                for merged_name, value in each.items():
+                    merged.setdefault(merged_name, value)  # the first mapping takes precedence
+        elif name.value in members:
+            raise _at(name, f"duplicate key {name.value}; remove one")
+        else:
+            members[name.value] = inner.value
+    return merged | members
+
+
+def _scalar(event: Any) -> Any:
+    text: str = event.value
+    if event.tag is None:
+        return text if event.style else _plain(text)
+    tag = _short(event.tag)
+    if tag in ("!", "!!str", "!!timestamp", "!!merge"):
+        return text
+    if tag == "!!binary":
         return {"$base64": "".join(text.split())}
-    if node.style:
-        return text  # a quoted or block scalar
+    if tag not in ("!!int", "!!float", "!!bool", "!!null"):
+        raise _unsupported(event)
+    if tag == "!!int" and (found := _TAGGED_INT(text)):
+        return int(text, 10 if found[1] else 0)
+    if tag == "!!float" and (found := _TAGGED_FLOAT(text)):
+        sign, whole, fraction, exponent = found.groups("")
+        fraction = f".{fraction or 0}" if fraction or not exponent else ""
+        return written_number(f"{sign}{whole.lstrip('0') or 0}{fraction}{exponent}")
+    value = _plain(text)
+    if (tag == "!!bool" and isinstance(value, bool)) or (tag == "!!null" and value is None):
+        return value
+    raise _at(event, f"{text[:40]!r} is not a valid {tag} in JSON; correct it, or remove the tag")
+
+
+def _plain(text: str) -> Any:
     if _WHOLE(text):
-        # PyYAML tags these as numbers unless they have an explicit "!!str" tag.
-        return text if node.tag == "tag:yaml.org,2002:str" else int(text)
+        return int(text)
     if _FRACTION(text):
         return written_number(text)
     word = text.lower() if text in (text.lower(), text.upper(), text.capitalize()) else text
     return _WORDS.get(word, text)
 
 
-def _at(node: yaml.Node, reason: str) -> InputInvalid:
-    return InputInvalid(reason, node.start_mark.line + 1, node.start_mark.column + 1)
+def _short(tag: str) -> str:
+    return f"!!{tag.removeprefix(_CORE)}" if tag.startswith(_CORE) else tag
+
+
+def _unsupported(event: Any) -> InputInvalid:
+    return _at(
+        event,
+        f"the tag {_short(event.tag)} is not supported here; write the value that it stands for, or"
+        " put the tag and its text in quotes",
+    )
+
+
+def _at(event: Any, reason: str) -> InputInvalid:
+    return InputInvalid(reason, event.start_mark.line + 1, event.start_mark.column + 1)

@@ -1,0 +1,127 @@
+"""An INI parser for ``paxos config import``.
+
+INI has no specification. Its dialects disagree about indentation, quotes and inline comments, and
+``configparser`` resolves each case silently. This parser follows the common reading, reports what
+it removed, and rejects a line that has two plausible meanings.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+
+from paxos.cli.config.import_exports import Found, listed, text_entry
+from paxos.input.text import InputInvalid
+
+_SECTION = re.compile(r"\[(.+?)\]\s*(?:[;#].*)?").fullmatch
+_SUBSECTION = re.compile(r'([^\s"]+)\s+"([^"]+)"').fullmatch  # [remote "origin"], as in git
+_ASSIGNMENT = re.compile(r"([^=:]+)[=:](.*)").fullmatch
+_LOOKS_LIKE_ENTRY = re.compile(r"""[\w./ \t"'-]+(=(?!=)|:(?![/\\\d]))|\[[^\]]+\]$""").match
+_QUOTED = re.compile(r"""("[^"]*"|'[^']*')\s*([;#].*)?""").fullmatch
+_QUOTES_OR_COMMENT = re.compile(r""""[^"]*"|(?<!\S)'[^']*'|(?<!\S)(?P<comment>[;#]+)""")
+
+
+def read_ini(text: str) -> Found:
+    """Return an entry ``section/name`` for each value. ``[DEFAULT]`` is an ordinary section.
+
+    Raises:
+        InputInvalid: A line is invalid or ambiguous, or a name is a duplicate.
+    """
+    reader = _Reader()
+    for number, line in enumerate(text.split("\n"), 1):
+        reader.read(line, number)
+    entries = [
+        text_entry(key, "\n".join(lines).rstrip("\n")) for key, lines in reader.values.items()
+    ]
+    remarks = []
+    if reader.commented:
+        remarks.append(
+            f"removed the inline comment on line {listed(reader.commented)}; quote a value to keep"
+            " ; or # in it"
+        )
+    if reader.continued:
+        remarks.append(
+            f"read line {listed(reader.continued)} as part of the value above; remove the"
+            " indentation to make it a key"
+        )
+    return Found("an INI file", entries, "; ".join(remarks))
+
+
+@dataclass
+class _Reader:
+    values: dict[str, list[str]] = field(default_factory=dict)
+    commented: list[int] = field(default_factory=list)
+    continued: list[int] = field(default_factory=list)
+    _sections: set[str] = field(default_factory=set)
+    _section: str | None = None
+    _lines: list[str] = field(default_factory=list)
+    """The lines of the latest value, or empty after a section header."""
+    _indent: int = 0
+
+    def read(self, raw: str, number: int) -> None:
+        line, indent = raw.strip(), len(raw) - len(raw.lstrip())
+        if line.startswith((";", "#")):
+            return
+        if self._lines and (not line or indent > self._indent):
+            self._continue(line, number)
+        elif header := _SECTION(line):
+            self._open(header[1].strip(), number)
+        elif line:
+            self._assign(line, number)
+            self._indent = indent
+
+    def _continue(self, line: str, number: int) -> None:
+        if _LOOKS_LIKE_ENTRY(line):
+            if self._lines[0]:
+                raise InputInvalid(
+                    "this indented line could be a new entry or part of the value above; remove"
+                    " the indentation, or start a multi-line value on the line after its name",
+                    number,
+                )
+            self.continued.append(number)
+        self._lines.append(line)
+
+    def _open(self, name: str, number: int) -> None:
+        parts = _SUBSECTION(name)
+        section = "/".join(parts.groups()) if parts else _unquoted(name)
+        if section in self._sections:
+            raise InputInvalid(f"duplicate name [{name}]; remove one", number)
+        self._sections.add(section)
+        self._section, self._lines = section, []
+
+    def _assign(self, line: str, number: int) -> None:
+        found = _ASSIGNMENT(line)
+        if found is None or line.startswith("["):
+            raise InputInvalid(f"neither [section] nor NAME = VALUE: {line!r}", number)
+        if self._section is None:
+            raise InputInvalid(
+                "a line before the first [section]; are these NAME=VALUE lines? Add --format env",
+                number,
+            )
+        name = _unquoted(found[1].strip())
+        key = f"{self._section}/{name}"
+        if key in self.values:
+            raise InputInvalid(f"duplicate name {name}; remove one", number)
+        self._lines = self.values[key] = [self._value(found[2].strip(), number)]
+
+    def _value(self, text: str, number: int) -> str:
+        if quoted := _QUOTED(text):
+            return quoted[1][1:-1]
+        for found in _QUOTES_OR_COMMENT.finditer(text):
+            if not found["comment"]:
+                continue
+            before, after = text[: found.start()], text[found.end() :]
+            if after[:1].isspace() or (before and not after):
+                self.commented.append(number)
+                return before.rstrip()
+            if before:  # otherwise it is a value such as #ff0000
+                raise InputInvalid(
+                    f"{text[found.start() :][:30]!r} could be a comment or part of the value; put"
+                    f" the value in quotes, or a space after {found['comment']}",
+                    number,
+                )
+        return text
+
+
+def _unquoted(name: str) -> str:
+    return name[1:-1] if len(name) > 1 and name[0] == name[-1] and name[0] in "\"'" else name
