@@ -19,6 +19,9 @@ from statemachines.typed.compatibility import conflict, differences, intersect, 
 
 Description = dict[str, Any]
 
+UNREADABLE = (AttributeError, LookupError, TypeError, ValueError)
+"""The errors from a schema in a format that this release does not know."""
+
 _NEW_VERSION = "Declare a new version with typed.Machine(..., version={}), or restore the code"
 _NEW_CLASSES = (
     "Keep the old classes, and declare a new version with typed.Machine(..., version={},"
@@ -86,7 +89,7 @@ def common(
     try:
         members = [_generation(json.loads(each), version) for each in described]
         found = _common(version, members, json.loads(active) if active else None, may_widen)
-    except (AttributeError, LookupError, TypeError, ValueError):
+    except UNREADABLE:
         return None  # a member's machine is not typed, or its description is of a later release
     return None if found is None else encode(found)
 

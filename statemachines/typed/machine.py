@@ -188,8 +188,17 @@ class Machine(Generic[S]):
             # Releases before feature level 6 ignore these hooks, and may still be members.
             self._has_timers, self._guarded = False, {}
             return
-        active = json.loads(schema)
-        if why := active_schema.incompatibility(active, generation.describe(), version):
+        try:
+            self._enforce(json.loads(schema))
+        except active_schema.UNREADABLE as error:
+            raise MachineIncompatible(
+                f"its schema cannot be read ({error!r}). Upgrade multipaxos on this node to the"
+                " release that the other members run"
+            ) from error
+
+    def _enforce(self, active: active_schema.Description) -> None:
+        generation = self._generation
+        if why := active_schema.incompatibility(active, generation.describe(), self._version):
             raise MachineIncompatible(why)
         commands = active["commands"]
         self._has_timers = active["timers"]

@@ -32,6 +32,8 @@ class Fleet(Stepped):
         return replica
 
     def stop(self, node):
+        if node not in self.replicas:
+            return
         super().stop(node)
         self.lose(lambda transit: transit.source == node)
         for peer in list(self.replicas):
@@ -39,8 +41,7 @@ class Fleet(Stepped):
 
     def deploy(self, code, *nodes):
         for node in nodes or sorted(self.code):
-            if node in self.replicas:
-                self.stop(node)
+            self.stop(node)
             self.code[node] = code
             self.start(node)
             self.run(2.0)

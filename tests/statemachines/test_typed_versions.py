@@ -168,8 +168,8 @@ def test_junk_is_refused_while_the_members_differ(release, junk):
 def test_renames_with_wire_names_change_nothing(release):
     renamed = release(
         (
-            "class Add(typed.Command[Shop, Level])",
-            "class Put(typed.Command[Shop, Level], name='Add')",
+            "Add(typed.Command[Shop, Level])",
+            "Put(typed.Command[Shop, Level], name='Add')",
         ),
         ("Shop, Add", "Shop, Put"),
         ("= field(", "= typed.field(name='STOCK', "),
@@ -213,6 +213,8 @@ def test_undeclared_change_is_refused_at_startup_and_loses_nothing(release, edit
     fleet = running(release())
     with pytest.raises(MachineIncompatible, match=why):
         fleet.deploy(release(*edits), 3)
+    fleet.stop(3)
+    fleet.run(2.0)
     assert add(fleet)["count"] == 11
     fleet.deploy(release(), 3)
     assert states(fleet) == [{"stock": {"a": 11}, "sold": 0}] * 3
