@@ -13,6 +13,7 @@ PROGRAM = """\
 import paxos
 from examples.bank import Balance, Bank, Deposit
 from paxos import typed
+from paxos.typed import Watch
 
 async def use(client: paxos.Client, blocking: paxos.blocking.Client) -> None:
     bank = typed.Client(client, "bank")
@@ -25,6 +26,13 @@ async def use(client: paxos.Client, blocking: paxos.blocking.Client) -> None:
 class Wrong(typed.Command[Bank, int]):
     def apply(self, bank: Bank, at: paxos.Stamp) -> str:  # [override]
         return ""
+
+class Rich(Watch[Bank, str], name="Wealthy"):
+    def answer(self, bank: Bank) -> str | None:
+        return None
+
+def wait(bank: typed.BlockingClient) -> None:
+    reveal_type(bank.watch(Rich(), timeout=1))  # is "str"
 """
 
 
