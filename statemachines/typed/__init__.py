@@ -13,6 +13,10 @@ Classes and fields are stored under their wire names, which default to their nam
 Wire names, types and defaults are part of the stored format.
 """
 
+from paxos.core.errors import ConfigurationInvalid
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.common.client import Level, MachineClient
+from statemachines.common.requests import AnswerInvalid, RequestInvalid
 from statemachines.typed.client import (
     BlockingClient,
     BlockingMachineClient,
@@ -22,10 +26,20 @@ from statemachines.typed.client import (
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
 from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, request_bytes
+from statemachines.typed.schema import defaults_used, schema_of
+from statemachines.typed.serialization import (
+    ITEMS_MAX,
+    Form,
+    Mismatch,
+    annotations_of,
+    form_of,
+    from_bytes,
+    packer,
+    to_bytes,
+)
 from statemachines.typed.state import CHUNK_BYTES_MAX
 
 __all__ = [
-    "CHUNK_BYTES_MAX",
     "NOT_KNOWN",
     "BlockingClient",
     "BlockingMachineClient",
@@ -37,4 +51,25 @@ __all__ = [
     "Watch",
     "field",
     "request_bytes",
+]
+# Earlier releases had these names here too. The API reference omits them.
+__all__ += [
+    "CHUNK_BYTES_MAX",
+    "ITEMS_MAX",
+    "AnswerInvalid",
+    "CommandFailed",
+    "ConfigurationInvalid",
+    "Form",
+    "Level",
+    "MachineClient",
+    "Mismatch",
+    "RequestInvalid",
+    "Stamp",
+    "annotations_of",
+    "defaults_used",
+    "form_of",
+    "from_bytes",
+    "packer",
+    "schema_of",
+    "to_bytes",
 ]

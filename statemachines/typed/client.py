@@ -56,12 +56,12 @@ class _Calls:
         what = "a class, not an instance" if is_class else f"a {actual.__name__}"
         raise TypeError(f"{made.__name__} is {what}: call {_METHODS[actual]}({made.__name__}(...))")
 
-    def _method(self, name: str, purpose: str) -> Any:
-        """Return a method that built-in connections have, but that others may lack."""
-        method = getattr(self._client, name, None)
-        if method is None:
-            raise TypeError(f"{purpose} requires {name}(), which {self._client!r} does not have")
-        return method
+    def _with_timeout(self, name: str) -> Any:
+        """Return a method that takes a timeout, which only built-in connections must have."""
+        # Look at the type: a wrapper that forwards unknown attributes would be bypassed otherwise.
+        if not hasattr(type(self._client), name):
+            raise TypeError(f"timeout requires {name}(), which {self._client!r} does not have")
+        return getattr(self._client, name)
 
     # For an async connection, these three return an awaitable.
 
@@ -69,14 +69,14 @@ class _Calls:
         data = self._encode(command, Command)
         if timeout is None:
             return self._client.execute(self._machine, data)
-        return self._method("submit", "timeout")(self._machine, data, timeout=timeout)
+        return self._with_timeout("submit")(self._machine, data, timeout=timeout)
 
     def _read(
         self, query: Request, level: Level, max_age: float | None, timeout: float | None
     ) -> Any:
         data = self._encode(query, Query)
         if timeout is not None:
-            read = self._method("read", "timeout")
+            read = self._with_timeout("read")
             return read(self._machine, data, level=level, max_age=max_age, timeout=timeout)
         if max_age is None:
             return self._client.query(self._machine, data, level)
@@ -85,7 +85,7 @@ class _Calls:
     def _watch(self, watch: Request, timeout: float | None) -> Any:
         data = self._encode(watch, Watch)
         options = {} if timeout is None else {"timeout": timeout}
-        return self._method("watch_once", "a watch")(self._machine, data, **options)
+        return self._client.watch_once(self._machine, data, **options)
 
     def _result(self, request: Command[Any, R] | Query[Any, R] | Watch[Any, R], reply: Any) -> R:
         data = reply[1] if isinstance(reply, tuple | list) else reply.data

@@ -42,19 +42,27 @@ class Mismatch(TypeError):
 
 # Creating a packer costs more than packing a request. A call removes the packer that it uses from
 # this list, so threads never share one.
-_idle_packers: list[Packer] = []
+_idle_packers: list[Callable[[Any], bytes]] = []
 _REUSE_BYTES_MAX = 256 * 1024  # a packer's buffer never shrinks
+
+
+def packer() -> Callable[[Any], bytes]:
+    """Return a new function that encodes plain data. It is not thread-safe."""
+    pack: Callable[[Any], bytes] = Packer(
+        default=_pack_extension, unicode_errors="surrogatepass"
+    ).pack
+    return pack
 
 
 def to_bytes(plain: Any) -> bytes:
     """Encode plain data, such as the output of ``Form.pack``."""
     try:
-        packer = _idle_packers.pop()
+        pack = _idle_packers.pop()
     except IndexError:
-        packer = Packer(default=_pack_extension, unicode_errors="surrogatepass")
-    data: bytes = packer.pack(plain)
+        pack = packer()
+    data = pack(plain)
     if len(data) <= _REUSE_BYTES_MAX:
-        _idle_packers.append(packer)
+        _idle_packers.append(pack)
     return data
 
 
@@ -104,6 +112,13 @@ def _unpack_decimal(data: bytes) -> Decimal:
     return value
 
 
+def _unpack_duration(data: bytes) -> timedelta:
+    days, seconds, microseconds = _DURATION.unpack(data)
+    if seconds >= 86_400 or microseconds >= 1_000_000:
+        raise ValueError("not a canonical duration")
+    return timedelta(days, seconds, microseconds)
+
+
 def _pack_date(value: date) -> bytes:
     return _DATE.pack(value.year, value.month, value.day)
 
@@ -144,7 +159,7 @@ _EXTENSIONS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any
     timedelta: (
         7,
         lambda value: _DURATION.pack(value.days, value.seconds, value.microseconds),
-        lambda data: timedelta(*_DURATION.unpack(data)),
+        _unpack_duration,
     ),
 }
 """The extension code, encoder and decoder of each type. The codes are part of the wire format."""

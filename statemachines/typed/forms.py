@@ -25,7 +25,7 @@ class Form(NamedTuple):
     """Converts a value to plain data, or raises ``Mismatch``."""
     unpack: Convert
     """Converts plain data to a value, or raises ``Mismatch``."""
-    schema: Schema
+    schema: Schema = ""
     """Describes the plain data that ``unpack`` accepts."""
     mutable: str = ""
     """Names a mutable type within the annotation, and its alternative. Empty if there is none."""

@@ -15,7 +15,7 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, Union, get_args, get_origin
 
 from statemachines.typed import forms
-from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, to_bytes
+from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
 from statemachines.typed.forms import Form
 from statemachines.typed.names import Declared, annotations_of, declared_fields, is_named_tuple
 
@@ -28,6 +28,7 @@ __all__ = [
     "fields_of",
     "form_of",
     "from_bytes",
+    "packer",
     "record_form",
     "to_bytes",
     "unwrapped",
