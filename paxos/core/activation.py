@@ -16,6 +16,7 @@ Safety does not depend on this module. A node that cannot run an activation stop
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from paxos.core.agreement import Agreement
@@ -32,10 +33,16 @@ REHEARSAL_RETRY_S = 60.0
 """How long the leader waits before it retries a migration that failed on a copy of the state."""
 
 
-class _Report(NamedTuple):
+@dataclass(slots=True)
+class _Report:
     machines: Mapping[str, Support]
     slot: Slot
     """This node's decided prefix when the report arrived."""
+    is_proven: bool = False
+    """Whether the peer has since applied that prefix.
+
+    A node whose code stops during catch-up must not disable commands for the whole cluster.
+    """
 
 
 class MachineStatus(NamedTuple):
@@ -64,7 +71,7 @@ class Activation:
     Args:
         me: This node.
         agreement: Provides the members, and proposes the entries.
-        elector: Tracks how far each peer has caught up.
+        elector: Tracks which peers are reachable.
         executor: Holds the versions in force.
 
     Attributes:
@@ -127,6 +134,12 @@ class Activation:
         if m.wants_answer:
             out.append(Send(peer.node, Supports(False, self._own)))
 
+    def on_progress(self, peer: Voter, decided_through: Slot) -> None:
+        """Record how far a peer has applied the log, according to its heartbeat response."""
+        report = self._reports.get(peer)
+        if report is not None and decided_through >= report.slot:
+            report.is_proven = True
+
     def ask(self, now: Instant, out: list[Effect]) -> None:
         """Request the missing reports of reachable members."""
         if self._is_enabled:
@@ -149,7 +162,8 @@ class Activation:
         """
         is_new = not self._executor.has_started
         peers = self._peers()
-        reports = [self._reports[voter].machines for voter in peers if self._counts(voter, now)]
+        known = [self._reports[voter] for voter in peers if voter in self._reports]
+        reports = [report.machines for report in known if is_new or report.is_proven]
         is_complete = len(reports) == len(peers)
         entries: list[Activate] = []
         if self._is_enabled and (is_new or is_settled):
@@ -160,17 +174,6 @@ class Activation:
         # A new cluster waits for its first request, because more members may report until then.
         is_urgent = is_complete or not is_new
         self._agreement.proposer.set_preamble(b"".join(map(for_batch, entries)), is_urgent)
-
-    def _counts(self, voter: Voter, now: Instant) -> bool:
-        """Whether a member has reported, and has since caught up with the log.
-
-        A node that stops during catch-up must not disable commands for the whole cluster.
-        """
-        report = self._reports.get(voter)
-        if report is None or not self._executor.has_started:
-            return report is not None
-        answer = self._elector.reached(now).get(voter)
-        return answer is not None and answer.decided_through >= report.slot
 
     def _entries(
         self, supports: list[Support], is_new: bool, is_complete: bool, now: Instant

@@ -575,6 +575,7 @@ class Replica:
     ) -> None:
         if self.elector.handle_answer(sender, m, now):
             self.proposer.read_clock(sender, m, now)
+        self.activation.on_progress(sender, m.decided_through)
         self._check_preempted(m.promised, m.leader, now, out)
         # A restarted node may receive responses to heartbeats from before the restart.
         if self.proposer.confirms and self.elector.has_sent(m.number):
