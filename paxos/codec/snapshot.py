@@ -112,6 +112,12 @@ def read(size: int, read_at: Callable[[int, int], bytes]) -> Snapshot:
             yield piece
             offset += len(piece)
 
+    return read_stream(pieces)
+
+
+def read_stream(pieces: Callable[[], Iterable[bytes]]) -> Snapshot:
+    """Like ``read``, for a function that yields the encoded snapshot from its start."""
+
     def parts() -> Iterator[SnapshotPart]:
         reader = _Reader(pieces())
         reader.head()

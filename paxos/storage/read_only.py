@@ -14,7 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
+from paxos.codec.snapshot import read_stream
 from paxos.core.messages import SnapshotName
+from paxos.core.snapshot import Snapshot
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, Identity, Loaded, StorageError
 from paxos.storage.directory import read_identity
 from paxos.storage.disk import ReadableDisk, RealDisk
@@ -102,6 +104,23 @@ def read_snapshot_file(
         yield from read_pieces(disk, directory, name, owner)
     except FileNotFoundError:
         raise LookupError(f"{directory}: there is no snapshot {name}") from None
+
+
+def open_snapshot(directory: Path, name: SnapshotName) -> Snapshot:
+    """Open a snapshot in a data directory. Its parts are read and verified on demand.
+
+    Raises:
+        SnapshotInvalid: The snapshot is in an unknown format.
+        StorageError: The snapshot is corrupt, or no longer exists.
+    """
+
+    def pieces() -> Iterator[bytes]:
+        try:
+            yield from read_snapshot_file(directory, name)
+        except LookupError as error:
+            raise StorageError(str(error)) from None
+
+    return read_stream(pieces)
 
 
 def snapshot_names(disk: ReadableDisk, directory: Path) -> list[SnapshotName]:
