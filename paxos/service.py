@@ -16,8 +16,6 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-import trio
-
 import transports
 from paxos import cluster as cluster_file
 from paxos.client import client as trio_client
@@ -25,7 +23,7 @@ from paxos.client.admin import discovery
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.cluster.machines import MachineInvalid, check_machine, load_machines
-from paxos.cluster.storage import open_checked, open_storage
+from paxos.cluster.storage import open_storage
 from paxos.connect import (
     TIMEOUT_S,
     Target,
@@ -121,11 +119,13 @@ async def open_node(
         prepare: Called with the node before it starts listening.
 
     Raises:
-        ConfigurationInvalid: The cluster file or a state machine is invalid.
+        ConfigurationInvalid: The cluster file or a state machine is invalid, or a state machine
+            does not reproduce the results that the node has recorded.
         StorageError: The log belongs to another node, is in use, is corrupt, or failed at run time.
         TransportError: The node cannot listen on its URL.
     """
     # Imported lazily, because most CLI commands need only a client.
+    from paxos.cluster.startup import open_checked
     from paxos.logging.flight_recorder import FlightRecorder
     from paxos.runtime import node as node_runtime
     from paxos.runtime.connections import Member
@@ -139,8 +139,9 @@ async def open_node(
         machines = {} if part is Part.WITNESS else load_machines(cluster.machines)
     for name, machine in machines.items():
         check_machine(name, machine)
+    recording = None
     if storage is None:
-        storage = await trio.to_thread.run_sync(open_checked, cluster, node, machines)
+        storage, recording = await open_checked(cluster, node, machines)
     transport_for = transports_for(cluster, transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
@@ -159,6 +160,7 @@ async def open_node(
         part=part,
         wall_clock_us=wall_clock_us or node_runtime.read_wall_clock_us,
         recorder=FlightRecorder(directory) if directory.is_dir() else None,
+        recording=recording,
         prepare=prepare,
         node_status=discovery.node_status,
     )

@@ -5,26 +5,33 @@ renamed, a restart would therefore drop acknowledged writes without an error. Bu
 commands that really were refused as unknown, and those must not block a start. To distinguish the
 two, the data directory keeps the command schemas of the last start in ``machines.json``.
 
-The check only reads the directory, and runs only when a schema has changed.
+The check only reads the directory, and runs only when a schema has changed. It covers the slots
+before a state machine's first activation entry. From that entry on, the log itself says which
+commands were accepted; see ``paxos.core.versions``.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
 from paxos import codec
 from paxos.cluster import write_durably
+from paxos.codec.snapshot import SnapshotInvalid
+from paxos.core.acl import ACCESS
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Slot
-from paxos.core.messages import Submit
+from paxos.core.messages import Activate, Submit
 from paxos.core.records import replay
+from paxos.core.snapshot import SESSIONS, Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.core.value import Value
+from paxos.core.versions import VERSIONS, Versions
 from paxos.storage.base import StorageError
-from paxos.storage.read_only import read_directory
+from paxos.storage.read_only import open_snapshot, read_directory
 
 SCHEMAS_NAME = "machines.json"
 
@@ -47,11 +54,11 @@ class HasCommandSchema(Protocol):
 
 
 def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> None:
-    """Check a locked data directory before its log is loaded, then record the schemas. Blocking.
+    """Check a locked data directory before its log is loaded. Blocking.
 
     Raises:
         ConfigurationInvalid: The code cannot replay the log. Nothing was changed.
-        StorageError: The directory cannot be read or written.
+        StorageError: The directory cannot be read.
     """
     current = _schemas_of(machines)
     previous = _read_schemas(directory)
@@ -64,8 +71,22 @@ def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> No
         # Check undecided slots too. A decision is written later than its value, so the last slots
         # of a run may be decided although the log does not say so.
         values = {slot: each.value for slot, each in held.items() if slot > after}
-        check_values(directory, machines, values)
-    path = directory / SCHEMAS_NAME
+        try:
+            snapshot = loaded.snapshot and open_snapshot(directory, loaded.snapshot)
+            check_values(directory, machines, values, snapshot)
+        except SnapshotInvalid as error:
+            raise StorageError(f"{directory}: the snapshot cannot be read: {error}") from error
+
+
+def record_schemas(directory: Path, machines: Mapping[str, StateMachine]) -> None:
+    """Record the schemas of state machines that have passed every check. Blocking.
+
+    Raises:
+        StorageError: The file cannot be written.
+    """
+    current, path = _schemas_of(machines), directory / SCHEMAS_NAME
+    if current == _read_schemas(directory):
+        return
     try:
         path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
         write_durably(path, json.dumps(current))
@@ -74,9 +95,14 @@ def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> No
 
 
 def check_values(
-    directory: Path, machines: Mapping[str, StateMachine], values: Mapping[Slot, Value]
+    directory: Path,
+    machines: Mapping[str, StateMachine],
+    values: Mapping[Slot, Value],
+    snapshot: Snapshot | None,
 ) -> None:
     """Check that ``machines`` decode ``values`` as the code that last ran in ``directory`` did.
+
+    ``snapshot`` is the state that the values follow, if any.
 
     Raises:
         ConfigurationInvalid: A command no longer decodes as it did. The message names the first
@@ -85,8 +111,16 @@ def check_values(
     """
     previous = _read_schemas(directory)
     typed = {name: each for name, each in machines.items() if isinstance(each, HasCommandSchema)}
+    for name in _activated_in(snapshot):
+        typed.pop(name, None)
+    is_first = snapshot is None or not snapshot.head.results_digest
     for slot, value in sorted(values.items()):
-        for submit in codec.unpack_batch(value.commands) if value.stamp is not None else ():
+        if value.stamp is None:
+            continue
+        for submit in codec.unpack_batch(value.commands):
+            # An entry of epoch 0 is ignored outside the first batch.
+            if isinstance(submit, Activate) and submit.schema and (submit.epoch or is_first):
+                typed.pop(submit.machine, None)
             if not isinstance(submit, Submit):
                 continue
             name = submit.machine
@@ -99,6 +133,16 @@ def check_values(
                 for command in submit.commands:
                     if why := typed[name].replay_error(command, schema):
                         raise _refusal(directory, name, slot, why, is_certain=schema is not None)
+        is_first = False
+
+
+def _activated_in(snapshot: Snapshot | None) -> list[str]:
+    """Return the state machines for which a snapshot has a schema in force."""
+    parts = () if snapshot is None else snapshot.parts()
+    before_machines = takewhile(lambda part: part.section in (SESSIONS, ACCESS, VERSIONS), parts)
+    versions = Versions({})
+    versions.restore(part.chunk for part in before_machines if part.section == VERSIONS)
+    return [name for name, active in versions.active.items() if active.entry.schema]
 
 
 def _schemas_of(machines: Mapping[str, StateMachine]) -> Schemas:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from paxos.cluster import ClusterFile
 from paxos.core.ids import NodeId
-from paxos.core.state_machine import StateMachine
 
 if TYPE_CHECKING:
     from paxos.storage.base import Identity, Storage
@@ -31,22 +29,6 @@ def open_storage(cluster: ClusterFile, node: NodeId) -> Storage:
     from paxos.storage.segments import open_segments
 
     return open_segments(directory, identity)
-
-
-def open_checked(
-    cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
-) -> Storage:
-    """Open the log of ``node``, and raise if ``machines`` cannot replay it. Blocking."""
-    from paxos.cluster.replay_check import check_directory
-
-    storage = open_storage(cluster, node)
-    if cluster.storage != "memory" and cluster.node(node).part != "witness":
-        try:
-            check_directory(cluster.data_directory(node), machines)
-        except BaseException:
-            storage.close()
-            raise
-    return storage
 
 
 _memory_logs: dict[Identity, MemoryStorage] = {}

@@ -12,9 +12,7 @@ repeat the chosen value (Paxos Made Simple, section 2.2).
 
 from __future__ import annotations
 
-import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,7 +20,6 @@ from paxos import codec
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import load_machines
 from paxos.cluster.replay_check import SCHEMAS_NAME, check_values
-from paxos.codec.snapshot import read
 from paxos.core.config import Configuration, Governing
 from paxos.core.executor import Executor
 from paxos.core.ids import NodeId, Slot, Voter
@@ -31,8 +28,10 @@ from paxos.core.records import Held, replay
 from paxos.core.snapshot import Snapshot
 from paxos.core.value import Value
 from paxos.operations.membership_plans import PlanRefused
+from paxos.replay.history import read_history
+from paxos.replay.startup import check_at_startup
 from paxos.storage.base import Damage, Identity
-from paxos.storage.read_only import read_directory, read_snapshot_file
+from paxos.storage.read_only import open_snapshot, read_directory
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,9 +184,9 @@ def sum_up(file: ClusterFile, survivors: Sequence[Survivor]) -> RecoveredState:
     configurations = file.configurations()
     through = 0
     if base is not None:
-        with opened_snapshot(base) as snapshot:
-            through = snapshot.head.through
-            configurations.install(snapshot.head.governing)
+        head = _snapshot_of(base).head
+        through = head.through
+        configurations.install(head.governing)
     held = _together(survivors)
     values: dict[Slot, Value] = {}
     decided_through, all_decided = through, True  # a snapshot covers only decided slots
@@ -223,9 +222,8 @@ def _base(survivors: Sequence[Survivor]) -> Survivor | None:
     for survivor in sorted(survivors, key=latest, reverse=True):
         if survivor.snapshot is None:
             break
-        with opened_snapshot(survivor) as snapshot:
-            if next(iter(snapshot.parts()), None) is not None:
-                return survivor
+        if next(iter(_snapshot_of(survivor).parts()), None) is not None:
+            return survivor
     return None
 
 
@@ -240,19 +238,9 @@ def _together(survivors: Sequence[Survivor]) -> dict[Slot, Held]:
     return best
 
 
-@contextmanager
-def opened_snapshot(survivor: Survivor) -> Iterator[Snapshot]:
-    """Open a temporary copy of a survivor's snapshot for the duration of the context."""
+def _snapshot_of(survivor: Survivor) -> Snapshot:
     assert survivor.snapshot is not None
-    with tempfile.TemporaryFile() as copy:
-        for piece in read_snapshot_file(survivor.directory, survivor.snapshot):
-            copy.write(piece)
-
-        def read_at(offset: int, length: int) -> bytes:
-            copy.seek(offset)
-            return copy.read(length)
-
-        yield read(survivor.snapshot.size, read_at)
+    return open_snapshot(survivor.directory, survivor.snapshot)
 
 
 def recovered_state(file: ClusterFile, remains: RecoveredState) -> Snapshot:
@@ -260,15 +248,19 @@ def recovered_state(file: ClusterFile, remains: RecoveredState) -> Snapshot:
 
     Raises:
         MachineInvalid: A state machine cannot be loaded.
-        ConfigurationInvalid: A state machine cannot decode a command that it once applied.
+        ConfigurationInvalid: A state machine does not reproduce what it once applied.
         SnapshotInvalid: The base snapshot is corrupt.
     """
     limits = file.limits
     machines = load_machines(file.machines)
     directories = [survivor.directory for survivor in remains.survivors]
+    snapshot = None if remains.base is None else _snapshot_of(remains.base)
     # A witness records no schemas; neither did release 0.3.0.
     for directory in [d for d in directories if (d / SCHEMAS_NAME).exists()] or directories[:1]:
-        check_values(directory, machines, remains.values)
+        check_values(directory, machines, remains.values, snapshot)
+    for history in map(read_history, directories):
+        if history.record.run is not None:
+            check_at_startup(history, history.record.run, machines)
     executor = Executor(
         machines,
         codec.unpack_batch,
@@ -276,10 +268,9 @@ def recovered_state(file: ClusterFile, remains: RecoveredState) -> Snapshot:
         limits.session_requests_max,
     )
     configurations = file.configurations()
-    if remains.base is not None:
-        with opened_snapshot(remains.base) as snapshot:
-            executor.restore(snapshot)
-            configurations.install(snapshot.head.governing)
+    if snapshot is not None:
+        executor.restore(snapshot)
+        configurations.install(snapshot.head.governing)
     for slot, value in remains.values.items():
         executor.apply(slot, value, configurations.at(slot).feature)
         if value.change is not None:

@@ -83,6 +83,7 @@ from paxos.net.peer_identity import node_name
 from paxos.net.poller import Poller
 from paxos.net.shared_settings import settings_text
 from paxos.net.status import NEWS, members_document, status_document
+from paxos.replay.recorder import Recording, ResultsRecorder
 from paxos.runtime import admission
 from paxos.runtime.command_errors import CommandErrors, difference_fields, difference_text
 from paxos.runtime.connections import (
@@ -161,6 +162,7 @@ class NodeSetup:
         wall_clock_us: Returns the time in microseconds since the Unix epoch, which the leader uses
             to timestamp proposals. It may jump: deadlines use only trio's clock.
         recorder: An optional flight recorder for the node's log events.
+        recording: Where to record results for the replay check, if at all.
         prepare: Called with the node before it starts listening.
         node_status: Requests another node's status. The node uses it to learn of its own removal.
     """
@@ -179,6 +181,7 @@ class NodeSetup:
     wall_clock_us: Callable[[], int] = read_wall_clock_us
     recorder: FlightRecorder | None = None
     prepare: Callable[[Node], None] = lambda _: None
+    recording: Recording | None = None
     node_status: Callable[..., Awaitable[dict[str, Any]]] = field(kw_only=True)
 
 
@@ -251,6 +254,8 @@ class Node(StepOrder):
         self._late_s = setup.timing.election_timeout_s / 2  # a longer stall risks an election
         self._membership = Membership(self._me, setup.configurations, setup.members)
         self._findings = recovery.findings
+        self._results = self._make_results_recorder(recovery)
+        self._is_intact = True  # false once an iteration has failed, perhaps inside a command
         self._replica = Replica(
             self._me,
             setup.configurations,
@@ -262,6 +267,7 @@ class Node(StepOrder):
             limits=setup.limits,
             timing=setup.timing,
             roles=frozenset({Role.ACCEPTOR}) if self.part is Part.WITNESS else ALL_ROLES,
+            on_results=None if self._results is None else self._results.on_results,
         )
         self._react, self._execute = self._replica.take, self._replica.execute
         self._serves = False
@@ -313,6 +319,19 @@ class Node(StepOrder):
             log_of=self._log_of,
             lacks=self._lacks,
             is_waiting=self._is_waiting,
+        )
+
+    def _make_results_recorder(self, recovery: Recovery) -> ResultsRecorder | None:
+        setup = self._setup
+        if setup.recording is None or self.part is Part.WITNESS:
+            return None
+        return ResultsRecorder(
+            setup.recording,
+            setup.machines,
+            self._me,
+            setup.configurations,
+            recovery.recovered,
+            self._log,
         )
 
     def _log_of(self, peer: Voter) -> LogEnd:
@@ -523,11 +542,13 @@ class Node(StepOrder):
         self.url = await nursery.start(self._connections.listen, url)
 
     def close(self) -> None:
-        """Wake the tasks that wait for this node, and wait for any write in flight."""
+        """Wake the tasks that wait for this node, and finish the writes in flight."""
         self.lifecycle.stop()
         for _, changed in self._waiters:
             changed.set()
         self._writer.close()
+        if self._results is not None:
+            self._results.close(self._replica, self._now.monotonic, is_clean=self._is_intact)
 
     async def _serve(self) -> None:
         self._monotonic = trio.lowlevel.current_clock().current_time  # works in other threads too
@@ -541,7 +562,10 @@ class Node(StepOrder):
                 wake = self._due
                 if self._large.queues or self._replica.backpressure.deferred:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
-                self._iterate(await self._poller.wait(wake))
+                channels = await self._poller.wait(wake)
+                self._is_intact = False
+                self._iterate(channels)
+                self._is_intact = True
         except StatesDiffer as error:
             self._check_divergence()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
@@ -557,6 +581,8 @@ class Node(StepOrder):
         self._taken = self._connections.take(channels)
         self._run_iteration()
         self._room.look()
+        if self._results is not None:
+            self._results.tick(self._replica, self._now.monotonic)
         if self._findings:
             self._check_repaired()
         self._follow_members()

@@ -170,7 +170,16 @@ def test_results_that_differ_above_the_first_known_to_say_nothing_new() -> None:
         target.heard(B, NO_DIGEST, StateDigest(slot, b"theirs"), lambda _: b"mine")
     target.heard(B, NO_DIGEST, StateDigest(9, b"mine"), lambda _: b"mine")
     assert target.differing == {B: 8}
-    assert target._agreed == {}
+    assert target.agreed_through == 0
+
+
+def test_results_are_confirmed_through_the_highest_slot_on_which_a_connected_peer_agrees() -> None:
+    target = Divergence(A, None)
+    for voter, slot in ((B, 7), (C, 9)):
+        target.heard(voter, NO_DIGEST, StateDigest(slot, b"mine"), lambda _: b"mine")
+    assert target.agreed_through == 9
+    target.forget(C)
+    assert target.agreed_through == 7
 
 
 def test_results_are_told_of_all_that_was_applied_in_peace_and_of_nothing_before() -> None:

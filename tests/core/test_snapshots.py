@@ -209,6 +209,14 @@ def test_snapshots_of_a_cluster_of_the_first_feature_are_never_taken() -> None:
     assert world.replicas[1].snapshots.results(None).slot == 0
 
 
+def test_heartbeats_confirm_the_results_of_every_replica() -> None:
+    world = World()
+    world.put(3)
+    world.run(1.0)
+    for replica in world.replicas.values():
+        assert replica.snapshots.agreed_through == replica.executor.applied_through > 0
+
+
 def test_restart_from_snapshot_and_log_gives_the_state_of_before() -> None:
     world = World()
     world.put(25)

@@ -10,12 +10,13 @@ import hashlib
 import json
 import struct
 import tempfile
+import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from msgpack import packb
+from msgpack import packb, unpackb
 
 from jepsen_like.formats import read_file
 from jepsen_like.history import HistoryError
@@ -33,6 +34,7 @@ from paxos.input import quantities
 from paxos.input.text import InputInvalid, decode_text
 from paxos.net import handshake
 from paxos.operations.backups import BackupInvalid, verify_backup
+from paxos.replay import record as results_record
 from paxos.service import memory_cluster
 from paxos.storage import segment_format as layout
 from paxos.storage import segments
@@ -183,6 +185,16 @@ def _outbox(data: bytes) -> None:
     box._recover(data)
 
 
+def _results_record(data: bytes) -> None:
+    """Parse a file of any bytes, and one whose frames are the items of a msgpack array."""
+    try:
+        bodies = [packb(item) for item in unpackb(data)]
+    except (TypeError, ValueError):
+        bodies = [data]
+    frames = b"".join(struct.pack(">II", len(b), zlib.crc32(b, 1)) + b for b in bodies)
+    results_record.parse(results_record.MAGIC + data, results_record.MAGIC + frames, "c")
+
+
 def _outbox_records(data: bytes) -> None:
     """Give records to an outbox behind its own first batch, under right checksums."""
     about = packb([(task_outbox.FORMAT, "o")])
@@ -295,6 +307,11 @@ TARGETS: dict[str, Target] = {
     ),
     "outbox records": Target(
         _outbox_records, (task_outbox._Unreadable,), [packb([(1, "t", 5, b"done"), (3, 5)])]
+    ),
+    "results records": Target(
+        _results_record,
+        (),
+        [packb([(0, 7, "c", 6, 8, 9, 9, ["m"], []), (1, 1, 5, [b"1 1", b"r"]), (3, 1, 1)])],
     ),
     "edge configurations": Target(
         _restored(EdgeConfig),

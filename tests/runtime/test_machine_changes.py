@@ -41,15 +41,20 @@ def command(name="Restock", *fields):
 Restock = command()
 
 
-@pytest.fixture(params=["segments", "sqlite"])
+BEFORE_ACTIVATIONS = [("segments", 5), ("sqlite", 5)]
+
+
+@pytest.fixture(params=[*BEFORE_ACTIVATIONS, ("segments", 6)], ids=str)
 def file(request, tmp_path):
-    return cluster_file.found(
+    storage, feature = request.param
+    made = cluster_file.found(
         tmp_path / "c",
         replicas=1,
         machines={"stock": "unused:unused"},
-        storage=request.param,
+        storage=storage,
         base_port=free_base_port(1),
     )
+    return replace(made, feature=feature)
 
 
 def node_with(file, *commands, name="stock"):
@@ -144,6 +149,7 @@ def test_log_is_checked_if_the_schema_file_is_missing_or_corrupt(file, spoil):
     assert count(file, Restock) == 100
 
 
+@pytest.mark.parametrize("file", BEFORE_ACTIVATIONS, ids=str, indirect=True)
 def test_operator_can_confirm_that_an_older_release_refused_the_command_too(file):
     restock(file)
     refuse_unknown_requests(file)

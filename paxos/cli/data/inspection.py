@@ -37,14 +37,26 @@ def replace_hint(node: int) -> str:
 
 EXAMPLES = [
     ("check the log of node 1", "paxos inspect ./cluster/node-1"),
+    (
+        "check today's code against a copy of a data directory",
+        "paxos inspect ./copy-of-node-1 --replay cluster.toml",
+    ),
     ("print JSON", "paxos inspect ./cluster/node-1 --json"),
 ]
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("directory", metavar="DATA_DIR", type=click.Path(path_type=Path))
+@click.option(
+    "--replay",
+    "cluster_file",
+    type=click.Path(path_type=Path),
+    metavar="CLUSTER_FILE",
+    help="Instead, replay the log through the state machines of this cluster file, and compare the "
+    "results with those that the node recorded.",
+)
 @json_option
-def inspect(directory: Path, as_json: bool) -> None:
+def inspect(directory: Path, cluster_file: Path | None, as_json: bool) -> None:
     """Summarize and validate a node's write-ahead log (WAL).
 
     The command only reads DATA_DIR, so it is safe while the node runs, although the latest write
@@ -52,7 +64,15 @@ def inspect(directory: Path, as_json: bool) -> None:
     it was never acknowledged.
 
     If the log is corrupt, the command lists the affected slots and exits with status 5.
+
+    With --replay, it names the first command whose result differs and exits with status 7. If no
+    command can be checked, it exits with status 1.
     """
+    if cluster_file is not None:
+        from paxos.cli.data.replay_check import check_replay  # lazy: it imports the executor
+
+        check_replay(directory, cluster_file, as_json)
+        return
     try:
         found = inspect_directory(directory)
     except DataDamaged as error:

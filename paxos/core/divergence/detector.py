@@ -62,6 +62,11 @@ class Divergence:
         """The peers whose results differ, each with the first slot known to differ."""
         return {voter: found.slot for voter, found in self._differing.items()}
 
+    @property
+    def agreed_through(self) -> Slot:
+        """The last slot through which a connected peer is known to have this node's results."""
+        return max(self._agreed.values(), default=0)
+
     def since(self, voter: Voter) -> Slot:
         """Return the first slot whose results differ from ``voter``'s, or 0 if not yet found."""
         slot = self._differing[voter].slot if voter in self._differing else 0

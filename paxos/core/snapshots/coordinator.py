@@ -135,6 +135,11 @@ class Snapshots:
         return self._divergence.differing
 
     @property
+    def agreed_through(self) -> Slot:
+        """The last slot through which a connected peer is known to have this node's results."""
+        return self._divergence.agreed_through
+
+    @property
     def differences(self) -> dict[Voter, Difference]:
         """The first command with a different result, by peer."""
         return self._differences.found

@@ -1,0 +1,75 @@
+"""Opening a node's log, after checking that the node's code can replay it."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping
+
+import trio
+
+from paxos.cluster import ClusterFile
+from paxos.cluster.replay_check import check_directory, record_schemas
+from paxos.cluster.storage import open_storage
+from paxos.core.ids import NodeId
+from paxos.core.state_machine import StateMachine
+from paxos.logging import setup as log_setup
+from paxos.replay.history import read_history
+from paxos.replay.record import Run, is_built_in, read_record
+from paxos.replay.recorder import Recording
+from paxos.replay.startup import check_at_startup, is_enforced
+from paxos.storage.base import Storage, StorageError
+
+
+async def open_checked(
+    cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
+) -> tuple[Storage, Recording | None]:
+    """Open the log of ``node``. Return it, and where the node records its results, if at all.
+
+    Raises:
+        ConfigurationInvalid: ``machines`` cannot replay the log. Nothing was changed.
+        StorageError: The log is missing, belongs to another node, is in use, or is corrupt.
+    """
+    storage = await trio.to_thread.run_sync(open_storage, cluster, node)
+    if cluster.storage == "memory" or cluster.node(node).part == "witness":
+        return storage, None
+    directory = cluster.data_directory(node)
+    try:
+        await trio.to_thread.run_sync(check_directory, directory, machines)
+        recording = await _check_results(cluster, node, machines)
+        await trio.to_thread.run_sync(record_schemas, directory, machines)
+    except BaseException:
+        storage.close()
+        raise
+    return storage, recording
+
+
+async def _check_results(
+    cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
+) -> Recording | None:
+    built_in = tuple(name for name, machine in machines.items() if is_built_in(machine))
+    own = tuple(name for name in machines if name not in built_in)
+    if not own:
+        return None
+    run = Run(
+        secrets.randbits(62),
+        cluster.cluster,
+        cluster.feature,
+        cluster.alpha,
+        cluster.limits.sessions_max,
+        cluster.limits.session_requests_max,
+        own,
+        built_in,
+    )
+    directory = cluster.data_directory(node)
+    if any(map(is_enforced, machines.values())):
+        try:
+            history = await trio.to_thread.run_sync(read_history, directory)
+        except (StorageError, OSError) as error:
+            # If the log itself is the cause, loading it fails next, and gives the fix.
+            log_setup.logger(node=node).warning("the replay check was skipped", why=str(error))
+        else:
+            # Not in a worker thread: a state machine is only ever used by its node's thread.
+            check_at_startup(history, run, machines)
+            return Recording(directory, run, history.record)
+    record = await trio.to_thread.run_sync(read_record, directory, cluster.cluster)
+    return Recording(directory, run, record)

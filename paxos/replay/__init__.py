@@ -1,0 +1,1 @@
+"""The replay check: a node's record of its results, and their comparison with the current code."""

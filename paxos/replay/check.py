@@ -1,0 +1,232 @@
+"""The replay check for continuous integration, on a copy of a data directory."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from paxos.codec.snapshot import SnapshotInvalid
+from paxos.core.config import FEATURE_VERSIONS
+from paxos.core.errors import ConfigurationInvalid, MachineIncompatible, PaxosError
+from paxos.core.executor import Executor
+from paxos.core.ids import Slot
+from paxos.core.messages import Activate, SnapshotName
+from paxos.core.state_machine import StateMachine, supported_versions
+from paxos.core.value import Value
+from paxos.core.versions import for_batch
+from paxos.replay.comparison import Comparison, ResultDifference, StateDifference
+from paxos.replay.history import History, read_history, slot_of
+from paxos.replay.record import RESULTS_NAME, Run
+from paxos.replay.scratch import scratch_machines
+from paxos.storage.base import StorageError
+from statemachines.typed import NOT_KNOWN
+
+FIX = (
+    "Restore the previous code, or make the change in a new version of the state machine"
+    " (docs/evolution.md). If the code has not changed, it is not deterministic"
+)
+
+
+class ReplayFailed(PaxosError):
+    """The replay check did not pass."""
+
+
+class NothingToReplay(ReplayFailed):
+    """The data directory has no command that can be compared. The message gives the reason."""
+
+
+class ReplayDiffers(ReplayFailed):
+    """The code does not reproduce what the node recorded, or cannot run its log or a migration.
+
+    Attributes:
+        result: The first command whose result differs, if any.
+        state: The first state that differs, if any.
+    """
+
+    def __init__(
+        self,
+        message: str,
+        result: ResultDifference | None = None,
+        state: StateDifference | None = None,
+    ) -> None:
+        super().__init__(message)
+        self.result, self.state = result, state
+
+
+@dataclass(frozen=True, slots=True)
+class ReplayReport:
+    """What a replay check has verified.
+
+    Attributes:
+        first: The first slot that was replayed.
+        last: The last slot that was replayed.
+        commands: The number of commands whose result was compared.
+        unrecorded: The number of replayed commands that have no recorded result.
+        state_through: The last slot at which the state was compared, by state machine.
+        migrated: The version before and after the pending migrations, by state machine.
+        notes: What limited the check, one sentence each.
+    """
+
+    first: Slot
+    last: Slot
+    commands: int
+    unrecorded: int
+    state_through: Mapping[str, Slot]
+    migrated: Mapping[str, tuple[int, int]]
+    notes: tuple[str, ...]
+
+    def __str__(self) -> str:
+        counted = _commands(self.commands)
+        lines = [f"replayed slots {self.first} to {self.last}: {counted} gave the recorded result"]
+        lines += [f"{n}: the state matches after slot {s}" for n, s in self.state_through.items()]
+        lines += [f"{n}: migrated from version {a} to {b}" for n, (a, b) in self.migrated.items()]
+        return "\n".join([*lines, *(f"note: {note}" for note in self.notes)])
+
+
+def check_data_directory(directory: Path, machines: Mapping[str, StateMachine]) -> ReplayReport:
+    """Replay a data directory through new state machines. See ``paxos.testing.replay``."""
+    history = read_history(directory)
+    run = _run_of(history, machines)
+    own = {name: machines[name] for name in run.own}
+    notes = []
+    if history.is_damaged:
+        notes.append("the log is corrupt or was copied during a write; see `paxos inspect`")
+    *older, latest = history.starting_points()
+    # A node does not replay what its latest snapshot covers, so that code may have been deleted.
+    for start in older:
+        with scratch_machines(own) as scratch:
+            comparison = Comparison(history, run, scratch, history.record.entries)
+            try:
+                _replay(comparison, start)
+            except (ReplayFailed, StorageError) as error:
+                why = str(error)
+            else:
+                if not (why := _retired(comparison, slot_of(latest))):
+                    return _conclude(history, comparison, scratch, notes)
+        notes.append(f"the replay from slot {slot_of(start) + 1} was skipped: {why}")
+    comparison = Comparison(history, run, own, history.record.entries)
+    _replay(comparison, latest)
+    return _conclude(history, comparison, own, notes)
+
+
+def _run_of(history: History, machines: Mapping[str, StateMachine]) -> Run:
+    """Return the node's latest run, if it had the state machines that are to be checked."""
+    run = history.record.run
+    if run is None:
+        raise NothingToReplay(
+            f"{history.directory} has no readable {RESULTS_NAME}. A node writes it from release"
+            " 0.5.0 on, if it runs a state machine that is not built in and is not a witness."
+            " Copy the whole data directory of such a node"
+        )
+    if missing := [name for name in run.own if name not in machines]:
+        raise ReplayDiffers(
+            f"the node ran state machine {missing[0]!r}, but the check was given only"
+            f" {', '.join(map(repr, machines)) or 'none'}. A state machine cannot be renamed or"
+            " removed"
+        )
+    if added := [name for name in machines if name not in run.own + run.built_in]:
+        raise ReplayDiffers(
+            f"the node did not run a state machine named {added[0]!r}. It ran"
+            f" {', '.join(map(repr, run.own + run.built_in))}"
+        )
+    return run
+
+
+def _replay(comparison: Comparison, start: SnapshotName | None) -> None:
+    try:
+        comparison.replay(start)
+    except (StorageError, OSError, MemoryError):
+        raise
+    except SnapshotInvalid as error:
+        raise StorageError(f"a snapshot cannot be read: {error}") from error
+    except ConfigurationInvalid as error:
+        raise ReplayDiffers(str(error)) from error
+    except Exception as error:  # from the application's ``restore`` or ``snapshot``
+        slot = max(comparison.executor.applied_through, slot_of(start))
+        raise ReplayDiffers(
+            f"this code cannot restore or snapshot the state after slot {slot}: {error!r}"
+        ) from error
+
+
+def _retired(comparison: Comparison, snapshot_through: Slot) -> str:
+    """Describe the difference if it is a deleted command that a snapshot covers."""
+    found = comparison.result
+    is_unknown = comparison.replayed_result.startswith(NOT_KNOWN.encode())
+    if found is None or found.slot > snapshot_through or not is_unknown:
+        return ""
+    return f"this code does not know the command {found.command} in slot {found.slot}"
+
+
+def _conclude(
+    history: History,
+    comparison: Comparison,
+    machines: Mapping[str, StateMachine],
+    notes: list[str],
+) -> ReplayReport:
+    if comparison.differences:
+        found = ". Before that, in ".join(map(str, comparison.differences))
+        raise ReplayDiffers(f"{found}\n{FIX}", comparison.result, comparison.state)
+    first, last = comparison.start + 1, comparison.executor.applied_through
+    unchecked = [n for n in machines if not comparison.compared[n] + comparison.state_covers[n]]
+    if len(unchecked) == len(machines):
+        raise NothingToReplay("; ".join([_why_nothing(history, comparison), *notes]))
+    notes += [f"no command of {name!r} could be checked" for name in unchecked]
+    for name in machines:
+        if later := comparison.replayed[name] - comparison.state_covers[name]:
+            notes.append(f"no recorded state of {name!r} covers the last {_commands(later)}")
+    if comparison.unrecorded:
+        notes.append(f"no result is recorded for {_commands(comparison.unrecorded)}")
+    return ReplayReport(
+        first,
+        last,
+        comparison.compared.total(),
+        comparison.unrecorded,
+        comparison.state_through,
+        _migrate(comparison.executor, machines),
+        tuple(notes),
+    )
+
+
+def _why_nothing(history: History, comparison: Comparison) -> str:
+    if comparison.unrecorded:
+        why = f"no result is recorded for the {_commands(comparison.unrecorded)} in its log"
+    elif comparison.start:
+        why = f"its log has no command of these machines after the snapshot at {comparison.start}"
+    else:
+        why = "its log has no command of these machines that can be replayed"
+    return (
+        f"nothing could be checked in {history.directory}: {why}. Copy the directory again after"
+        " the node has applied more commands"
+    )
+
+
+def _commands(count: int) -> str:
+    return f"{count} command{'' if count == 1 else 's'}"
+
+
+def _migrate(
+    executor: Executor, machines: Mapping[str, StateMachine]
+) -> dict[str, tuple[int, int]]:
+    """Activate each state machine's newest version, and check that its state can be stored."""
+    migrated = {}
+    for name, machine in machines.items():
+        before, (_, newest) = executor.versions.of(name), supported_versions(machine)
+        if newest == before:
+            continue
+        entry = for_batch(Activate(name, executor.versions.next_epoch(name), newest, b""))
+        time, calendar = executor.moment
+        try:
+            value = Value(time, entry, calendar=calendar)
+            executor.apply(executor.applied_through + 1, value, FEATURE_VERSIONS)
+            machine.restore(list(machine.snapshot()))
+        except MemoryError:
+            raise
+        except Exception as error:
+            cause = error.__cause__ if isinstance(error, MachineIncompatible) else None
+            raise ReplayDiffers(
+                f"state machine {name!r}: the migration from version {before} to {newest} fails on"
+                f" the final state: {cause or error!r}"
+            ) from error
+        migrated[name] = (before, newest)
+    return migrated

@@ -1,0 +1,239 @@
+"""One replay of a node's log, which compares results and states with those that were recorded."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from operator import attrgetter
+
+from paxos import codec
+from paxos.core.config import FEATURE_VERSIONS, Configuration, Configurations
+from paxos.core.executor import Executor
+from paxos.core.ids import RequestNumber, SessionId, Slot, Voter
+from paxos.core.messages import Proved, Result, SnapshotName, Submit
+from paxos.core.quorum import Quorums
+from paxos.core.results import REJECTED, Applied, comparable
+from paxos.core.state_machine import Stamp, StateMachine
+from paxos.core.value import Value
+from paxos.replay.descriptions import could_be_error_text, describe_command, describe_results
+from paxos.replay.history import History, slot_of
+from paxos.replay.record import Entries, Run, chunks_digest, shortened, value_checksum
+from paxos.storage.read_only import open_snapshot
+
+_Key = tuple[SessionId, str, RequestNumber]
+"""Identifies a request in a batch: its session, sender and number."""
+
+
+@dataclass(frozen=True, slots=True)
+class ResultDifference:
+    """A command whose result differs from the recorded one. Its texts are meant for people."""
+
+    machine: str
+    slot: Slot
+    command: str
+    recorded: str
+    replayed: str
+
+    def __str__(self) -> str:
+        return (
+            f"state machine {self.machine!r}, slot {self.slot}: the result of {self.command} was"
+            f" {self.recorded}, and with this code it is {self.replayed}"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class StateDifference:
+    """A state that differs from the recorded one, because of a slot from ``first`` to ``last``.
+
+    Attributes:
+        machine: The name of the state machine.
+        first: The slot after the last state that matched.
+        last: The slot of the state that differs.
+    """
+
+    machine: str
+    first: Slot
+    last: Slot
+
+    def __str__(self) -> str:
+        cause = (
+            f"in slots {self.first} to {self.last}" if self.first < self.last else "in that slot"
+        )
+        return (
+            f"state machine {self.machine!r}: the state after slot {self.last} differs from the"
+            f" recorded one; the cause is a command, timer or migration {cause}"
+        )
+
+
+class _Skipped:
+    """Takes the place of a state machine that is not compared. No other machine depends on it."""
+
+    def apply(self, command: bytes, at: Stamp) -> bytes:
+        return b""
+
+    def query(self, query: bytes) -> bytes:
+        return b""
+
+    def snapshot(self) -> Iterable[bytes]:
+        return ()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        pass
+
+
+class Comparison:
+    """Replays a log into some of a node's state machines, up to the first result that differs.
+
+    Args:
+        history: The node's data.
+        run: The settings of the cluster, and the names of all its state machines.
+        machines: The state machines to compare. They are changed.
+        expected: The recorded entries to compare with.
+
+    Attributes:
+        executor: Holds the state that the replay has reached.
+        result: The first result that differs.
+        replayed_result: The new result of that command, as the state machine returned it.
+        state: The first state that differs. The replay continues after it, because a result that
+            differs is more useful to know.
+        start: The slot after which the replay started.
+        replayed: The number of commands that were replayed, by state machine.
+        compared: The number of commands whose result was compared, by state machine.
+        unrecorded: The number of replayed commands that have no recorded result.
+        state_through: The last slot at which the state matched, by state machine.
+        state_covers: The number of commands up to that slot, by state machine.
+    """
+
+    def __init__(
+        self, history: History, run: Run, machines: Mapping[str, StateMachine], expected: Entries
+    ) -> None:
+        self._history = history
+        self._machines = machines
+        self._expected = expected
+        everything = {name: _Skipped() for name in run.own + run.built_in} | dict(machines)
+        self.executor = Executor(
+            everything, codec.unpack_batch, run.sessions_max, run.session_requests_max
+        )
+        # Only the feature level of each slot matters here, so any member will do.
+        founding = Configuration(1, Quorums.majority([Voter(1, 1)]), feature=run.feature)
+        self._configurations = Configurations(founding, run.alpha)
+        self.result: ResultDifference | None = None
+        self.replayed_result = b""
+        self.state: StateDifference | None = None
+        self.compared: Counter[str] = Counter()
+        self.unrecorded = 0
+        self.state_through: dict[str, Slot] = {}
+        self.state_covers: Counter[str] = Counter()
+        self.replayed: Counter[str] = Counter()
+        self.start: Slot = 0
+
+    @property
+    def differences(self) -> list[ResultDifference | StateDifference]:
+        """The result that differs, and then the state that differs, as far as there are any."""
+        return [each for each in (self.result, self.state) if each is not None]
+
+    def replay(self, start: SnapshotName | None) -> None:
+        """Replay from a snapshot, or from slot 1.
+
+        Raises:
+            ConfigurationInvalid: The state machines cannot load the snapshot or run a slot.
+            StorageError, SnapshotInvalid: A snapshot is corrupt or was deleted.
+        """
+        history, self.start = self._history, slot_of(start)
+        if start is not None:
+            snapshot = open_snapshot(history.directory, start)
+            if not self.executor.restore(snapshot):
+                return
+            self._configurations.install(snapshot.head.governing)
+        snapshots = {name.through: name for name in history.snapshots}
+        for slot, value in history.decided_after(self.start):
+            feature = self._configurations.at(slot).feature
+            applied = self.executor.apply(slot, value, feature)
+            if value.change is not None:
+                self._configurations.decide(slot, value.change)
+            self._compare_results(slot, value, applied, feature)
+            if self.result is not None:
+                return
+            if self.state is None and slot in self._expected.states:
+                self._compare_states(slot, self._expected.states[slot])
+            if self.state is None and slot in snapshots:
+                self._compare_states(slot, self._digests_in(snapshots[slot]))
+
+    def _compare_results(self, slot: Slot, value: Value, applied: Applied, feature: int) -> None:
+        if not applied.results and not applied.of_names:
+            return
+        entry = self._expected.results.get(slot)
+        results = list(_in_recorded_order(applied))
+        pieces: Sequence[bytes | None] = [None] * len(results)
+        if entry and (entry.checksum, len(entry.pieces)) == (value_checksum(value), len(results)):
+            pieces = entry.pieces
+        recorded: dict[_Key, tuple[Result, bytes | None]] = {}
+        for each, piece in zip(results, pieces, strict=True):
+            # A retry gets the result of an earlier slot, and was compared there.
+            if each is not None and each[1].slot == slot:
+                recorded.setdefault(each[0], (each[1], piece))
+        for key, name, command in self._commands(value):
+            if key not in recorded:
+                continue
+            result, piece = recorded.pop(key)
+            self.replayed[name] += 1
+            if piece is None:
+                self.unrecorded += 1
+                continue
+            self.compared[name] += 1
+            if not _is_same(piece, result, feature):
+                self._note_difference(name, command, piece, result)
+                return
+
+    def _commands(self, value: Value) -> Iterator[tuple[_Key, str, bytes]]:
+        """Yield the commands for the compared state machines, in the order of their application."""
+        sender = ""
+        for each in self.executor.submissions_in(value):
+            if isinstance(each, Submit) and each.machine in self._machines:
+                for request, command in enumerate(each.commands, each.first):
+                    yield (each.session, sender, request), each.machine, command
+            sender = each.name if isinstance(each, Proved) else ""
+
+    def _note_difference(self, name: str, command: bytes, piece: bytes, result: Result) -> None:
+        machine = self._machines[name]
+        before, now = describe_results(machine, command, piece, result)
+        described = describe_command(machine, command)
+        self.result = ResultDifference(name, result.slot, described, before, now)
+        self.replayed_result = result.data
+
+    def _compare_states(self, slot: Slot, digests: Mapping[str, bytes]) -> None:
+        for name, machine in self._machines.items():
+            if name not in digests:
+                continue
+            if chunks_digest(machine.snapshot()) != digests[name]:
+                first = self.state_through.get(name, self.start) + 1
+                self.state = StateDifference(name, min(first, slot), slot)
+                return
+            self.state_through[name], self.state_covers[name] = slot, self.replayed[name]
+
+    def _digests_in(self, name: SnapshotName) -> dict[str, bytes]:
+        parts = open_snapshot(self._history.directory, name).parts()
+        found = {
+            section: chunks_digest(part.chunk for part in of_section)
+            for section, of_section in groupby(parts, key=attrgetter("section"))
+        }
+        # A state machine with an empty state has no section. A witness's snapshot has none at all.
+        return dict.fromkeys(self._machines, chunks_digest(())) | found if found else {}
+
+
+def _in_recorded_order(applied: Applied) -> Iterator[tuple[_Key, Result] | None]:
+    """Yield the request and result for each recorded piece, or None for a header."""
+    anonymous = {(session, ""): results for session, results in applied.results.items()}
+    for (session, sender), results in (anonymous | (applied.of_names or {})).items():
+        yield None
+        yield from (((session, sender, result.request), result) for result in results)
+
+
+def _is_same(recorded: bytes, result: Result, feature: int) -> bool:
+    if feature >= FEATURE_VERSIONS:
+        return recorded == shortened(comparable(result.status, result.data))
+    # Below level 6, the record has the text of an error, and nothing that marks it as one.
+    is_rejected = comparable(result.status, result.data) == REJECTED
+    return recorded == shortened(result.data) or (is_rejected and could_be_error_text(recorded))

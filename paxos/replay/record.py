@@ -1,0 +1,312 @@
+"""The results record: what a node's state machines returned, in two files beside its log.
+
+The log holds commands, but not their results. This record adds the results and some state digests,
+so that changed code can be compared with the code that ran. It is not replicated and never fsynced.
+Any part of it may be missing, which only reduces what can be compared.
+
+A file starts with ``MAGIC``, followed by frames. A frame is a 4-byte length, a 4-byte CRC-32, and a
+msgpack array whose first item is the frame's kind:
+
+- ``RUN``: the fields of ``Run``. The following frames belong to this run of the node.
+- ``RESULTS``: a slot, the checksum of its value, and its result pieces after ``shortened``.
+- ``STATE``: a slot, and the digest of each state machine after that slot.
+- ``TRUSTED``: the slots through which the run's results and states are trusted. The last one wins.
+
+A run may have used faulty code that its peers would have outvoted. Only trusted entries can stop a
+node from starting, and the next run discards the others. ``paxos.replay.recorder`` decides.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import zlib
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from msgpack import Packer, UnpackException, unpackb
+
+from paxos.core.ids import Slot
+from paxos.core.state_machine import StateMachine
+from paxos.core.value import Value
+
+RESULTS_NAME = "results.log"
+BEFORE_NAME = "results.before.log"
+BOTH_NAMES = "results*.log"
+
+MAGIC = b"paxos results format 1\n"
+RUN, RESULTS, STATE, TRUSTED = range(4)
+
+FILE_BYTES_MAX = 32 * 1024 * 1024
+"""The size at which the file is rotated, even if the log still has the previous file's slots."""
+
+VERBATIM_BYTES_MAX = 128
+"""A longer result is stored as this many bytes and a hash of the whole."""
+
+_HEADER = struct.Struct(">II")
+_CRC_SEED = 1  # with 0, a block of zeros would pass as empty frames
+
+
+class Run(NamedTuple):
+    """One start of a node, with the settings that a replay needs besides the data directory.
+
+    Attributes:
+        number: A random number that identifies the run.
+        cluster: The cluster ID.
+        feature: The feature level at which the cluster was bootstrapped.
+        alpha: See ``Configurations``.
+        sessions_max: See ``Limits``.
+        session_requests_max: See ``Limits``.
+        own: The names of the application's state machines.
+        built_in: The names of the other state machines.
+    """
+
+    number: int
+    cluster: str
+    feature: int
+    alpha: int
+    sessions_max: int
+    session_requests_max: int
+    own: tuple[str, ...]
+    built_in: tuple[str, ...]
+
+
+class SlotResults(NamedTuple):
+    """The checksum of the value that was applied in a slot, and the slot's shortened results."""
+
+    checksum: int
+    pieces: tuple[bytes, ...]
+
+
+@dataclass(slots=True)
+class Entries:
+    """Results, and state digests by state machine, each by slot."""
+
+    results: dict[Slot, SlotResults] = field(default_factory=dict)
+    states: dict[Slot, dict[str, bytes]] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class Record:
+    """The readable contents of the record.
+
+    Attributes:
+        run: The latest run, or None if nothing is readable.
+        trusted: The trusted entries of all runs.
+        entries: ``trusted``, and all entries of the latest run.
+        valid_bytes: The length of the readable start of the current file.
+        before_through: The highest slot in the previous file.
+    """
+
+    run: Run | None = None
+    trusted: Entries = field(default_factory=Entries)
+    entries: Entries = field(default_factory=Entries)
+    valid_bytes: int = 0
+    before_through: Slot = 0
+
+
+def value_checksum(value: Value) -> int:
+    """Return a checksum that distinguishes the values that can be proposed for one slot."""
+    return zlib.crc32(value.commands, (value.stamp or 0) & 0xFFFFFFFF)
+
+
+def shortened(piece: bytes) -> bytes:
+    """Return a result in its recorded form."""
+    if len(piece) <= VERBATIM_BYTES_MAX:
+        return piece
+    return piece[:VERBATIM_BYTES_MAX] + blake2b(piece, digest_size=8).digest()
+
+
+def chunks_digest(chunks: Iterable[bytes], bytes_max: int | None = None) -> bytes:
+    """Return the digest of a state machine's snapshot, or ``b""`` if it exceeds ``bytes_max``."""
+    digest, size = blake2b(digest_size=16), 0
+    for chunk in chunks:
+        size += len(chunk)
+        if bytes_max is not None and size > bytes_max:
+            return b""
+        digest.update(chunk)
+    return digest.digest()
+
+
+def is_built_in(machine: StateMachine) -> bool:
+    """Whether the library provides all of a state machine's logic."""
+    module = type(machine).__module__
+    return module.startswith(("statemachines.", "paxos.")) and not module.startswith(
+        "statemachines.typed"
+    )
+
+
+# --- reading ------------------------------------------------------------------------------------
+
+
+def read_record(directory: Path, cluster: str) -> Record:
+    """Read a data directory's record. Unreadable parts and other clusters' runs are skipped."""
+    return parse(_read(directory / BEFORE_NAME), _read(directory / RESULTS_NAME), cluster)
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes() if path.is_file() else b""
+    except OSError:
+        return b""  # the record is optional, and its writer logs what is wrong with the file
+
+
+def parse(before: bytes, current: bytes, cluster: str) -> Record:
+    """Parse the contents of both files, each up to its first invalid frame. Never raises."""
+    record = Record()
+    runs: dict[int, Entries] = {}
+    trusted: dict[int, tuple[Slot, Slot]] = {}
+    for data, is_current in ((before, False), (current, True)):
+        run, end, through = None, 0, 0
+        for frame, frame_end in _frames(data):
+            if (started := _run_of(frame, cluster)) is not None:
+                run = record.run = started
+                runs.setdefault(run.number, Entries())
+            elif run is None or not _add(frame, runs[run.number]):
+                break
+            elif frame[0] == TRUSTED:
+                trusted[run.number] = frame[1:]
+            else:
+                through = max(through, frame[1])
+            end = frame_end
+        if is_current:
+            record.valid_bytes = end
+        else:
+            record.before_through = through
+    for number, entries in runs.items():
+        results, states = trusted.get(number, (0, 0))
+        record.trusted.results |= {s: e for s, e in entries.results.items() if s <= results}
+        record.trusted.states |= {s: e for s, e in entries.states.items() if s <= states}
+    latest = Entries() if record.run is None else runs[record.run.number]
+    record.entries = Entries(
+        record.trusted.results | latest.results, record.trusted.states | latest.states
+    )
+    return record
+
+
+def _frames(data: bytes) -> Iterator[tuple[Any, int]]:
+    """Yield each valid frame, and the offset of its end."""
+    start = len(MAGIC)
+    while data.startswith(MAGIC) and start + _HEADER.size <= len(data):
+        length, checksum = _HEADER.unpack_from(data, start)
+        start += _HEADER.size + length
+        body = data[start - length : start]
+        if start > len(data) or zlib.crc32(body, _CRC_SEED) != checksum:
+            return
+        try:
+            frame = unpackb(body, use_list=False)
+        except (UnpackException, ValueError):
+            return
+        yield frame, start
+
+
+def _run_of(frame: Any, cluster: str) -> Run | None:
+    match frame:
+        case (kind, int(), str(), int(), int(), int(), int(), tuple(), tuple()) if kind == RUN:
+            run = Run(*frame[1:])
+            are_names = all(type(name) is str for name in run.own + run.built_in)
+            return run if run.cluster == cluster and min(run[2:6]) > 0 and are_names else None
+    return None
+
+
+def _add(frame: Any, entries: Entries) -> bool:
+    """Store a frame's entry, if it has one. Return whether the frame is well formed."""
+    match frame:
+        case (kind, int(slot), int(checksum), tuple(pieces)) if kind == RESULTS:
+            if set(map(type, pieces)) - {bytes}:
+                return False
+            entries.results[slot] = SlotResults(checksum, pieces)
+            return True
+        case (kind, int(slot), dict(digests)) if kind == STATE:
+            entries.states[slot] = digests
+            return True
+        case (kind, int(), int()):
+            return bool(kind == TRUSTED)
+    return False
+
+
+# --- writing ------------------------------------------------------------------------------------
+
+
+class RecordWriter:
+    """Buffers the frames of one run, and appends them to the record.
+
+    Args:
+        directory: The data directory, which this process has locked.
+        run: The run.
+        record: What the directory holds already. An invalid tail is overwritten.
+        bytes_max: The size at which the file is rotated.
+
+    Attributes:
+        buffer: The frames that are not written yet.
+    """
+
+    def __init__(
+        self, directory: Path, run: Run, record: Record, bytes_max: int = FILE_BYTES_MAX
+    ) -> None:
+        self.path = directory / RESULTS_NAME
+        self._pack = Packer().pack
+        self._bytes_max = bytes_max
+        self._size = record.valid_bytes
+        self._through = max((*record.entries.results, *record.entries.states), default=0)
+        self._before_through = record.before_through
+        self._rotated_for: Slot = 0
+        self._run_frame = self._frame((RUN, *run))
+        self._has_run = False  # whether the current file has the frame of this run
+        self.buffer = bytearray()
+
+    def _frame(self, items: tuple[Any, ...]) -> bytes:
+        body: bytes = self._pack(items)
+        return _HEADER.pack(len(body), zlib.crc32(body, _CRC_SEED)) + body
+
+    def add_results(self, slot: Slot, checksum: int, pieces: list[bytes]) -> None:
+        """Buffer the shortened results of a slot."""
+        self.buffer += self._frame((RESULTS, slot, checksum, pieces))
+
+    def add_state(self, slot: Slot, digests: dict[str, bytes]) -> None:
+        """Buffer the state digests after a slot."""
+        self.buffer += self._frame((STATE, slot, digests))
+
+    def flush(self, through: Slot, trusted: tuple[Slot, Slot], compacted_through: Slot) -> None:
+        """Write the buffer. The previous file is dropped once the log no longer has its slots.
+
+        Args:
+            through: No buffered slot is above this one.
+            trusted: The slots through which this run's results and states are trusted.
+            compacted_through: The log's compaction point.
+
+        Raises:
+            OSError: The buffered frames are lost. A later call may succeed.
+        """
+        frames, self.buffer = self.buffer, bytearray()
+        is_outdated = compacted_through > self._rotated_for and (
+            compacted_through >= self._before_through
+        )
+        if self._size and (is_outdated or self._size + len(frames) > self._bytes_max):
+            self._size, self._rotated_for = 0, compacted_through
+            self._before_through = self._through
+            self.path.replace(self.path.with_name(BEFORE_NAME))
+        self._through = max(self._through, through)
+        self._append(frames + self._frame((TRUSTED, *trusted)))
+
+    def _append(self, frames: bytearray) -> None:
+        # Opened each time, so that a deleted file is created again. O_NONBLOCK is for a FIFO.
+        file = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_NONBLOCK, 0o600)
+        try:
+            found = os.fstat(file).st_size
+            if found < self._size:
+                self._size = 0
+            if found != self._size:
+                os.ftruncate(file, self._size)
+            if not (self._size and self._has_run):
+                frames[:0] = (b"" if self._size else MAGIC) + self._run_frame
+                self._has_run = False
+            if os.pwrite(file, frames, self._size) != len(frames):
+                raise OSError("the write was incomplete")
+            self._size += len(frames)
+            self._has_run = True
+        finally:
+            os.close(file)

@@ -1,0 +1,216 @@
+"""The recording of a running node's results, and the decision which of them to trust.
+
+A trusted entry stops code that contradicts it from starting. The entries of faulty code must
+therefore not be trusted, or they would block the correct code afterwards:
+
+- The only full voter trusts everything, because its clients have seen those results.
+- Otherwise, results are trusted once another member reports the same results digest.
+- An established run also trusts its unconfirmed results, and its state digests, which peers cannot
+  confirm. A run is established after ``PROBATION_S``, or at once if it started with an empty log
+  and has voted on every command. It is not established while a peer reports different results.
+- A node that is outvoted trusts nothing from its run.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from paxos.core.ballot import BALLOT_ZERO
+from paxos.core.ids import Slot, Voter
+from paxos.replay.record import (
+    VERBATIM_BYTES_MAX,
+    Entries,
+    Record,
+    RecordWriter,
+    Run,
+    chunks_digest,
+    shortened,
+    value_checksum,
+)
+
+if TYPE_CHECKING:
+    from paxos.core.config import Configurations
+    from paxos.core.records import Recovered
+    from paxos.core.replica import Replica
+    from paxos.core.state_machine import StateMachine
+    from paxos.logging.setup import NodeLog
+
+FLUSH_INTERVAL_S = 0.05
+"""The minimum time between two writes. A crash loses the results since the last one."""
+
+PROBATION_S = 60.0
+"""How long a restarted node must agree with its peers before its run is established."""
+
+STATE_INTERVAL_S = 1.0
+"""The minimum time between two state digests."""
+
+STATE_TIME_SHARE = 0.002
+"""The largest share of the time that is spent on state digests."""
+
+STATE_BYTES_MAX = 128 * 1024
+"""A larger state gets no digest while the node runs, because hashing blocks the event loop."""
+
+STATE_BYTES_MAX_AT_EXIT = 8 * 1024 * 1024
+"""A larger state gets no digest at shutdown either. Only its snapshots can be compared."""
+
+
+class Recording(NamedTuple):
+    """Where a node records its results, its run, and what earlier runs have recorded."""
+
+    directory: Path
+    run: Run
+    record: Record
+
+
+class ResultsRecorder:
+    """Writes the results record of one run. No failure of the record affects the node.
+
+    Args:
+        recording: Where and what to record. Its ``record`` is emptied, to free the memory.
+        machines: The node's state machines.
+        me: This node.
+        configurations: The node's membership configurations.
+        recovered: What the replica is about to start from.
+        log: The node's logger.
+    """
+
+    def __init__(
+        self,
+        recording: Recording,
+        machines: Mapping[str, StateMachine],
+        me: Voter,
+        configurations: Configurations,
+        recovered: Recovered,
+        log: NodeLog,
+    ) -> None:
+        directory, run, record = recording
+        self._writer = RecordWriter(directory, run, record)
+        self._machines = {name: machines[name] for name in run.own}
+        self._alone = {me}
+        self._configurations = configurations
+        self._log = log
+        self._held = recovered.held  # the acceptor keeps it up to date
+        base = 0 if recovered.snapshot is None else recovered.snapshot[0].through
+        self._known = {s: each for s, each in record.trusted.results.items() if s > base}
+        self._known_states = {s: each for s, each in record.trusted.states.items() if s > base}
+        record.trusted, record.entries = Entries(), Entries()
+        self._is_first_run = not recovered.held and record.run is None
+        self._unvoted: Slot = 0  # the last slot with commands that arrived by catch-up
+        self._confirmed: Slot = 0
+        self._trusted = (0, 0)  # as last written
+        self._has_written = False
+        self._state_slot = base
+        self._started_at: float | None = None
+        self._flush_at = self._state_at = 0.0
+        self._is_failing = self._has_warned = False
+
+    def on_results(self, slot: Slot, pieces: list[bytes]) -> None:
+        """Record the results of a batch, or compare them if an earlier run has recorded them."""
+        pieces = pieces[1:]
+        if pieces and max(map(len, pieces)) > VERBATIM_BYTES_MAX:
+            pieces = list(map(shortened, pieces))
+        if self._known and self._compare(slot, pieces):
+            return
+        held = self._held.get(slot)
+        if pieces and (held is None or held.ballot == BALLOT_ZERO):
+            self._unvoted = slot
+        if held is not None:
+            self._writer.add_results(slot, value_checksum(held.value), pieces)
+
+    def _compare(self, slot: Slot, pieces: list[bytes]) -> bool:
+        """Warn if a slot replays differently. Return whether an earlier run has recorded it.
+
+        Typed and versioned state machines were checked before the node started, so this concerns
+        the others.
+        """
+        known = self._known.pop(slot, None)
+        if known is None:
+            return False
+        differs = tuple(pieces) != known.pieces
+        if not self._known:  # one digest is enough, and each may take a while
+            recorded = self._known_states.get(slot, {})
+            digests = self._digests(STATE_BYTES_MAX_AT_EXIT) if recorded else {}
+            differs |= any(recorded.get(name, each) != each for name, each in digests.items())
+        if differs and not self._has_warned:
+            self._has_warned = True
+            self._log.warning(
+                "the log replays to different results or a different state than were recorded",
+                slot=slot,
+                hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
+                " command; see docs/replay-check.md",
+            )
+        return True
+
+    def tick(self, replica: Replica, now: float) -> None:
+        """Write what is due. Call this between event loop iterations, with monotonic seconds."""
+        if now < self._flush_at:
+            return
+        if self._started_at is None:
+            self._started_at = now
+        if now >= self._state_at and replica.executor.applied_through > self._state_slot:
+            began = time.perf_counter()
+            self._add_state(replica, STATE_BYTES_MAX)
+            spent = time.perf_counter() - began
+            self._state_at = now + max(STATE_INTERVAL_S, spent / STATE_TIME_SHARE)
+        self._flush(replica, now)
+
+    def close(self, replica: Replica, now: float, *, is_clean: bool) -> None:
+        """Write the rest. Unless ``is_clean``, a command may be half applied."""
+        if is_clean:
+            self._add_state(replica, STATE_BYTES_MAX_AT_EXIT)
+        self._flush(replica, now)
+
+    def _add_state(self, replica: Replica, bytes_max: int) -> None:
+        self._state_slot = replica.executor.applied_through
+        if self._state_slot and (digests := self._digests(bytes_max)):
+            self._writer.add_state(self._state_slot, digests)
+
+    def _digests(self, bytes_max: int) -> dict[str, bytes]:
+        digests = {}
+        for name, machine in self._machines.items():
+            try:
+                if digest := chunks_digest(machine.snapshot(), bytes_max):
+                    digests[name] = digest
+            except MemoryError:
+                raise
+            except Exception as error:  # noqa: BLE001 - the next snapshot reports it as an error
+                self._log.debug("no state digest was recorded", machine=name, why=repr(error))
+        return digests
+
+    def _flush(self, replica: Replica, now: float) -> None:
+        trusted = self._trust(replica, now)
+        if self._has_written and not self._writer.buffer and trusted == self._trusted:
+            return
+        self._flush_at = now + FLUSH_INTERVAL_S
+        through = replica.executor.applied_through
+        try:
+            self._writer.flush(through, trusted, replica.acceptor.compacted_through)
+        except OSError as error:
+            if not self._is_failing:
+                self._log.warning(
+                    "results cannot be recorded, so the replay check will skip them",
+                    path=str(self._writer.path),
+                    why=error.strerror or str(error),
+                )
+            self._is_failing = True
+        else:
+            self._trusted, self._has_written, self._is_failing = trusted, True, False
+
+    def _trust(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
+        """Return the slots through which the results and states of this run are trusted."""
+        applied, snapshots = replica.executor.applied_through, replica.snapshots
+        if self._configurations.latest.full_voters == self._alone:
+            return applied, applied
+        if snapshots.must_stop:
+            return 0, 0
+        self._confirmed = max(self._confirmed, snapshots.agreed_through)
+        is_old = self._started_at is not None and now >= self._started_at + PROBATION_S
+        is_established = (is_old and self._confirmed >= self._unvoted) or (
+            self._is_first_run and not self._unvoted
+        )
+        if is_established and not snapshots.differing:
+            return applied, applied
+        return self._confirmed, min(self._confirmed, self._trusted[1])

@@ -1,0 +1,33 @@
+"""State machines for a trial replay, which leaves the given instances in their initial state."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, cast
+
+from paxos.core.state_machine import StateMachine
+from statemachines import typed
+
+
+@contextmanager
+def scratch_machines(machines: Mapping[str, StateMachine]) -> Iterator[dict[str, StateMachine]]:
+    """Yield state machines that may be changed inside the context.
+
+    A typed state machine is copied. Any other may hold locks or files, which a copy would share, so
+    it is used itself, and then restored from a snapshot of its initial state.
+    """
+    initial = {n: list(m.snapshot()) for n, m in machines.items() if type(m) is not typed.Machine}
+    try:
+        yield {name: m if name in initial else _copy(m) for name, m in machines.items()}
+    finally:
+        for name, chunks in initial.items():
+            machines[name].restore(chunks)
+
+
+def _copy(machine: Any) -> StateMachine:
+    # Only the state changes in place. A deep copy would include whatever a migration refers to.
+    trial = copy.copy(machine)
+    trial.state = copy.deepcopy(machine.state)
+    return cast("StateMachine", trial)

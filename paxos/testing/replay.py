@@ -1,0 +1,49 @@
+"""The replay check: runs the current code over a copy of a node's data directory.
+
+It finds changes to a state machine that would alter what the cluster has already acknowledged.
+See docs/replay-check.md.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from paxos.core.state_machine import StateMachine
+from paxos.replay.check import (
+    NothingToReplay,
+    ReplayDiffers,
+    ReplayFailed,
+    ReplayReport,
+    check_data_directory,
+)
+
+__all__ = ["NothingToReplay", "ReplayDiffers", "ReplayFailed", "ReplayReport", "check_replay"]
+
+
+def check_replay(
+    directory: str | os.PathLike[str],
+    machines: Mapping[str, StateMachine | Callable[[], StateMachine]],
+) -> ReplayReport:
+    """Replay a node's log, compare results and states with the recorded ones, and run migrations.
+
+    Args:
+        directory: A node's data directory, or a copy of it. It is only read.
+        machines: The state machines by name, as factories or new instances. The built-in ones can
+            be left out.
+
+    Returns:
+        What was checked. Print it for a summary.
+
+    Raises:
+        ReplayDiffers: A result or a state differs, or the code cannot run the log or a migration.
+        NothingToReplay: The directory has no command that can be checked.
+        StorageError: The path is not a data directory, or is corrupt.
+    """
+    __tracebackhide__ = True
+    instances = {
+        name: each if isinstance(each, StateMachine) and not isinstance(each, type) else each()
+        for name, each in machines.items()
+    }
+    return check_data_directory(Path(directory), instances)

@@ -1,0 +1,227 @@
+"""A node refuses to start with code that contradicts its results record, and only then."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+from functools import partial
+
+import pytest
+import trio
+from structlog.testing import capture_logs
+
+import paxos
+from paxos.core.errors import MachineIncompatible, StatesDiffer
+from paxos.replay import recorder
+from paxos.replay.record import BOTH_NAMES, RESULTS_NAME, read_record
+from paxos.testing.replay import check_replay
+from statemachines.edge_config.machine import EdgeConfig
+from tests.replay import shop
+from tests.replay.shop import Reserve, Restock, machine
+
+pytestmark = pytest.mark.costly
+
+
+def refusal(made, make, node=1):
+    """Start a node that must refuse to start without changing its files, and return the reason."""
+
+    async def start():
+        async with shop.running(made, make, [node]):
+            pass
+
+    before = shop.contents(made.data_directory(node))
+    with pytest.raises(MachineIncompatible) as caught:
+        trio.run(start)
+    assert shop.contents(made.data_directory(node)) == before
+    return str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("storage", "feature", "make"),
+    [("segments", 6, machine), ("sqlite", 5, machine), ("segments", 6, shop.Versioned)],
+)
+def test_single_node_refuses_changed_logic_and_starts_again_with_the_previous_code(
+    tmp_path, storage, feature, make
+):
+    made = shop.found(tmp_path, storage=storage, feature=feature)
+    shop.write(made, make)
+    why = refusal(made, partial(make, "result"))
+    assert "Reserve" in why
+    assert "Restore the previous code, or make the change in a new version" in why
+    assert "the state after slot" in refusal(made, partial(make, "state"))
+    assert shop.left(made, partial(make, "reworded")) == 2
+    assert shop.left(made, make) == 2
+
+
+def test_last_command_counts_although_the_log_does_not_mark_it_as_decided(tmp_path):
+    made = shop.found(tmp_path)
+    shop.write(made, commands=shop.HISTORY[:2])
+    assert "Reserve(sku='a', count=1) was 4" in refusal(made, shop.edited)
+
+
+def test_operator_accepts_other_results_by_deleting_the_files_that_the_error_names(tmp_path):
+    made = shop.found(tmp_path)
+    shop.write(made)
+    directory, accepting = made.data_directory(1), partial(machine, "accepts")
+    assert f"delete {directory / BOTH_NAMES}" in refusal(made, accepting)
+    for path in directory.glob(BOTH_NAMES):
+        path.unlink()
+    assert shop.left(made, accepting) == 2
+    assert "Reserve(sku='b', count=1) was -1" in refusal(made, machine)
+
+
+@pytest.mark.parametrize("edit", ["", "result", "state"])
+def test_hand_written_machine_without_a_version_starts_with_a_warning(tmp_path, edit):
+    made = shop.found(tmp_path)
+    shop.write(made, shop.HandWritten)
+    with capture_logs() as events:
+        assert shop.left(made, partial(shop.HandWritten, edit)) == 2
+    assert sum("replays to different" in each["event"] for each in events) == bool(edit)
+
+
+async def confirmed(made, nodes):
+    """Wait until each node's record trusts the results of all slots so far."""
+    for node in nodes:
+        directory, last = made.data_directory(node.id), node.applied_through
+        with trio.fail_after(shop.WAIT_S):
+            await node.wait_status(
+                lambda _, d=directory, s=last: s in read_record(d, made.cluster).trusted.results
+            )
+
+
+def test_all_nodes_restarted_together_refuse_changed_logic(tmp_path):
+    made = shop.found(tmp_path, replicas=3)
+    shop.write(made, commands=[Restock("b", 0)])
+
+    async def write_after_a_restart():
+        async with shop.running(made) as nodes:
+            await shop.submit(nodes)
+            await confirmed(made, nodes)
+
+    trio.run(write_after_a_restart)
+    for node in made.urls:
+        assert "Reserve(sku='a', count=1)" in refusal(made, shop.edited, node)
+    assert shop.left(made) == 2
+
+
+@pytest.mark.slow
+def test_states_of_a_restarted_node_are_trusted_after_its_probation(tmp_path, monkeypatch):
+    made = shop.found(tmp_path, replicas=3)
+    shop.write(made, commands=[Restock("b", 0)])
+    monkeypatch.setattr(recorder, "PROBATION_S", 0.0)
+
+    async def write_after_a_restart():
+        async with shop.running(made) as nodes:
+            await shop.submit(nodes)
+            await confirmed(made, nodes)
+
+    trio.run(write_after_a_restart)
+    for node in made.urls:
+        assert "the state after slot" in refusal(made, partial(machine, "state"), node)
+
+
+@pytest.mark.parametrize("has_run", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("edit", "diverges"), [("result", 1), ("result", 0), ("state", 0)])
+def test_correct_code_starts_after_faulty_code_has_caught_up(tmp_path, edit, diverges, has_run):
+    made = shop.found(tmp_path, replicas=3)
+
+    async def run_faulty_code(slot):
+        async with shop.running(made, partial(machine, edit), [3]) as (node,):
+            await node.wait_applied(slot)
+            if diverges:
+                await trio.sleep_forever()
+
+    async def run():
+        async with shop.running(made, nodes=[1, 2]) as nodes:
+            if has_run:
+                async with shop.running(made, nodes=[3]) as third:
+                    await shop.submit(nodes + third, [Restock("a", 1)])
+            await shop.submit(nodes)
+            slot = nodes[0].applied_through
+            if diverges:
+                with pytest.raises(StatesDiffer):
+                    await run_faulty_code(slot)
+            else:
+                await run_faulty_code(slot)
+            async with shop.running(made, nodes=[3]) as third:
+                await shop.submit(nodes + third, [Reserve("a", 1)])
+                await confirmed(made, third)
+
+    async def within_time():
+        with trio.fail_after(shop.WAIT_S):
+            await run()
+
+    trio.run(within_time)
+    assert check_replay(made.data_directory(3), {"shop": machine}).commands == 5 + has_run
+
+
+def test_correct_code_starts_after_a_founding_node_was_outvoted(tmp_path):
+    made = shop.found(tmp_path, replicas=3)
+
+    async def run_faulty_code(task_status):
+        with pytest.raises(StatesDiffer):
+            async with shop.running(made, shop.edited, [3]):
+                task_status.started()
+                await trio.sleep_forever()
+
+    async def run():
+        with trio.fail_after(shop.WAIT_S):
+            async with shop.running(made, nodes=[1, 2]) as nodes, trio.open_nursery() as nursery:
+                await nursery.start(run_faulty_code)
+                await shop.submit(nodes)
+
+    trio.run(run)
+    assert shop.left(made) == 2
+
+
+def flip_a_bit(path):
+    data = bytearray(path.read_bytes())
+    data[-60] ^= 1
+    path.write_bytes(data)
+
+
+def replace_with(make):
+    return lambda path: (path.unlink(), make(path))
+
+
+FAULTS = {
+    "missing": os.unlink,
+    "torn": lambda path: os.truncate(path, path.stat().st_size - 50),
+    "corrupt": flip_a_bit,
+    "zeros": lambda path: path.write_bytes(bytes(4096)),
+    "directory": replace_with(os.mkdir),
+    "FIFO": replace_with(os.mkfifo),
+}
+
+
+@pytest.fixture(scope="module")
+def written(tmp_path_factory):
+    made = shop.found(tmp_path_factory.mktemp("shop"))
+    shop.write(made)
+    return made
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_faulty_record_never_stops_a_node(written, tmp_path, fault):
+    made = paxos.cluster.load(shutil.copytree(written.path.parent, tmp_path / "c") / "cluster.toml")
+    path = made.data_directory(1) / RESULTS_NAME
+    FAULTS[fault](path)
+    with capture_logs() as events:
+        shop.write(made, commands=[Reserve("a", 1)])
+    warnings = sum("cannot be recorded" in each["event"] for each in events)
+    if path.is_file():
+        assert (warnings, check_replay(path.parent, {"shop": machine}).commands) == (0, 5)
+    else:
+        assert warnings == 1
+
+
+def test_record_is_readable_by_its_owner_only(written):
+    assert stat.S_IMODE((written.data_directory(1) / RESULTS_NAME).stat().st_mode) == 0o600
+
+
+def test_node_with_only_built_in_machines_keeps_no_record(tmp_path):
+    made = shop.found(tmp_path)
+    with paxos.blocking.open_node(made, 1, machines={"config": EdgeConfig()}) as node:
+        node.client.config.put("key", 1)
+    assert list(made.data_directory(1).glob(BOTH_NAMES)) == []

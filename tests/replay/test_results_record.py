@@ -1,0 +1,103 @@
+"""The files of the results record: trust, rotation, and failed writes."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from paxos.core.ballot import Ballot
+from paxos.core.records import Held
+from paxos.core.value import Value
+from paxos.replay.history import History
+from paxos.replay.record import BOTH_NAMES, RecordWriter, Run, read_record, value_checksum
+
+
+def writer_of(directory, number=1, **options):
+    run = Run(number, "c", 6, 8, 10, 10, ("shop",), ())
+    return RecordWriter(directory, run, read_record(directory, "c"), **options)
+
+
+def write(writer, slots, trusted=None, compacted_through=0):
+    for slot in slots:
+        writer.add_results(slot, 0, [b"1 1", b"result %d" % slot])
+    writer.add_state(slot, {"shop": b"digest"})
+    writer.flush(slot, trusted or (slot, slot), compacted_through)
+
+
+def slots(entries):
+    return sorted(entries.results), sorted(entries.states)
+
+
+def test_next_run_discards_untrusted_entries_and_its_trust_does_not_cover_them(tmp_path):
+    write(writer_of(tmp_path), [1, 2, 3], trusted=(2, 0))
+    record = read_record(tmp_path, "c")
+    assert (slots(record.entries), slots(record.trusted)) == (([1, 2, 3], [3]), ([1, 2], []))
+    write(writer_of(tmp_path, 2), [4])
+    record = read_record(tmp_path, "c")
+    assert slots(record.entries) == slots(record.trusted) == ([1, 2, 4], [4])
+
+
+def test_trust_can_be_withdrawn_also_from_the_previous_file(tmp_path):
+    writer = writer_of(tmp_path)
+    write(writer, [1, 2])
+    write(writer, [3], trusted=(1, 0), compacted_through=1)
+    assert len(list(tmp_path.glob(BOTH_NAMES))) == 2
+    assert slots(read_record(tmp_path, "c").trusted) == ([1], [])
+
+
+def test_record_of_another_cluster_is_ignored(tmp_path):
+    write(writer_of(tmp_path), [1])
+    record = read_record(tmp_path, "other")
+    assert (record.run, record.valid_bytes, slots(record.entries)) == (None, 0, ([], []))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_compaction_prunes_the_record_but_keeps_every_slot_of_the_log(tmp_path, restarts):
+    writer = writer_of(tmp_path)
+    for slot in range(1, 101):
+        compacted_through = max(0, slot // 10 * 10 - 15)
+        write(writer, [slot], compacted_through=compacted_through)
+        kept = read_record(tmp_path, "c").entries.results
+        assert set(range(compacted_through + 1, slot + 1)) <= set(kept)
+        assert len(kept) <= 45
+        if restarts and slot % 7 == 0:
+            writer = writer_of(tmp_path, slot)
+
+
+def test_record_stays_within_its_size_limit_without_compaction(tmp_path):
+    writer = writer_of(tmp_path, bytes_max=1000)
+    for slot in range(1, 101):
+        write(writer, [slot])
+    assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 2100
+    assert {90, 100} <= set(read_record(tmp_path, "c").trusted.results)
+
+
+def test_entries_after_an_incomplete_write_are_readable(tmp_path, monkeypatch):
+    writer, pwrite = writer_of(tmp_path), os.pwrite
+    write(writer, [1])
+    with monkeypatch.context() as disk_full:
+        disk_full.setattr(os, "pwrite", lambda file, data, at: pwrite(file, data[:9], at))
+        with pytest.raises(OSError, match="incomplete"):
+            write(writer, [2])
+    write(writer, [3])
+    assert slots(read_record(tmp_path, "c").trusted) == ([1, 3], [1, 3])
+
+
+def test_file_that_is_deleted_while_the_node_runs_is_created_again(tmp_path):
+    writer = writer_of(tmp_path)
+    write(writer, [1])
+    writer.path.unlink()
+    write(writer, [2])
+    assert slots(read_record(tmp_path, "c").trusted) == ([2], [2])
+
+
+def test_undecided_slot_is_replayed_only_if_the_node_applied_that_very_value(tmp_path):
+    applied, outvoted = Value(5, b"batch"), Value(6, b"batch")
+    writer = writer_of(tmp_path)
+    for slot in (1, 2):
+        writer.add_results(slot, value_checksum(applied), [])
+    writer.flush(2, (0, 0), 0)
+    held = {1: Held(Ballot(1, 1), applied, False), 2: Held(Ballot(1, 1), outvoted, False)}
+    history = History(tmp_path, held, (), None, read_record(tmp_path, "c"), False)
+    assert list(history.decided_after(0)) == [(1, applied)]
