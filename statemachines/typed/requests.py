@@ -47,7 +47,7 @@ class Command(_Request, Generic[S, R]):
 
     In a cluster with ACLs, a command requires ``write`` permission on the whole state machine. To
     require other permissions, define ``needs(self, state)``, which returns or yields ``paxos.Need``
-    and ``Ownership`` values.
+    and ``paxos.Ownership`` values.
     """
 
     @abstractmethod
