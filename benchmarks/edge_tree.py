@@ -30,6 +30,7 @@ from paxos.edge import follower as edge_follower
 from paxos.edge.conflicts import Rules
 from paxos.edge.follower import Follower
 from paxos.edge.staleness import CopyStaleness
+from paxos.edge.uplink import Uplink
 from paxos.logging import setup as log_setup
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config.client import put_command
@@ -161,10 +162,12 @@ def follower(edge: Host, cluster: Host, relay: Host | None, rng: random.Random) 
         lambda: opening(cluster),
         None if relay is None else lambda: opening(relay),
         SCOPE,
+        site="edge",
         name="edge",
         local=local,
         rate=256 * 1024,
         ages=CopyStaleness(""),
+        uplink=Uplink(log_setup.logger(node="edge")),
         log=log_setup.logger(node="edge"),
         rng=rng,
         rules=Rules({}),

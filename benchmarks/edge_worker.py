@@ -21,7 +21,7 @@ import trio
 
 from paxos import service
 from paxos.core.state_machine import Stamp
-from paxos.edge import site
+from paxos.edge import data_directory, site
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
 from paxos.storage.memory import MemoryStorage
@@ -61,7 +61,7 @@ async def edges(urls: list[str], data: Path, numbers: range) -> AsyncIterator[li
     async def run(number: int, *, task_status: trio.TaskStatus[None]) -> None:
         scope = [f"site-{number}/", "global/"]
         await places.acquire_on_behalf_of(number)
-        async with site.open_edge(urls, data / str(number), scope=scope, listen=ANY_PORT) as edge:
+        async with site.open_edge(urls, data / str(number), scope=scope, site=scope[0], listen=ANY_PORT) as edge:
             places.release_on_behalf_of(number)
             running.append(edge)
             task_status.started()
@@ -87,8 +87,8 @@ async def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     log_setup.configure(level="warning")
     # A thousand on one disk would wait for it, and fill it: elsewhere each has its own.
-    service.open_storage = lambda cluster, node: MemoryStorage(cluster.identity(node))
-    site._COPY = f"{NotingCopy.__module__}:{NotingCopy.__name__}"
+    data_directory.open_log = lambda cluster: MemoryStorage(cluster.identity(1))
+    data_directory.COPY = f"{NotingCopy.__module__}:{NotingCopy.__name__}"
     numbers = range(options.first, options.first + options.count)
     gc.disable()  # it would look through all of them again and again
     async with edges(options.urls, options.data, numbers) as running:

@@ -8,7 +8,7 @@ from typing import Final
 
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
-from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
+from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestForbidden, RequestRefused
 from paxos.security.settings import CredentialsInvalid
 from statemachines.common.client import MachineClient
 from statemachines.common.quota import QUOTA_EXCEEDED
@@ -53,6 +53,8 @@ def cause_of(error: BaseException) -> Cause:
             return Cause.DISK
         case CredentialsInvalid():
             return Cause.CERTIFICATE
+        case NoReplicaReachable() if "certificate" in error.reason:
+            return Cause.CERTIFICATE  # the TLS handshake failed, on either side
         case RequestForbidden():
             return Cause.DENIED
         case CommandFailed() if str(error).startswith(QUOTA_EXCEEDED):

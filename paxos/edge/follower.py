@@ -31,7 +31,7 @@ from paxos.edge.uplink import Uplink
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import Opening
 from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
-from paxos.fleet.key_layout import own_prefix, site_of
+from paxos.fleet.key_layout import SCHEMAS, own_prefix, report_key
 from paxos.logging.setup import NodeLog
 from statemachines.config_copy.machine import ANEW, CORRECTS, GOES_ON, UPLOAD_BYTES_MAX
 from statemachines.config_copy.requests import (
@@ -86,6 +86,9 @@ All edges upload to the same leader. There, an idle connection uses as much memo
 that watches for changes.
 """
 
+STOP_S = 1.0
+"""How long a stopping edge waits for the cluster to store its last report."""
+
 SCAN = DEFAULT_LIMITS.scan_max
 """The maximum number of revisions scanned for one response."""
 
@@ -122,11 +125,13 @@ class Follower:
         cluster: Opens a client of the replicas.
         relay: Opens a client of the relay to follow. None follows the replicas directly.
         scope: The key prefixes to follow.
+        site: The site's path, below which the edge stores its internal keys.
         name: The edge's unique name, which is part of its internal keys.
         local: A client of the edge's local replica.
         rate: The download rate limit, in bytes per second.
         ages: Tracks the staleness of the copy.
-        log: Logs disconnections and reconnections.
+        uplink: Tracks and logs disconnections and their causes.
+        log: Logs resynchronizations and conflicts.
         rng: The source of jitter.
         rules: Resolve write conflicts.
         tell: Called with the result of each upload; see ``Uploader``.
@@ -134,7 +139,6 @@ class Follower:
     Attributes:
         copied: Set once the copy has this scope and has caught up with the cluster.
         replicas: The last known replica URLs.
-        uplink: Whether the edge follows the cluster and can upload, and why not.
     """
 
     def __init__(
@@ -143,10 +147,12 @@ class Follower:
         relay: Opening | None,
         scope: Sequence[str],
         *,
+        site: str,
         name: str,
         local: Client,
         rate: int,
         ages: CopyStaleness,
+        uplink: Uplink,
         log: NodeLog,
         rng: random.Random,
         rules: Rules,
@@ -155,12 +161,12 @@ class Follower:
         self._cluster = cluster
         self._relay = relay
         self._scope = tuple(scope)
-        self._area = f"{own_prefix(site_of(scope))}{name}/"
+        self._area = f"{own_prefix(site)}{name}/"
         self._local = local
         self._rate_limiter = RateLimiter(rate)
         self._resynchronizer = Resynchronizer(MACHINE, local, self._rate_limiter, log)
         self._ages = ages
-        self._reporter = Reporter(local, MACHINE, self._scope, name, ages, log, rng)
+        self._reporter = Reporter(local, MACHINE, report_key(site, name, is_edge=True), ages, log, rng)
         self._log = log
         self._rng = rng
         self._rules = rules
@@ -174,7 +180,7 @@ class Follower:
         self._is_doubtful = False  # a relay failed verification, so the copy must be replaced
         self._relay_after = 0.0  # when the relay may be used again
         self._pause_s = RETRY_MIN_S
-        self.uplink = Uplink(log)
+        self._uplink = uplink
 
     async def run(self) -> None:
         """Follow the cluster until cancelled, and reconnect after errors."""
@@ -190,13 +196,24 @@ class Follower:
                 error, advice = _first(errors), ""  # concurrent errors have the same cause
                 if isinstance(error, RequestForbidden) and not self._has_whole_segments:
                     advice = "; or end the scope with a slash, or else it also matches sibling keys"
-                self.uplink.failed(error, advice)
+                self._uplink.failed(error, advice)
             await trio.sleep(self._pause_s * (0.5 + self._rng.random()))
             self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
 
+    async def report_stop(self) -> None:
+        """Try briefly to tell the cluster that this edge stops. This works while cancelled."""
+        if not self._uplink.is_up:
+            return
+        with trio.move_on_after(STOP_S, shield=True):
+            try:
+                async with self._cluster() as cluster:
+                    await self._reporter.report_stop(cluster)
+            except* FAILURES as errors:
+                self._log.info("stop not reported", why=str(_first(errors)))
+
     @property
     def _has_whole_segments(self) -> bool:
-        return all(prefix[-1:] in "/" for prefix in self._scope)
+        return all(prefix[-1:] in "/" or prefix == SCHEMAS for prefix in self._scope)
 
     async def _connect(self) -> None:
         """Connect, resynchronize if necessary, and follow the cluster until an error occurs."""
@@ -216,7 +233,10 @@ class Follower:
                 if await life_at(source) != cluster.cluster:
                     raise RequestRefused("the relay has no copy of this cluster yet")
             present = decode_about((await self._local.read(MACHINE, about_query())).data).about
-            there = About(cluster.cluster, self._scope, 0)
+            scope = await self._readable_scope(source)
+            # Keep the copy if only the order of the prefixes differs.
+            scope = present.scope if set(present.scope) == set(scope) else scope
+            there = About(cluster.cluster, scope, 0)
             if self._is_doubtful or present._replace(revision=0) != there:
                 how = CORRECTS if self._is_doubtful else ANEW
                 max_age = None if is_relayed else 0.0
@@ -231,7 +251,23 @@ class Follower:
                 nursery.start_soon(self._reporter.run, writer, lambda: self._changed)
                 nursery.start_soon(self._follow, source, present, is_relayed)
                 if is_relayed:
-                    nursery.start_soon(self._check, cluster)
+                    nursery.start_soon(self._check, cluster, present.scope)
+
+    async def _readable_scope(self, source: Client) -> tuple[str, ...]:
+        """Return the scope, narrowed to ``.schemas/`` if the source refuses ``.schemas``.
+
+        Replicas up to release 0.4.0 require permission to read all keys for that prefix.
+        """
+        if SCHEMAS not in self._scope:
+            return self._scope
+        below = f"{SCHEMAS}/"
+        try:
+            await source.read(MACHINE, names_query(SCHEMAS, "", 1, None), level="session")
+        except CommandFailed as failure:
+            await source.read(MACHINE, names_query(below, "", 1, None), level="session")
+            self._log.warning("schemas do not apply until the upstream is upgraded", why=str(failure))
+            return tuple(below if each == SCHEMAS else each for each in self._scope)
+        return self._scope
 
     async def _send(self, sender: Uploader) -> None:
         """Upload pending writes. The edge keeps following while the cluster refuses them."""
@@ -242,10 +278,10 @@ class Follower:
                 cause = cause_of(error)
                 if cause in (Cause.UNREACHABLE, Cause.DISK):
                     raise
-                self.uplink.upload_failed(error)
+                self._uplink.upload_failed(error)
                 await trio.sleep(QUOTA_S if cause is Cause.QUOTA else FORBIDDEN_S)
             else:
-                self.uplink.uploaded()
+                self._uplink.uploaded()
 
     async def _follow(self, source: Client, present: About, is_relayed: bool) -> None:
         self._through = present.revision
@@ -255,7 +291,7 @@ class Follower:
         goal: _Goal | None = None
         while True:
             asked_at, is_due = elapsed(), trio.current_time() >= due
-            query = since_query(self._scope, self._through)
+            query = since_query(present.scope, self._through)
             try:
                 if is_due:
                     answer = await source.read(MACHINE, query, max_age=max_age)
@@ -306,7 +342,7 @@ class Follower:
                 due = self._soon() if is_all else due
                 continue
             # In a busy scope no response is ever empty, so catch up to a fixed revision instead.
-            goal = _Goal(later, asked_at) if is_all else goal or await self._goal(source)
+            goal = _Goal(later, asked_at) if is_all else goal or await _goal(source, present.scope)
             if self._through >= goal.revision:
                 self._met(goal.asked_at)
                 max_age = FRESH_S  # reads never return older data than this client has seen
@@ -320,18 +356,12 @@ class Follower:
         self._note_change()
         return present
 
-    async def _goal(self, cluster: Client) -> _Goal:
-        """Fetch the cluster's current revision."""
-        asked_at = elapsed()
-        answer = await cluster.read(MACHINE, names_query(self._scope[0], "", 1, None), max_age=0.0)
-        return _Goal(decode_names(answer.data)[0], asked_at)
-
-    async def _check(self, cluster: Client) -> None:
+    async def _check(self, cluster: Client, scope: Sequence[str]) -> None:
         """Periodically verify the relay's data against the cluster."""
         while True:
             asked_at = elapsed()
             try:
-                fault = await fault_of(MACHINE, self._scope, cluster, self._local, self._moved_to)
+                fault = await fault_of(MACHINE, scope, cluster, self._local, self._moved_to)
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted):
                     raise
@@ -347,7 +377,7 @@ class Follower:
         """Record that the copy has every write that was acknowledged before ``asked_at``."""
         self._ages.reflects(asked_at)
         self.copied.set()
-        self.uplink.caught_up(self._through)
+        self._uplink.caught_up(self._through)
         self._pause_s = RETRY_MIN_S
 
     def _move(self, through: int) -> None:
@@ -370,6 +400,13 @@ class Follower:
 
     def _soon(self) -> float:
         return trio.current_time() + REFRESH_S * (0.75 + self._rng.random() / 2)
+
+
+async def _goal(cluster: Client, scope: Sequence[str]) -> _Goal:
+    """Fetch the cluster's current revision."""
+    asked_at = elapsed()
+    answer = await cluster.read(MACHINE, names_query(scope[0], "", 1, None), max_age=0.0)
+    return _Goal(decode_names(answer.data)[0], asked_at)
 
 
 async def _rest(writer: Client) -> None:

@@ -48,6 +48,7 @@ from paxos.core.messages import (
 from paxos.edge.upstream import Opening
 from paxos.errors import RequestFailed, RequestRefused, encode_failed
 from paxos.runtime.node import Node
+from paxos.security.settings import CredentialsInvalid
 
 REACH_S = 1.0
 """The timeout of the upstream liveness check.
@@ -61,6 +62,9 @@ HEARD_S = 1.0
 
 RETRY_MS = 500
 """The delay after which a client should retry a rejected command."""
+
+CERTIFICATE_RETRY_S = 5.0
+"""The interval at which an unusable certificate is read again."""
 
 SESSIONS_MAX = 1000
 REQUESTS_MAX = 10_000
@@ -106,6 +110,7 @@ class UpstreamForwarder:
         self._questions: dict[tuple[ClientId, int], trio.CancelScope] = {}
         self._heard_at = -HEARD_S
         self._is_cut_off = False  # the last liveness check failed
+        self._unusable = ""  # why the upstream client cannot be opened
         self._is_probing = False  # a background liveness check is running
         self._cluster: Client | None = None
         self._nursery: trio.Nursery | None = None
@@ -122,9 +127,15 @@ class UpstreamForwarder:
         async with trio.open_nursery() as self._nursery:
             await self._is_wanted.wait()
             self._forgotten_through = await _new_session(talk)
-            async with cluster() as self._cluster:
-                self._is_ready.set()
-                await trio.sleep_forever()
+            while True:
+                try:
+                    async with cluster() as self._cluster:
+                        self._unusable = ""
+                        self._is_ready.set()
+                        await trio.sleep_forever()
+                except CredentialsInvalid as error:
+                    self._unusable = f"{NO_ANSWER}: {error}"
+                await trio.sleep(CERTIFICATE_RETRY_S)
 
     # --- called by the node -----------------------------------------------------------------------
 
@@ -157,8 +168,8 @@ class UpstreamForwarder:
             return codec.encode(_here(message))
         if isinstance(message, Submit):
             self._submit(client, message)
-        elif self._nursery is None:
-            self._refuse(client, message.number, STARTING)
+        elif self._nursery is None or self._unusable:
+            self._refuse(client, message.number, self._unusable or STARTING)
         elif self._is_cut_off and isinstance(message, Read):
             self._nursery.start_soon(self._probe)
             self._refuse(client, message.number, NO_ANSWER)
@@ -171,7 +182,8 @@ class UpstreamForwarder:
     def _submit(self, client: ClientId, submit: Submit) -> None:
         if self._nursery is None or not self._is_ready.is_set():
             self._is_wanted.set()
-            self._reject_for_retry(client, submit, STARTING, 0)
+            retry_ms = RETRY_MS if self._unusable else 0
+            self._reject_for_retry(client, submit, self._unusable or STARTING, retry_ms)
             return
         if self._is_cut_off:  # reject now: after a timeout, the outcome would be unknown
             self._nursery.start_soon(self._probe)

@@ -1,13 +1,16 @@
 """Status reporting: an edge writes its sync status to the cluster when that status changes.
 
 A thousand edges may receive a change at the same moment. Each one therefore waits for a random
-delay, and reports at most once a minute.
+delay, and reports at most once a minute. An edge also reports when it starts and stops, and repeats
+its report as a heartbeat, so that ``paxos fleet`` can tell whether it is running.
 """
 
 from __future__ import annotations
 
+import math
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -16,12 +19,11 @@ from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.failures import FAILURES, Cause, cause_of
 from paxos.edge.staleness import CopyStaleness, elapsed
-from paxos.fleet.key_layout import report_key, site_of
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, sync_status_of
 from paxos.logging.setup import NodeLog
 from statemachines.common.client import MachineClient
-from statemachines.config_copy.requests import about_query, decode_about, decode_names, names_query
+from statemachines.config_copy.requests import About, about_query, decode_about, decode_names, names_query
 from statemachines.edge_config.client import (
     EdgeConfigClient,
     RevisionCompacted,
@@ -39,6 +41,9 @@ SPREAD_S: Final = 8.0
 PAUSE_S: Final = 60.0
 """The minimum interval between reports."""
 
+HEARTBEAT_S: Final = 600.0
+"""The longest interval between reports. It is long because each report uses up a revision."""
+
 
 class Reporter:
     """Reports the sync status of one edge. Its state persists across reconnections.
@@ -46,8 +51,7 @@ class Reporter:
     Args:
         local: A client of the edge's local replica.
         machine: The state machine name of the configuration store, on both sides.
-        scope: The key prefixes that the edge follows.
-        name: The edge's unique name.
+        key: The key of the edge's report.
         ages: Tracks the staleness of the copy.
         log: Logs reports that the cluster rejects.
         rng: The source of jitter.
@@ -57,24 +61,25 @@ class Reporter:
         self,
         local: Client,
         machine: str,
-        scope: Sequence[str],
-        name: str,
+        key: str,
         ages: CopyStaleness,
         log: NodeLog,
         rng: random.Random,
     ) -> None:
         self._local = local
         self._machine = machine
-        self._scope = tuple(scope)
-        self._key = report_key(site_of(scope), name, is_edge=True)
+        self._key = key
         self._ages = ages
         self._log = log
         self._rng = rng
         self._next_at = 0.0  # the earliest time of the next report
         self._is_refused = False  # the cluster refused the last report
-        self._told: SyncStatus | None = None
+        self._told: EdgeReport | None = None  # the last report that the cluster has stored
+        self._told_at = _now()
+        self._heartbeat_at = -math.inf  # when the next report is due even without a change
         self._held = SyncStatus()  # the last observed status; ``_held_since`` is when it began
         self._held_since = _now()
+        self._before: tuple[SyncStatus, float] | None = None  # as of the last run, and since when
 
     async def run(self, upstream: MachineClient, moving: Callable[[], trio.Event]) -> None:
         """Send reports until the connection fails.
@@ -85,25 +90,37 @@ class Reporter:
         """
         config = EdgeConfigClient(upstream, self._machine)
         if self._told is None:
-            self._told = await self._told_before()
+            await self._recall()
         seen = -1
         while True:
             moved = moving()  # get the event before reading, so that no change is missed
-            if seen == await self._revision() and self._held == self._told:
-                await moved.wait()
+            if seen == (await self._about()).revision and not self._is_due:
+                with trio.move_on_after(max(0.0, self._heartbeat_at - _now())):
+                    await moved.wait()
                 continue
             moved_at = _now()
             await trio.sleep(SETTLE_S + self._rng.random() * SPREAD_S)
             seen = await self._look(moved_at)
-            if self._held != self._told:
+            if self._is_due:
                 await trio.sleep(max(0.0, self._next_at - _now()))
                 await self._report(config)
+
+    async def report_stop(self, upstream: MachineClient) -> None:
+        """Repeat the last report, if there is one, with the mark that the edge has stopped."""
+        if self._told is not None:
+            report = replace(self._told, held=self._told.held + _now() - self._told_at, stopped=True)
+            await EdgeConfigClient(upstream, self._machine).put(self._key, report.packed(), JSON)
+
+    @property
+    def _is_due(self) -> bool:
+        return self._told is None or self._told.holding != self._held or _now() >= self._heartbeat_at
 
     async def _report(self, config: EdgeConfigClient) -> None:
         now = _now()
         through = await self._look(now)
-        age = self._ages.age(elapsed(), 0) / 1e6
-        report = EdgeReport(self._held, through, self._scope, now - self._held_since, age)
+        scope, held = (await self._about()).scope, now - self._held_since
+        since = self._before[1] if self._before and self._before[0] == self._held else None
+        report = EdgeReport(self._held, through, scope, held, self._ages.age_s(), HEARTBEAT_S, since)
         self._next_at = now + PAUSE_S
         try:
             await config.put(self._key, report.packed(), JSON)
@@ -116,17 +133,19 @@ class Reporter:
                 self._log.warning(event, why=str(error))
             self._is_refused = True
         else:
-            self._told, self._is_refused = report.holding, False
+            self._told, self._told_at, self._is_refused = report, now, False
+            self._heartbeat_at = now + HEARTBEAT_S
 
-    async def _told_before(self) -> SyncStatus | None:
-        """Return the status that this edge last reported before it was restarted."""
+    async def _recall(self) -> None:
+        """Read the report that this edge wrote before it was restarted."""
         there = (await EdgeConfigClient(self._local, self._machine).get(self._key)).item
         report = there and EdgeReport.unpacked(there.value)
-        return report.holding if report and report.scope == self._scope else None
+        if there and report:
+            self._before = report.holding, report.received_at(there.time / 1e6)
+            self._told = replace(report, since=self._before[1])
 
-    async def _revision(self) -> int:
-        answer = await self._local.read(self._machine, about_query())
-        return decode_about(answer.data).about.revision
+    async def _about(self) -> About:
+        return decode_about((await self._local.read(self._machine, about_query())).data).about
 
     async def _look(self, since: float) -> int:
         """Refresh the sync status, and return the copy's revision.
@@ -147,7 +166,7 @@ class Reporter:
     async def _read(self) -> tuple[int, SyncStatus]:
         found = SyncStatus()
         revision: int | None = None
-        for prefix in self._scope:
+        for prefix in (await self._about()).scope:
             start: str | None = ""
             while start is not None:
                 query = names_query(prefix, start, DEFAULT_LIMITS.answer_items_max, revision)

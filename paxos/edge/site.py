@@ -7,40 +7,40 @@ client protocol, so programs and CLI commands can treat it like a replica.
 
 from __future__ import annotations
 
-import json
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from types import MappingProxyType
-from typing import cast
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 import trio
 
 import transports
-from paxos import cluster as cluster_file
 from paxos import service
 from paxos.client.admin.node_connection import connect_to_node
-from paxos.cluster import FILE_NAME, ClusterFile
+from paxos.cluster import ClusterFile
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Timing
+from paxos.edge import data_directory
 from paxos.edge.conflicts import Rule, Rules, UploadResult
 from paxos.edge.follower import MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import RelayProxy
+from paxos.edge.scope import checked_scope, choose_site, normalized
 from paxos.edge.staleness import CopyStaleness
+from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.exception_groups import plain_errors
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
+from paxos.storage.deferred_start import DeferrableStorage
 from paxos.transport import Transport
-from statemachines.common.requests import RequestInvalid, check, names
-from statemachines.edge_config.format import DEFAULT_LIMITS, check_prefixes
-from statemachines.edge_config.keys import prefix_fault
+from statemachines.config_copy.requests import Copy, about_query, decode_about
 from transports import address
 from transports.memory import MemoryNetwork
 
@@ -59,17 +59,21 @@ _TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
 _SILENCE_S = 3600.0
 """The idle timeout of watches on the local replica."""
 
-_SCOPE_NAME = "scope.json"
-"""The file that records the copy's scope. It is written after the initial synchronization."""
 
-_OWN_KEY_BYTES = 100
-"""The key length reserved for the edge's internal keys.
+@dataclass(frozen=True, slots=True)
+class _Settings:
+    """The validated arguments of ``open_edge``."""
 
-An internal key is the first prefix of the scope plus a suffix, so that prefix must be this many
-bytes shorter than the key length limit.
-"""
-
-_COPY = "statemachines.config_copy:ConfigCopy"
+    data: Path
+    scope: tuple[str, ...]
+    site: str | None
+    listen: str
+    pass_on: str
+    http: str
+    rate: int
+    rules: Rules
+    on_result: Callable[[UploadResult], object]
+    routes: UpstreamRoutes
 
 
 @asynccontextmanager
@@ -78,7 +82,9 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     data: str | os.PathLike[str],
     *,
     scope: Sequence[str],
+    site: str | None = None,
     listen: str = LISTEN,
+    http: str = "",
     via: str = "",
     pass_on: str = "",
     rate: int = RATE,
@@ -90,8 +96,8 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     """Run an edge, a local copy of part of a cluster's configuration store, in the context.
 
     On entry, the edge accepts clients at ``listen``. The first start waits for the initial
-    synchronization, and later starts work offline. The edge follows the cluster whenever the
-    cluster is reachable.
+    synchronization, and later starts work offline, even without a valid certificate or free disk
+    space. The edge follows the cluster whenever the cluster is reachable.
 
     Clients can read, watch and write the keys in scope. Writes stay pending until they are
     uploaded. Requests for other state machines, such as the task log, are forwarded to the cluster.
@@ -101,9 +107,13 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     Args:
         upstream: The cluster to follow: a cluster file, its path, or replica URLs.
         data: The edge's data directory, which is created on the first start. Do not copy it.
-        scope: The key prefixes to follow, such as ``["site-7/", "global/"]``. Changing the scope
-            causes a full resynchronization.
+        scope: The key prefixes to follow, such as ``["site-7/", "global/"]``. Adding or
+            removing one causes a full resynchronization. Their order does not matter.
+        site: The path of this site, such as ``site-7``, which must be within the scope. The edge
+            stores its reports and conflicts below it. By default the edge keeps its name. A new
+            edge uses the first prefix of the scope that is not a shared one such as ``defaults/``.
         listen: The URL to listen on.
+        http: The ``host:port`` on which to serve ``/metrics``, ``/healthz`` and ``/readyz``.
         via: The ``pass_on`` URL of another edge to use as a relay. This edge follows the relay and
             reaches the cluster through it. The relay's scope must include this edge's scope. Data
             received from the relay is verified against the cluster.
@@ -117,7 +127,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         transport_for: Returns the transport for a URL of ``upstream``.
 
     Raises:
-        ConfigurationInvalid: The directory, a URL or the scope is invalid.
+        ConfigurationInvalid: The directory, a URL, the scope or the site is invalid.
         StorageError: The data directory is in use, corrupt or not writable.
         TransportError: The edge cannot listen on ``listen``.
     """
@@ -125,28 +135,17 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
         on_result = (lambda _: None) if tell is None else tell  # ``tell`` is the former name
     elif tell is not None:
         raise TypeError("open_edge() got both on_result and its former name, tell: remove tell")
-    scope = names(scope)
-    _check_prefixes(scope, rules)
+    scope = checked_scope(scope, rules)
     routes = find_routes(upstream, via, transport_for)
     transports.transport_for(listen)
     if pass_on and not listen.startswith("tcp://"):
         raise ConfigurationInvalid(f"pass_on needs an edge that listens on tcp://, not on {listen}")
     if rate < 1:
         raise ConfigurationInvalid(f"rate={rate}: an edge needs at least 1 byte per second")
-    ages = CopyStaleness(routes.source)
-    follow = partial(
-        Follower,
-        routes.cluster,
-        routes.relay,
-        scope,
-        rate=rate,
-        ages=ages,
-        log=log_setup.logger(node="edge"),
-        rng=SystemRandom(),
-        rules=Rules(rules),
-        tell=on_result,
+    settings = _Settings(
+        Path(data), scope, site, listen, pass_on, http, rate, Rules(rules), on_result, routes
     )
-    opening = partial(_open, Path(data), scope, ages, follow, listen, pass_on, routes)
+    opening = partial(_open, settings)
     if trio.lowlevel.in_trio_task():
         async with opening() as edge:
             yield edge
@@ -157,131 +156,133 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
             yield cast(Node, beside)
 
 
-def _check_prefixes(scope: tuple[str, ...], ruled: Iterable[str]) -> None:
-    """Reject a scope or a rule prefix that no key could match."""
-    try:
-        check(check_prefixes, scope)
-    except RequestInvalid as error:
-        raise ConfigurationInvalid(f"invalid scope: {error}") from None
-    for prefix in scope:
-        if fault := prefix_fault(prefix, DEFAULT_LIMITS):
-            raise ConfigurationInvalid(f"invalid scope: {fault}")
-    if len(scope[0].encode()) > (longest := DEFAULT_LIMITS.key_bytes_max - _OWN_KEY_BYTES):
-        raise ConfigurationInvalid(
-            f"invalid scope: the first prefix is limited to {longest} bytes, because the edge"
-            " stores internal keys below it"
-        )
-    for prefix in ruled:
-        if not any(prefix.startswith(each) or each.startswith(prefix) for each in scope):
-            raise ConfigurationInvalid(
-                f"the rule for {prefix!r} can never match: use a prefix within the scope"
-                f" ({', '.join(scope)})"
-            )
-
-
 @asynccontextmanager
-async def _open(
-    data: Path,
-    scope: tuple[str, ...],
-    ages: CopyStaleness,
-    follow: Callable[..., Follower],
-    listen: str,
-    pass_on: str,
-    routes: UpstreamRoutes,
-) -> AsyncIterator[Node]:
-    cluster = await trio.to_thread.run_sync(_bootstrap_or_load, data)
-    follow = partial(follow, name=cluster.cluster[:12])
-    async with (
-        _following(cluster, ages, follow, listen, routes) as (node, follower),
-        trio.open_nursery() as nursery,
-    ):
-        if not _has_copy(data, scope):
-            # Accept no clients until the initial synchronization completes. Before that, keys that
-            # exist in the cluster would appear to be missing.
-            await follower.copied.wait()
-            await trio.to_thread.run_sync(_note_copy, data, scope)
-        await node.listen(listen, nursery)
-        if pass_on:
-            here = address.parse(node.url, urlsplit(node.url).scheme)
-            passage = RelayProxy(here, lambda: follower.replicas, routes.dial_for)
-            await nursery.start(passage.run, pass_on)
-        yield node
-        nursery.cancel_scope.cancel()
-
-
-@asynccontextmanager
-async def _following(
-    cluster: ClusterFile,
-    ages: CopyStaleness,
-    follow: Callable[..., Follower],
-    listen: str,
-    routes: UpstreamRoutes,
-) -> AsyncIterator[tuple[Node, Follower]]:
-    """Run an edge that does not accept external clients yet."""
-    network = MemoryNetwork()
-    outside = partial(
-        transports.transport_for,
-        origins=cluster.serving.origins,
-        forwarders=cluster.serving.forwarded_by,
-        proxy=cluster.serving.connect_proxy,
-    )
-
-    def transport_for(url: str) -> Transport:
-        return network.transport("edge") if url == _INSIDE else outside(url)
-
-    forwarder: UpstreamForwarder
-
-    def prepare(node: Node) -> None:
-        nonlocal forwarder
-        forwarder = UpstreamForwarder(node, MACHINE)
-        node.forward_to(forwarder)
-        node.tell_ages(ages)
-        node.url = _INSIDE
-
-    cluster = replace(cluster, timing=_TIMING)
-    if routes.is_secure and cluster.serving.http_values == "auto":
-        cluster = replace(cluster, serving=replace(cluster.serving, http_values="hide"))
+async def _open(settings: _Settings) -> AsyncIterator[Node]:
+    stored = await trio.to_thread.run_sync(data_directory.stored_site, settings.data)
+    site, warning = choose_site(settings.scope, settings.site, stored)
+    if warning:
+        log_setup.logger(node="edge").warning("check the site's name", site=site, why=warning)
+    cluster = await trio.to_thread.run_sync(data_directory.bootstrap_or_load, settings.data)
+    edge = _Edge(settings, cluster, site)
     with plain_errors():
+        async with edge.replica() as node, trio.open_nursery() as nursery:
+            if site != stored:
+                await trio.to_thread.run_sync(data_directory.store_site, settings.data, site)
+            follower = await edge.follow(node, nursery)
+            await node.listen(settings.listen, nursery)
+            if settings.pass_on:
+                here = address.parse(node.url, urlsplit(node.url).scheme)
+                passage = RelayProxy(here, lambda: follower.replicas, settings.routes.dial_for)
+                await nursery.start(passage.run, settings.pass_on)
+            try:
+                yield node
+            finally:
+                nursery.cancel_scope.cancel()
+                await follower.report_stop()
+
+
+class _Edge:
+    """The parts of one running edge."""
+
+    def __init__(self, settings: _Settings, cluster: ClusterFile, site: str) -> None:
+        serving = replace(cluster.serving, http=settings.http or cluster.serving.http)
+        if settings.routes.is_secure and serving.http_values == "auto":
+            serving = replace(serving, http_values="hide")
+        self._cluster = replace(cluster, timing=_TIMING, serving=serving)
+        self._settings = settings
+        self._site = site
+        self._log = log_setup.logger(node="edge")
+        self._machines = service.load_machines(cluster.machines)
+        self._network = MemoryNetwork()
+        self._ages = CopyStaleness(settings.routes.source)
+        self._uplink = Uplink(self._log)
+        self._forwarder: UpstreamForwarder
+        self._is_serving = False
+
+    @asynccontextmanager
+    async def replica(self) -> AsyncIterator[Node]:
+        """Run the local replica, which has replayed its log but accepts no external client yet."""
+        storage = await trio.to_thread.run_sync(data_directory.open_log, self._cluster)
         async with (
             service.open_node(
-                cluster, 1, url=listen, prepare=prepare, transport_for=transport_for
+                self._cluster,
+                1,
+                machines=self._machines,
+                storage=storage,
+                url=self._settings.listen,
+                prepare=self._prepare,
+                transport_for=self._transport_for,
             ) as node,
             service.open_client(
-                [_INSIDE], watch_silence=_SILENCE_S, transport_for=transport_for
+                [_INSIDE], watch_silence=_SILENCE_S, transport_for=self._transport_for
             ) as local,
-            trio.open_nursery() as nursery,
         ):
             node.client = local
-            await local.read_barrier()  # replay the log before staleness is tracked
-            follower = follow(local=local)
-            nursery.start_soon(follower.run)
-            nursery.start_soon(
-                forwarder.run, routes.cluster, partial(connect_to_node, _INSIDE, transport_for)
-            )
-            yield node, follower
-            nursery.cancel_scope.cancel()
+            await local.read_barrier()
+            if isinstance(storage, DeferrableStorage):
+                storage.stop_deferring()
+                await node.wait_status(lambda now: now.disk_full or not storage.is_waiting_for_space)
+            yield node
 
+    async def follow(self, node: Node, nursery: trio.Nursery) -> Follower:
+        """Start following the cluster, and wait until the edge has a complete copy."""
+        settings, routes = self._settings, self._settings.routes
+        has_copy = set(normalized(self._copy().about.scope)) == set(settings.scope)
+        if not has_copy:
+            async with routes.cluster():
+                pass  # there is nothing to serve yet, so an unusable certificate is an error
+        follower = Follower(
+            routes.cluster,
+            routes.relay,
+            settings.scope,
+            site=self._site,
+            name=self._cluster.cluster[:12],
+            local=node.client,
+            rate=settings.rate,
+            ages=self._ages,
+            uplink=self._uplink,
+            log=self._log,
+            rng=SystemRandom(),
+            rules=settings.rules,
+            tell=settings.on_result,
+        )
+        nursery.start_soon(follower.run)
+        talk = partial(connect_to_node, _INSIDE, self._transport_for)
+        nursery.start_soon(self._forwarder.run, routes.cluster, talk)
+        if not has_copy:
+            # Until then, keys that exist in the cluster would appear to be missing.
+            await follower.copied.wait()
+        self._is_serving = True
+        return follower
 
-def _has_copy(data: Path, scope: tuple[str, ...]) -> bool:
-    """Return whether the initial synchronization of this scope has ever completed."""
-    try:
-        return bool((data / _SCOPE_NAME).read_text() == json.dumps(scope))
-    except FileNotFoundError:
-        return False
+    def _prepare(self, node: Node) -> None:
+        self._forwarder = UpstreamForwarder(node, MACHINE)
+        node.forward_to(self._forwarder)
+        node.tell_ages(self._ages)
+        node.edge_status = self._status
+        node.url = _INSIDE
 
+    def _transport_for(self, url: str) -> Transport:
+        if url == _INSIDE:
+            return self._network.transport("edge")
+        serving = self._cluster.serving
+        return transports.transport_for(
+            url, serving.origins, forwarders=serving.forwarded_by, proxy=serving.connect_proxy
+        )
 
-def _note_copy(data: Path, scope: tuple[str, ...]) -> None:
-    path = data / _SCOPE_NAME
-    path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
-    cluster_file.write_durably(path, json.dumps(scope))
+    def _copy(self) -> Copy:
+        return decode_about(self._machines[MACHINE].query(about_query()))
 
-
-def _bootstrap_or_load(data: Path) -> ClusterFile:
-    if (data / FILE_NAME).exists():
-        cluster = cluster_file.load(data / FILE_NAME)
-        if cluster.machines.get(MACHINE) != _COPY:
-            raise ConfigurationInvalid(
-                f"{data} holds a replica of a cluster, not an edge: name another directory"
-            )
-        return cluster
-    return cluster_file.found(data, replicas=1, machines={MACHINE: _COPY})
+    def _status(self) -> dict[str, Any]:
+        """Return the ``edge`` field of the node's status. Scripts rely on its names."""
+        copy = self._copy()
+        return {
+            "site": self._site,
+            "scope": list(self._settings.scope),
+            "upstream": self._settings.routes.source,
+            "has_copy": self._is_serving,
+            "revision": copy.about.revision,
+            "age_s": self._ages.age_s(),
+            "pending_writes": copy.waiting,
+            **self._uplink.fields(),
+        }

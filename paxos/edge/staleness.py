@@ -38,6 +38,10 @@ class CopyStaleness(Staleness):
         """Return an upper bound on the copy's staleness at time ``at``, both in microseconds."""
         return max(0, at - self._reflected)
 
+    def age_s(self) -> float | None:
+        """Return an upper bound on the copy's staleness now, in seconds, or None if unknown."""
+        return None if self._reflected == NEVER else round(self.age(elapsed(), 0) / 1e6, 3)
+
     def suffices(self, read: TakenRead, applied_through: Slot) -> bool:
         """Return whether the copy is fresh enough for ``read``.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos.edge.failures import Cause, cause_of
 from paxos.logging.setup import NodeLog
@@ -43,6 +43,14 @@ class Uplink:
         self.is_up = False
         self.following: Trouble | None = None
         self.uploading: Trouble | None = None
+
+    def fields(self) -> dict[str, Any]:
+        """Return the uplink's part of an edge's status."""
+        return {
+            "connected": self.is_up,
+            "trouble": self.following and self.following._asdict(),
+            "upload_trouble": self.uploading and self.uploading._asdict(),
+        }
 
     def caught_up(self, revision: int) -> None:
         """Record that the copy has caught up with the cluster."""

@@ -9,17 +9,11 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-SCHEMAS: Final = ".schemas"
-"""The key that lists the prefixes with a schema.
-
-This key is rewritten on every schema change. Each schema is stored in ``.schemas/PREFIX``.
-"""
+from statemachines.edge_config.format import EDGE as EDGE
+from statemachines.edge_config.format import SCHEMAS as SCHEMAS
 
 ROLLOUTS: Final = ".rollouts"
 """The parent of all rollout keys, with one child segment per rollout."""
-
-EDGE: Final = ".edge"
-"""The segment under which a site stores its internal keys. See ``paxos.edge.uploader``."""
 
 _OWN: Final = frozenset({SCHEMAS, ROLLOUTS, EDGE})
 
@@ -43,7 +37,7 @@ class ReportKey(NamedTuple):
 
 
 def site_of(scope: Sequence[str]) -> str:
-    """Return an edge's site: the first key prefix in its ``scope``, without the final slash."""
+    """Return the site of an edge up to release 0.4.0: the first prefix of its ``scope``."""
     return scope[0].removesuffix("/")
 
 

@@ -31,6 +31,11 @@ class EdgeReport:
         held: The seconds from when the edge received these settings until it reported.
         age: An upper bound on the copy's staleness when the edge reported, in seconds, or None if
             unknown.
+        heartbeat: The longest interval between the edge's reports, in seconds. None for an edge of
+            release 0.4.0 or earlier, which reports only changes.
+        since: When the edge received these settings, in Unix time on the cluster's clock, if that
+            was before its last restart. It takes precedence over ``held``.
+        stopped: Whether the edge wrote this report while it was shutting down.
     """
 
     holding: SyncStatus
@@ -38,6 +43,17 @@ class EdgeReport:
     scope: tuple[str, ...]
     held: float
     age: float | None
+    heartbeat: float | None = None
+    since: float | None = None
+    stopped: bool = False
+
+    def received_at(self, written_at: float) -> float:
+        """Return when the edge received its settings, given the Unix time of this report."""
+        return written_at - self.held if self.since is None else self.since
+
+    def is_offline(self, silent_s: float) -> bool:
+        """Return whether the edge has stopped, or missed two heartbeats in ``silent_s`` seconds."""
+        return self.stopped or (self.heartbeat is not None and silent_s > 2.5 * self.heartbeat)
 
     def packed(self) -> bytes:
         """Encode the report as a JSON value."""
@@ -50,6 +66,9 @@ class EdgeReport:
                 "scope": list(self.scope),
                 "held": round(self.held, 1),
                 "age": age,
+                "heartbeat": self.heartbeat,
+                "since": self.since,
+                "stopped": self.stopped,
             }
         )
 
@@ -68,7 +87,10 @@ class EdgeReport:
                 int(fields["through"]),
                 scope,
                 float(fields["held"]),
-                None if age is None else float(age),
+                _optional(age),
+                _optional(fields.get("heartbeat")),
+                _optional(fields.get("since")),
+                fields.get("stopped") is True,
             )
         except (KeyError, TypeError, ValueError, OverflowError):
             return None
@@ -105,6 +127,10 @@ class ProgramReport:
         if health not in ("ok", "bad") or not isinstance(detail, str) or not isinstance(runs, dict):
             return None
         return cls(health, detail, runs)
+
+
+def _optional(number: Any) -> float | None:
+    return None if number is None else float(number)
 
 
 def _fields(value: bytes) -> dict[str, Any]:

@@ -36,17 +36,18 @@ from statemachines.recipes.protocols import RecipeClient
 
 T = TypeVar("T")
 
-State = Literal["bad", "lags", "drifts", "changing", "fine"]
+State = Literal["bad", "lags", "offline", "drifts", "changing", "fine"]
 """The status of a site. If several apply, the first in this list is used.
 
 - "bad": a program reports bad health.
 - "lags": the site is out of sync, and not merely because of a recent change.
+- "offline": an edge of the site has stopped, or has missed two heartbeats.
 - "drifts": a program is running with a value other than the configured one.
 - "changing": the site has not received a recent change yet.
 - "fine": none of the above.
 """
 
-STATES: Final[tuple[State, ...]] = ("bad", "lags", "drifts", "changing", "fine")
+STATES: Final[tuple[State, ...]] = ("bad", "lags", "offline", "drifts", "changing", "fine")
 
 GRACE_S: Final = 150.0
 """The seconds after a change until a site that has not received it counts as lagging.
@@ -96,6 +97,8 @@ class Site:
         drifts: The settings whose running value differs from the configured value.
         runs: All running values that programs reported, by setting name.
         told: The time of the latest report, in seconds since the Unix epoch.
+        seen: The time of the latest report by the site's edge, in seconds since the Unix epoch.
+            With several edges, the earliest such time. None if the site has no edge.
     """
 
     name: str
@@ -109,6 +112,7 @@ class Site:
     drifts: tuple[Drift, ...]
     runs: Mapping[str, Any]
     told: float
+    seen: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,8 +287,14 @@ class _Look:
             holding = self._holdings.of(report.scope)
             lag = self._lag(report.holding, holding)
             revision, wanted = report.holding.revision, holding.revision
-            since, age = at - report.held, report.age
-        state: State = "bad" if bad else lag if lag == "lags" or not drifts else "drifts"
+            since, age = report.received_at(at), report.age
+        applies = {
+            lag: True,
+            "bad": bool(bad),
+            "offline": any(report.is_offline(self._now - at) for report, at in edges),
+            "drifts": bool(drifts),
+        }
+        state = next(each for each in STATES if applies.get(each))
         return Site(
             name=name,
             state=state,
@@ -297,6 +307,7 @@ class _Look:
             drifts=drifts,
             runs=runs,
             told=max(each.at for each in told),
+            seen=min((at for _, at in edges), default=None),
         )
 
     def _lag(self, has: SyncStatus, wanted: SyncStatus) -> State:
@@ -330,6 +341,7 @@ def site_fields(site: Site) -> dict[str, Any]:
         ],
         "runs": dict(site.runs),
         "told": site.told,
+        "seen": site.seen,
     }
 
 

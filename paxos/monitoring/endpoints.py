@@ -5,10 +5,10 @@ The event loop only collects the values. The metrics are rendered in a worker th
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -42,8 +42,9 @@ class NodePages:
         self._one_at_a_time = trio.CapacityLimiter(1)
 
     async def health(self) -> Page:
-        """Liveness probe: always return 200."""
-        return Page(200, b"ok\n")
+        """Liveness probe: always return 200. Restarting an offline edge would not help it."""
+        edge = self._figures().shell.edge
+        return Page(200, b"ok\n" if edge is None else f"ok\n{_edge_text(edge)}".encode())
 
     async def readiness(self) -> Page:
         """Readiness probe: return 200 if the node can serve clients, else 503 with the reason."""
@@ -63,9 +64,22 @@ class NodePages:
         return Page(200, text, self._metrics.kind)
 
 
+def _edge_text(edge: Mapping[str, Any]) -> str:
+    down = f"down ({edge['trouble']['cause'] if edge['trouble'] else 'connecting'})"
+    refused = f" (refused: {edge['upload_trouble']['cause']})" if edge["upload_trouble"] else ""
+    staleness = "unknown" if edge["age_s"] is None else f"{edge['age_s']:.1f} s"
+    return (
+        f"uplink: {'up' if edge['connected'] else down}\n"
+        f"staleness: {staleness}\n"
+        f"pending writes: {edge['pending_writes']}{refused}\n"
+    )
+
+
 def why_not_ready(figures: NodeMetrics) -> str:
     """Return why a node cannot serve clients, or an empty string if it is ready."""
     replica, shell = figures
+    if shell.edge is not None:
+        return "" if shell.edge["has_copy"] else "no copy yet"
     if replica.removed or shell.removal is not None:
         return "removed from the cluster"
     if shell.fetching is not None:

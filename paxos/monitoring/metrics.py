@@ -7,10 +7,11 @@ or address.
 
 from __future__ import annotations
 
+import math
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, ProcessCollector
 from prometheus_client import generate_latest as text_of
@@ -64,6 +65,15 @@ QUOTA_GAUGES = {
 }
 """Gauges with the label ``machine``, in the order of the fields of ``Usage``."""
 
+EDGE_GAUGES = {
+    "paxos_edge_connected": "1 if the edge follows its cluster.",
+    "paxos_edge_staleness_seconds": "Upper bound on the age of the edge's copy; +Inf if unknown.",
+    "paxos_edge_revision": "Revision of the edge's copy.",
+    "paxos_edge_pending_writes": "Number of writes that the edge has not uploaded yet.",
+    "paxos_edge_uploads_refused": "1 if the cluster is reachable but refuses the edge's writes.",
+}
+"""Gauges that only an edge has."""
+
 
 class StatusMetrics(Collector):
     """Renders a node's metrics in the Prometheus text format.
@@ -105,6 +115,8 @@ class StatusMetrics(Collector):
             gauges["paxos_disk_free_bytes"] = disk.f_bavail * disk.f_frsize
         for name, value in gauges.items():
             yield GaugeMetricFamily(name, GAUGES[name], value)
+        for name, value in _edge_gauges(shell.edge).items():
+            yield GaugeMetricFamily(name, EDGE_GAUGES[name], value)
         for position, (name, text) in enumerate(QUOTA_GAUGES.items()):
             gauge = GaugeMetricFamily(name, text, labels=["machine"])
             for machine, usage in shell.quotas.items():
@@ -125,6 +137,18 @@ class StatusMetrics(Collector):
         for reason, count in (*replica.dropped.items(), *shell.dropped.items()):
             dropped.add_metric([reason], count)
         yield dropped
+
+
+def _edge_gauges(edge: Mapping[str, Any] | None) -> dict[str, float]:
+    if edge is None:
+        return {}
+    return {
+        "paxos_edge_connected": edge["connected"],
+        "paxos_edge_staleness_seconds": math.inf if edge["age_s"] is None else edge["age_s"],
+        "paxos_edge_revision": edge["revision"],
+        "paxos_edge_pending_writes": edge["pending_writes"],
+        "paxos_edge_uploads_refused": edge["upload_trouble"] is not None,
+    }
 
 
 def _gauges(figures: NodeMetrics) -> dict[str, float]:

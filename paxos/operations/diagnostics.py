@@ -16,6 +16,11 @@ from paxos.operations.status import NodeAnswer, differing
 QUOTA_WARNING = 0.8
 """The fraction of a state quota above which a warning is reported."""
 
+_EDGE_REMEDIES = {
+    "unreachable": "check the link and the cluster; the edge reconnects automatically",
+    "certificate": "check the edge's clock, or replace its certificate; no restart is needed",
+}
+
 
 class Diagnostic(NamedTuple):
     """A problem or condition to report to the operator.
@@ -63,7 +68,8 @@ def _of_cluster(document: Mapping[str, Any], answers: Sequence[NodeAnswer]) -> I
     nodes = [node for node in document["nodes"] if node["reachable"]]
     members = {each["node"]: each for each in (document["configuration"] or {}).get("members", ())}
     unreachable = {answer.node: answer for answer in answers if answer.document is None}
-    if not any(node["role"] == "leader" for node in nodes):
+    # An edge lacks a leader only while its disk is full, which is reported separately.
+    if not any(node["role"] == "leader" or node["is_edge"] for node in nodes):
         remedy = (
             "a quorum of voters is required: start the unreachable nodes"
             if unreachable
@@ -153,14 +159,33 @@ def _unreachable(answer: NodeAnswer, part: str) -> Diagnostic:
 def _of_nodes(answers: Sequence[NodeAnswer]) -> Iterator[Diagnostic]:
     for answer in answers:
         if answer.document is not None:
-            name = f"node {answer.document['node']}"
+            edge = answer.document.get("edge")
+            name = f"edge {edge['site']}".rstrip() if edge else f"node {answer.document['node']}"
             for finding in of_node(answer.document):
                 yield finding._replace(text=f"{name}: {finding.text}")
+
+
+def edge_findings(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
+    """Yield the diagnostics of an edge from the ``edge`` field of its status."""
+    if trouble := edge["trouble"]:
+        yield Diagnostic(
+            f"it does not follow its cluster, so its copy is getting stale: {trouble['why']}",
+            _EDGE_REMEDIES.get(trouble["cause"], ""),
+            is_urgent=True,
+        )
+    elif not edge["connected"]:
+        yield Diagnostic("it has not caught up with its cluster since it started", is_urgent=True)
+    if trouble := edge["upload_trouble"]:
+        yield Diagnostic(
+            f"the cluster refuses its pending writes: {trouble['why']}", is_urgent=True
+        )
 
 
 def of_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Yield the diagnostics of one node from its status document."""
     node = document["node"]
+    if edge := document.get("edge"):
+        yield from edge_findings(edge)
     if document["disk_full"]:
         yield Diagnostic(
             "its disk is full, so it accepts no writes",

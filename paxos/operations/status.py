@@ -42,6 +42,7 @@ FIELDS = (
     "cpu_s",
     "quotas",
     "is_edge",
+    "edge",
     "machines",
 )
 """The fields reported for each node, besides its ID, URL and reachability.

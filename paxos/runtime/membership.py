@@ -12,9 +12,10 @@ removed, and is refused with an explanation so that it cannot disrupt the cluste
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from paxos.core.config import FEATURE_MEMBERSHIP, Configurations, Part
+from paxos.core.config import FEATURE_MEMBERSHIP, Configuration, Configurations, Part
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.runtime.connections import Member
 
@@ -55,6 +56,22 @@ class Membership:
         self._entries = dict(entries)
         self._seen: tuple[int, bool] | None = None  # the latest version, and whether it is active
         self._urls: list[str] = []
+        self._own_url = ""  # overrides this node's URL in the configurations
+
+    def advertise(self, url: str) -> None:
+        """Report ``url`` as this node's URL from now on."""
+        self._own_url, self._seen = url, None
+
+    def advertised(self) -> Configuration:
+        """Return the latest configuration, with the URL that was given to ``advertise``."""
+        latest = self._configurations.latest
+        if not self._own_url:
+            return latest
+        members = tuple(
+            each._replace(url=self._own_url) if each.voter == self._me else each
+            for each in latest.members
+        )
+        return replace(latest, members=members)
 
     def changed(self, decided_through: Slot) -> PeerSet | None:
         """Return the peer set if it may have changed since the last call, else None. Cheap."""
@@ -67,7 +84,7 @@ class Membership:
         next_node = latest.next_node
         members = {node: each for node, each in self._entries.items() if node >= next_node}
         live = configurations.live(decided_through)
-        for configuration in (*live, latest):
+        for configuration in (*live, self.advertised()):
             for member in configuration.members:
                 url = member.url or self._entry_url(member.voter)
                 members[member.node] = Member(url, member.incarnation)

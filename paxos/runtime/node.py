@@ -288,6 +288,8 @@ class Node(StepOrder):
         self._leader: NodeId = 0  # as last logged
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
         self._forwarder: Forwarder | None = None
+        self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
+        """Returns the ``edge`` field of the status. An edge replaces it."""
         self._told: deque[Event] = deque()  # events from background tasks, for the next iteration
         self._disk_full_told = False
         self._room = DiskSpaceKeeper(
@@ -536,10 +538,14 @@ class Node(StepOrder):
     async def listen(self, url: str, nursery: trio.Nursery) -> None:
         """Also listen on ``url`` until ``nursery`` is canceled, and make it the node's URL.
 
+        Only an edge uses this. Its status and its clients get that URL instead of the recorded one.
+
         Raises:
             TransportError: Listening on the URL failed.
         """
         self.url = await nursery.start(self._connections.listen, url)
+        self._membership.advertise(self.url)
+        self._follow_members()
 
     def close(self) -> None:
         """Wake the tasks that wait for this node, and finish the writes in flight."""
@@ -891,7 +897,7 @@ class Node(StepOrder):
             },
             incarnation=self._me.incarnation,
             part=self.part,
-            governing=Governing(configurations.latest_first, configurations.latest),
+            governing=Governing(configurations.latest_first, self._membership.advertised()),
             snapshot=self._replica.snapshots.latest,
             unknown=self._replica.acceptor.unknown,
             damage=self._findings,
@@ -908,6 +914,7 @@ class Node(StepOrder):
                 if (usage := machine.quota_usage()) is not None
             },
             is_edge=self._forwarder is not None,
+            edge=self.edge_status(),
         )
 
 

@@ -68,6 +68,7 @@ class RuntimeStatus:
         removal: This node's removal, if it was removed.
         quotas: The usage and limits of each state machine that has a quota.
         is_edge: Whether the node is an edge, which follows another cluster.
+        edge: For an edge, the state of its uplink, copy and pending writes.
     """
 
     cluster: str
@@ -93,6 +94,7 @@ class RuntimeStatus:
     removal: Removal | None = None
     quotas: Mapping[str, Usage] = field(default_factory=dict)
     is_edge: bool = False
+    edge: Mapping[str, Any] | None = None
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -> dict[str, Any]:
@@ -128,6 +130,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -
         "quotas": {name: usage._asdict() for name, usage in shell.quotas.items()},
         "machines": {name: each._asdict() for name, each in replica.machines.items()},
         "is_edge": shell.is_edge,
+        "edge": shell.edge,
         "certificate": _certificate_fields(shell.url),
         "cpu_s": time.process_time(),
         "clock": time.time(),

@@ -74,12 +74,21 @@ def _hold_file(directory: Path) -> int:
                 raise _refusal(directory, error) from None
             if _is_named(file, path):
                 os.ftruncate(file, 0)
-                os.pwrite(file, f"{os.getpid()}\n".encode("ascii"), 0)
+                _write_holder(file)
                 return file
         except BaseException:
             os.close(file)
             raise
         os.close(file)  # another machine released and deleted this file; create a new one
+
+
+def _write_holder(file: int) -> None:
+    try:
+        os.pwrite(file, f"{os.getpid()}\n".encode("ascii"), 0)
+    except OSError as error:
+        # Only messages need the process ID, and an edge must start on a full disk.
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
 
 
 def _is_named(file: int, path: Path) -> bool:

@@ -32,7 +32,8 @@ follows::
 SINCE returns all changes in ``(after, through]`` to keys that match one of the prefixes. As a query
 it returns immediately; as a watch it waits for a change. NAMES returns (key, revision, size) for
 each key. DIGEST returns a hash of the items that RANGE would return. At an edge, these three
-queries exclude pending writes.
+queries exclude pending writes. In them, the prefix ``.schemas`` matches only that key and the keys
+below it, so that permission to read the schemas is enough to replicate them.
 
 POSITION locates a key in its wait queue; see ``statemachines.edge_config.wait_queues``. The number
 of keys ahead is nil if the key is absent. The length is that of a second queue, named by the
@@ -123,6 +124,15 @@ An edge reports a pending write at this revision plus the write's sequence numbe
 
 COUNT_MAX: Final = 2**63 - 1
 """The largest revision, count or limit that a field may hold."""
+
+SCHEMAS: Final = ".schemas"
+"""The key that lists the prefixes with a schema.
+
+This key is rewritten on every schema change. Each schema is stored in ``.schemas/PREFIX``.
+"""
+
+EDGE: Final = ".edge"
+"""The segment under which a site stores its internal keys. See ``paxos.edge.uploader``."""
 
 JSON: Final = "application/json"
 BYTES: Final = "application/octet-stream"
@@ -221,6 +231,14 @@ def check_prefixes(prefixes: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) 
         raise CommandFailed(f"too many prefixes: the limit is {limits.operations_max}")
     for prefix in prefixes:
         check_pattern(prefix, limits)
+
+
+def in_scope(key: str, prefixes: tuple[str, ...]) -> bool:
+    """Return whether SINCE, NAMES and DIGEST return ``key`` for one of ``prefixes``."""
+    return any(
+        key.partition("/")[0] == SCHEMAS if prefix == SCHEMAS else key.startswith(prefix)
+        for prefix in prefixes
+    )
 
 
 def check_value(value: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:

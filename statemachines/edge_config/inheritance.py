@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, RequestInvalid
-from statemachines.edge_config.format import DEFAULT_LIMITS
+from statemachines.edge_config.format import DEFAULT_LIMITS, EDGE
 from statemachines.edge_config.keys import key_fault
 from statemachines.edge_config.listing import read_listing
 
@@ -48,6 +48,7 @@ async def read_effective(
     for prefix, items in zip(prefixes, listed.groups, strict=True):
         for item in items:
             name = item.key.removeprefix(prefix)
-            if not name.startswith(f"{DEFAULTS}/"):  # these defaults are for the device's children
+            # Skip the defaults for the device's children, and the internal keys of edges.
+            if not name.startswith(f"{DEFAULTS}/") and EDGE not in name.split("/"):
                 found[name] = item
     return listed.revision, dict(sorted(found.items()))

@@ -34,7 +34,7 @@ from statemachines.edge_config.client import (
     get_query,
     json_value,
 )
-from statemachines.edge_config.format import BYTES, JSON, TEXT
+from statemachines.edge_config.format import BYTES, JSON, TEXT, WAITING
 from statemachines.edge_config.inheritance import read_effective
 from statemachines.edge_config.listing import read_listing
 
@@ -67,6 +67,11 @@ class Entry:
     def __bool__(self) -> bool:
         """Return whether the key exists, regardless of its value."""
         return self.changed != 0
+
+    @property
+    def pending(self) -> bool:
+        """Whether this is a write that an edge has not uploaded yet."""
+        return self.mod_revision >= WAITING
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +119,7 @@ class Attempt:
 
     Attributes:
         succeeded: Whether the condition held. If so, all changes were applied; otherwise none were.
+            At an edge, this is provisional while the result is ``pending``.
         revision: The store revision of the write, or the current revision if the write failed.
         entries: After a failure, the current entries of the condition's keys. Otherwise empty.
     """
@@ -125,6 +131,11 @@ class Attempt:
     def __bool__(self) -> bool:
         """Return ``succeeded``."""
         return self.succeeded
+
+    @property
+    def pending(self) -> bool:
+        """Whether an edge has queued the write. The cluster may still find a conflict."""
+        return self.revision >= WAITING
 
 
 class Leased(Protocol):

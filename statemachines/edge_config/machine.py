@@ -485,6 +485,10 @@ class EdgeConfig:
         return FORMAT, revision, self._store.at(key, revision)
 
     def _range(self, fields: Fields) -> Fields:
+        return self._scan(fields, for_edge=False)
+
+    def _scan(self, fields: Fields, *, for_edge: bool) -> Fields:
+        """Run a RANGE query on the store. An edge overrides ``_range`` to add pending writes."""
         expect_fields(fields, 8)
         _, _, prefix, start, stop, limit, revision, keys_only = fields
         form.check_pattern(prefix, self._limits)
@@ -499,6 +503,8 @@ class EdgeConfig:
         for key in self._store.scan(max(start, prefix)):
             if not key.startswith(prefix) or (stop is not None and key >= stop):
                 break
+            if for_edge and prefix == form.SCHEMAS and not form.in_scope(key, (prefix,)):
+                continue
             version = self._store.at(key, revision)
             if not budget.take(None if version is None else 0 if keys_only else _size(version)):
                 return FORMAT, revision, items, key
@@ -570,15 +576,14 @@ class EdgeConfig:
         expect_fields(fields, 6)
         _, _, prefix, start, limit, revision = fields
         asked = (FORMAT, form.RANGE, prefix, start, None, limit, revision, True)
-        # Bypass the edge's override of ``_range``, which includes pending writes.
-        _, revision, items, next_key = EdgeConfig._range(self, asked)
+        _, revision, items, next_key = self._scan(asked, for_edge=True)
         return FORMAT, revision, [(item[0], item[4], item[1]) for item in items], next_key
 
     def _digest(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, stop, revision = fields
         asked = (FORMAT, form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
-        _, revision, items, next_key = EdgeConfig._range(self, asked)  # as in ``_names``
+        _, revision, items, next_key = self._scan(asked, for_edge=True)
         digest = blake2b(self._pack(items), digest_size=32).digest()
         return FORMAT, revision, digest, next_key
 
@@ -659,6 +664,8 @@ class EdgeConfig:
                 found = [] if change is None else [change[0]]
             else:
                 found = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
+                if found and not isinstance(pattern, str) and form.SCHEMAS in pattern:
+                    found = [new for new in found if form.in_scope(new[KEY], pattern)]
             if not budget.take(sum(map(_size, found)) if found else None, len(found)):
                 return through, events
             events.extend(found)

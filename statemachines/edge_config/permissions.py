@@ -80,11 +80,11 @@ def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Itera
     elif kind == form.SINCE:
         expect_fields(fields, 4)
         form.check_prefixes(fields[2], limits)
-        yield from (Need("read", _whole(prefix)) for prefix in fields[2])
+        yield from (Need("read", _replicated(prefix)) for prefix in fields[2])
     elif kind in (form.RANGE, form.NAMES, form.DIGEST):
         expect_fields(fields, 8 if kind == form.RANGE else 6)
         form.check_pattern(fields[2], limits)
-        yield Need("read", _whole(fields[2]))
+        yield Need("read", _whole(fields[2]) if kind == form.RANGE else _replicated(fields[2]))
     elif kind == form.POSITION:
         expect_fields(fields, 4)
         yield Need("read", _whole(_key(fields, limits)))
@@ -113,6 +113,11 @@ def _lease(fields: Fields) -> int:
     lease: int = fields[2]
     form.check_count(lease, "the lease", least=1)
     return lease
+
+
+def _replicated(prefix: str) -> str:
+    """Like ``_whole``, for the queries with which an edge replicates a prefix; see ``in_scope``."""
+    return prefix if prefix == form.SCHEMAS else _whole(prefix)
 
 
 def _whole(prefix: str) -> str:

@@ -141,6 +141,11 @@ class KeyValue:
         """Parse the value as JSON. Raise ValueError if it is not valid JSON."""
         return json.loads(self.value)
 
+    @property
+    def pending(self) -> bool:
+        """Whether this is a write that an edge has not uploaded yet."""
+        return self.mod_revision >= form.WAITING
+
 
 @dataclass(frozen=True, slots=True)
 class KeySummary:
@@ -153,6 +158,11 @@ class KeySummary:
     mod_revision: int
     version: int
     time: int
+
+    @property
+    def pending(self) -> bool:
+        """Whether this is a write that an edge has not uploaded yet."""
+        return self.mod_revision >= form.WAITING
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +189,11 @@ class PutResult:
     revision: int
     slot: int = 0
 
+    @property
+    def pending(self) -> bool:
+        """Whether an edge has queued the write. The cluster may still find a conflict."""
+        return self.revision >= form.WAITING
+
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
@@ -194,6 +209,11 @@ class DeleteResult:
     def __bool__(self) -> bool:
         """Return whether the key existed."""
         return self.deleted
+
+    @property
+    def pending(self) -> bool:
+        """Whether an edge has queued the write. The cluster may still find a conflict."""
+        return self.revision >= form.WAITING
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,6 +231,11 @@ class CompareAndSetResult:
     def __bool__(self) -> bool:
         """Return ``succeeded``."""
         return self.succeeded
+
+    @property
+    def pending(self) -> bool:
+        """Whether an edge has queued the write. The cluster may still find a conflict."""
+        return self.revision >= form.WAITING
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,6 +255,11 @@ class TransactionResult:
     def __bool__(self) -> bool:
         """Return ``succeeded``."""
         return self.succeeded
+
+    @property
+    def pending(self) -> bool:
+        """Whether an edge has queued the write. The cluster may still find a conflict."""
+        return self.revision >= form.WAITING
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -66,3 +66,11 @@ async def holds(client: paxos.Client, key: str, value: object) -> bool:
         return (await client.config.get(key)).value == value
     except paxos.CommandFailed:
         return False
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Wait until a condition holds."""
+    with trio.fail_after(30):
+        while not condition():
+            with trio.move_on_after(0.01):
+                await trio.sleep_forever()

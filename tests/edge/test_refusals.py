@@ -119,7 +119,7 @@ def test_every_accepted_write_is_applied_or_saved_whole(limits, writes, is_confl
     made = []
     for share, count in writes:
         values = spread(min(int(share * limits[0]), 2 * MIB - 200, MIB * count), count, 5)
-        if sum(len(value) for each in made for value in each.values()) < 3 * MIB:
+        if sum(len(value) for each in (*made, values) for value in each.values()) < 3.9 * MIB:
             edge.apply(transaction(values))
             made.append(values)
     edge.apply(client.put_command("a/after", b"small"))

@@ -12,7 +12,7 @@ import paxos
 from paxos import cluster, service
 from paxos.cluster.credentials import transports_of
 from paxos.core.errors import ConfigurationInvalid
-from paxos.edge import digest_check, follower, site
+from paxos.edge import data_directory, digest_check, follower
 from paxos.edge.site import open_edge
 from paxos.testing.processes import free_base_port
 from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, holds, settled
@@ -40,12 +40,12 @@ async def test_relay_that_lies_is_found_out_and_the_cluster_followed(
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        monkeypatch.setattr(site, "_COPY", f"tests.edge.liars:{liar}")
+        monkeypatch.setattr(data_directory, "COPY", f"tests.edge.liars:{liar}")
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
         async with opening:
-            monkeypatch.setattr(site, "_COPY", "statemachines.config_copy:ConfigCopy")
+            monkeypatch.setattr(data_directory, "COPY", "statemachines.config_copy:ConfigCopy")
             async with edge_of(main.url, tmp_path / "edge", via=passage) as edge:
                 assert await holds(edge, "site-7/fps", 25)
                 for value in (30, 35):
@@ -64,12 +64,12 @@ async def test_restarted_edge_that_has_what_never_was_is_put_right_once(
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        monkeypatch.setattr(site, "_COPY", "tests.edge.liars:InventsWithNews")
+        monkeypatch.setattr(data_directory, "COPY", "tests.edge.liars:InventsWithNews")
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
         async with opening:
-            monkeypatch.setattr(site, "_COPY", "statemachines.config_copy:ConfigCopy")
+            monkeypatch.setattr(data_directory, "COPY", "statemachines.config_copy:ConfigCopy")
             async with edge_of(main.url, tmp_path / "edge", via=passage) as edge:
                 assert await holds(edge, "site-7/fps", 25)
                 await client.config.put("site-7/fps", 30)

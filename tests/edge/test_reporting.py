@@ -11,6 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from paxos.edge import follower
+from paxos.edge.reporting import HEARTBEAT_S
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, sync_status_of
 from statemachines.edge_config import client
@@ -67,18 +68,24 @@ def follow(scenario: Callable[[Watched, Edge], Awaitable[object]]) -> None:
         trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-def test_edge_reports_what_it_holds_soon_after_its_start_and_then_only_changes() -> None:
+def test_edge_reports_what_it_holds_soon_after_its_start_and_then_as_a_heartbeat() -> None:
     async def scenario(cluster: Watched, edge: Edge) -> None:
         await trio.sleep(20)
         ((at, report),) = cluster.reports
         assert 2 <= at <= 15
         assert report.holding == cluster.holding()
         assert report.scope == SCOPE
-        await trio.sleep(3600)
+        await trio.sleep(HEARTBEAT_S - 30)
         assert len(cluster.reports) == 1
-        edge.crash()
         await trio.sleep(3600)
-        assert len(cluster.reports) == 1  # after a restart it knows what it has said
+        times = [at for at, _ in cluster.reports]
+        assert len(times) == 7
+        assert all(0 <= later - sooner - HEARTBEAT_S < 15 for sooner, later in pairwise(times))
+        edge.crash()
+        await trio.sleep(80)
+        assert len(cluster.reports) == 8
+        for later, again in cluster.reports:  # neither a heartbeat nor a restart changes the time
+            assert abs(again.received_at(later) - report.received_at(at)) < 1
 
     follow(scenario)
 

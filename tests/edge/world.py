@@ -22,6 +22,7 @@ from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
 from paxos.edge.staleness import CopyStaleness
+from paxos.edge.uplink import Uplink
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config import client
@@ -270,10 +271,12 @@ class Edge(Place):
             lambda: opening(self._cluster, self.link),
             None if relay is None else lambda: opening(relay, self.near),
             SCOPE,
+            site="a",
             name="xyz"[len(self.way) // 2],
             local=local,
             rate=100_000,
             ages=self.ages,
+            uplink=Uplink(log),
             log=log,
             rng=self._rng,
             rules=self._rules,

@@ -26,7 +26,8 @@ from paxos.runtime.node import Node
 EXAMPLES = [
     (
         "replicate the keys of site 7 and the global keys",
-        "paxos edge --upstream cluster.toml --scope site-7/ --scope global/ --data ./edge",
+        "paxos edge --upstream cluster.toml --site site-7 --scope site-7/ --scope global/"
+        " --data ./edge",
     ),
     (
         "connect to two replicas by URL, and serve every machine at the site",
@@ -68,6 +69,14 @@ EXAMPLES = [
     help="Replicate the keys with this prefix. Repeatable.",
 )
 @click.option(
+    "--site",
+    "site_name",
+    metavar="PATH",
+    help="Name of this site, such as site-7; it must be within the scope. Reports and conflicts are "
+    "stored below it. Default: the name used so far, or the first scope that is not a shared "
+    "one such as defaults/.",
+)
+@click.option(
     "--data",
     type=click.Path(file_okay=False, path_type=Path),
     required=True,
@@ -81,6 +90,12 @@ EXAMPLES = [
     metavar="URL",
     help="Client address: tcp://, ws://, or unix:///path/to/socket. This listener has no TLS "
     "and no authentication, even if the cluster uses them.",
+)
+@click.option(
+    "--http",
+    default="",
+    metavar="HOST:PORT",
+    help="Serve /metrics, /healthz and /readyz at this address.",
 )
 @click.option(
     "--pass-on",
@@ -117,8 +132,10 @@ def edge(
     *,
     upstream: str,
     scopes: tuple[str, ...],
+    site_name: str | None,
     data: Path,
     listen: str,
+    http: str,
     pass_on: str,
     via: str,
     rate: int,
@@ -134,8 +151,8 @@ def edge(
     forwarded to the cluster.
 
     When the edge is ready, it prints one line of JSON to standard output, with the fields "event"
-    ("ready"), "listen" (its URL) and "scope". On SIGTERM or SIGINT, it exits with status 0 within 5
-    seconds.
+    ("ready"), "listen" (its URL), "scope" and "site". On SIGTERM or SIGINT, it exits with status 0
+    within 5 seconds.
     """
     serve_streams(
         lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
@@ -158,7 +175,9 @@ def edge(
             upstream,
             data,
             scope=scopes,
+            site=site_name,
             listen=listen,
+            http=http,
             pass_on=pass_on,
             via=via,
             rate=rate,
@@ -199,5 +218,6 @@ async def _run_until_stopped(
             nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
             async with opening() as node:
                 _warn_of_open_ports(node.url, pass_on)
-                print_json({"event": "ready", "listen": node.url, "scope": list(scopes)})
+                name = node.status()["edge"]["site"]
+                print_json({"event": "ready", "listen": node.url, "scope": list(scopes), "site": name})
                 await trio.sleep_forever()

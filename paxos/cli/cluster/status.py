@@ -7,6 +7,7 @@ unreachable only if no replica responds.
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from collections.abc import Sequence
@@ -29,6 +30,7 @@ from paxos.cli.output import (
     print_table,
     warn,
 )
+from paxos.input.quantities import duration_text
 from paxos.net.urls import troubles_text
 from paxos.operations.diagnostics import Diagnostic, different_states, findings
 from paxos.operations.machine_versions import machine_versions
@@ -39,6 +41,8 @@ COLUMNS = (
     *("node", "url", "role", "ballot", "decided", "applied", "lag"),
     *("digest", "snapshot", "clients", "disk"),
 )
+
+EDGE_COLUMNS = ("edge", "url", "uplink", "revision", "staleness", "pending", "disk")
 
 SPARE = ("clients", "snapshot", "ballot", "decided", "digest")
 """Columns to drop on a narrow terminal, in this order."""
@@ -57,7 +61,8 @@ EXAMPLES = [
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with status 1 if there is no leader, a voter is down, or a disk or quota is full.",
+    help="Exit with status 1 if there is no leader, a voter is down, a disk or quota is full, "
+    "or an edge cannot follow its cluster or upload.",
 )
 def status(target: Target, check: bool) -> None:
     """Show each replica's role, lag, digest and disk usage.
@@ -66,7 +71,8 @@ def status(target: Target, check: bool) -> None:
     slot counts as decided if any responding replica reports it so. "snapshot" is the slot of the
     replica's latest snapshot. Replicas with the same "applied" slot must have the same digest (a
     hash of the state). Members that joined after the cluster file was written are included.
-    The versions of typed and versioned state machines follow the table.
+    The versions of typed and versioned state machines follow the table. For an edge, the table
+    shows its uplink, an upper bound on the staleness of its copy, and its pending writes.
 
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
     Exits with status 7 if replica states have diverged.
@@ -105,10 +111,32 @@ def _print_for_people(document: dict[str, Any], found: Sequence[Diagnostic]) -> 
     own = warning(shown.own, time.time()) if shown else ""
     if own:
         warn(f"this command: {own}", TROUBLE)
+    if all(node["edge"] for node in document["nodes"]):
+        print_table(EDGE_COLUMNS, [_edge_row(node) for node in document["nodes"]])
+        return
     rows = [_row(node) for node in document["nodes"]]
     print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", SPARE)
     for machine in machine_versions(document):
         print_line(str(machine))
+
+
+def _edge_row(node: dict[str, Any]) -> list[str]:
+    edge = node["edge"]
+    cause = edge["trouble"]["cause"] if edge["trouble"] else "connecting"
+    return [
+        edge["site"] or "(all)",
+        node["url"],
+        "up" if edge["connected"] else Marked(f"down ({cause})", TROUBLE),
+        str(edge["revision"]),
+        "unknown" if edge["age_s"] is None else duration_text(math.ceil(edge["age_s"]) * 1_000_000),
+        str(edge["pending_writes"]),
+        _disk_text(node),
+    ]
+
+
+def _disk_text(node: dict[str, Any]) -> str:
+    disk = bytes_text(node["disk_bytes"])
+    return Marked(f"{disk} FULL", TROUBLE) if node["disk_full"] else disk
 
 
 def _row(node: dict[str, Any]) -> list[str]:
@@ -118,7 +146,6 @@ def _row(node: dict[str, Any]) -> list[str]:
         return [name, node["url"], unreachable, *["-"] * (len(COLUMNS) - 3)]
     role = node["role"] if node["part"] in (None, "voter") else node["part"]
     snapshot = node["snapshot"]
-    disk = bytes_text(node["disk_bytes"])
     return [
         str(node["node"]),
         node["url"],
@@ -130,5 +157,5 @@ def _row(node: dict[str, Any]) -> list[str]:
         "-" if role == "witness" else node["digest"][:12] or "-",
         "-" if snapshot is None else str(snapshot["through"]),
         str(node["connections"]),
-        Marked(f"{disk} FULL", TROUBLE) if node["disk_full"] else disk,
+        _disk_text(node),
     ]

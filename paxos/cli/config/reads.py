@@ -192,7 +192,8 @@ def _print_item(
     elif target.json:
         revision = item.mod_revision
         size = {"size": item.size, "content_type": item.content_type}
-        print_json({"key": item.key, **size, "revision": revision, **read_at})
+        waiting = {"waiting": True} if item.pending else {}
+        print_json({"key": item.key, **size, "revision": revision, **waiting, **read_at})
     else:
         print_line(item.key)
 

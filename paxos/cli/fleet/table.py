@@ -28,7 +28,7 @@ from paxos.fleet.fleet import Fleet
 from paxos.fleet.sites import STATES, Site, site_fields
 from paxos.input.quantities import duration_text
 
-COLUMNS: Final = ("site", "state", "revision", "for", "what")
+COLUMNS: Final = ("site", "state", "revision", "for", "last seen", "what")
 SPARE: Final = ("for",)
 
 CALM_MAX: Final = 20
@@ -74,6 +74,7 @@ def fleet(
     \b
       bad       a program at the site reports bad health
       lags      the site has not applied a change that is minutes old
+      offline   the site's edge has stopped, or has been silent for 25 minutes
       drifts    a program's active settings differ from the configuration
       changing  the site has not yet applied a recent change
       fine      the site is healthy and up to date
@@ -154,16 +155,18 @@ def _row(site: Site, now: float) -> list[str]:
     revision = "-" if site.revision is None else str(site.revision)
     if site.wanted != site.revision:
         revision = f"{revision}, not {site.wanted}"
-    since = (
-        "-" if site.since is None else duration_text(int(max(0.0, now - site.since)) * 1_000_000)
-    )
     return [
         site.name or "(all)",
         Marked(site.state, TROUBLE) if is_trouble else site.state,
         revision,
-        since,
+        _ago(site.since, now),
+        _ago(site.seen, now),
         "; ".join(_remarks(site)),
     ]
+
+
+def _ago(moment: float | None, now: float) -> str:
+    return "-" if moment is None else duration_text(int(max(0.0, now - moment)) * 1_000_000)
 
 
 def _remarks(site: Site) -> list[str]:

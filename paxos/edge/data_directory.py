@@ -1,0 +1,110 @@
+"""An edge's data directory: a single-node cluster, and the name of the edge's site. Blocking."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from paxos import cluster as cluster_file
+from paxos.cluster import FILE_NAME, ClusterFile
+from paxos.cluster.storage import open_storage
+from paxos.core.errors import ConfigurationInvalid
+from paxos.edge.follower import MACHINE
+from paxos.fleet.key_layout import site_of
+from paxos.storage.base import Storage, StorageError
+from paxos.storage.deferred_start import open_deferrable
+
+COPY = "statemachines.config_copy:ConfigCopy"
+"""The state machine of an edge. The text is stored in every edge's cluster file."""
+
+SITE_NAME: Final = "site.json"
+SCOPE_NAME: Final = "scope.json"
+"""Written by releases up to 0.4.0, which named the site after the first prefix in this file."""
+
+_NODE_NAME: Final = "node-1"
+_UNUSED_LOG: Final = frozenset({"lock", "identity", "segment-0000000001"})
+"""The file stems of a log that was never opened. Opening a log creates its second segment."""
+
+
+def bootstrap_or_load(data: Path) -> ClusterFile:
+    """Return the cluster file of an edge's directory, and create the directory if necessary.
+
+    Raises:
+        ConfigurationInvalid: The directory holds something other than an edge.
+    """
+    if not (data / FILE_NAME).exists():
+        data.mkdir(parents=True, exist_ok=True)
+        with _exclusively(data):
+            if not (data / FILE_NAME).exists():
+                _remove_interrupted_bootstrap(data)
+                return cluster_file.found(data, replicas=1, machines={MACHINE: COPY})
+    cluster = cluster_file.load(data / FILE_NAME)
+    if cluster.machines.get(MACHINE) != COPY:
+        raise ConfigurationInvalid(
+            f"{data} holds a replica of a cluster, not an edge: name another directory"
+        )
+    return cluster
+
+
+@contextmanager
+def _exclusively(directory: Path) -> Iterator[None]:
+    """Keep two first starts from mistaking each other's files for leftovers."""
+    import fcntl
+
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _remove_interrupted_bootstrap(data: Path) -> None:
+    """Empty the directory if it holds nothing but an unused log and an unfinished cluster file."""
+    log, unfinished = data / _NODE_NAME, (data / FILE_NAME).with_suffix(".tmp")
+    if not log.is_dir() or not set(data.iterdir()) <= {log, unfinished}:
+        return
+    if all(path.stem in _UNUSED_LOG for path in log.iterdir()):
+        unfinished.unlink(missing_ok=True)
+        shutil.rmtree(log)
+
+
+def open_log(cluster: ClusterFile) -> Storage:
+    """Open the edge's log. Unlike a replica's log, it can be loaded while the disk is full."""
+    if cluster.storage != "segments":
+        return open_storage(cluster, 1)
+    return open_deferrable(cluster.data_directory(1), cluster.identity(1))
+
+
+def stored_site(data: Path) -> str | None:
+    """Return the name that the edge has used for its site so far, or None for a new edge.
+
+    Raises:
+        ConfigurationInvalid: The file that holds the name is corrupt.
+    """
+    for name in (SITE_NAME, SCOPE_NAME):
+        try:
+            stored = json.loads((data / name).read_bytes())
+            return str(stored["site"]) if name == SITE_NAME else site_of(stored)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except (ValueError, LookupError, TypeError) as error:
+            raise ConfigurationInvalid(
+                f"{data / name} is corrupt: delete it, and name the site with --site"
+            ) from error
+    return None
+
+
+def store_site(data: Path, site: str) -> None:
+    """Durably record the name of the edge's site. The caller must hold the lock of the log."""
+    path = data / SITE_NAME
+    try:
+        path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
+        cluster_file.write_durably(path, json.dumps({"site": site}))
+    except OSError as error:
+        raise StorageError(f"{path}: cannot be written: {error.strerror or error}") from error
