@@ -381,7 +381,9 @@ class Elector:
 
     def gave_way(self, now: Instant) -> None:
         """Delay this node's next campaign after it steps down, so that others campaign first."""
-        self._election_at = now.monotonic + self._random_timeout(1.0 + 2.0 * self._rng.random())
+        delay_s = self._random_timeout(1.0 + 2.0 * self._rng.random())
+        has_others = self._configurations.latest.voters != (self._me,)
+        self._election_at = now.monotonic + delay_s * has_others
         self._waiting = False
 
     def campaigned(self, now: Instant) -> None:

@@ -464,6 +464,12 @@ def test_leader_that_gave_way_lets_others_try_first() -> None:
     assert elector.judge_following(0, due(elector, 5.0 + 4 * TIMEOUT)) is Verdict.CAMPAIGN
 
 
+def test_sole_voter_that_gave_way_campaigns_again_without_delay() -> None:
+    elector = new_among(Configuration(1, Quorums.majority([ME])))
+    elector.gave_way(at(5.0))
+    assert elector.judge_following(0, at(5.0)) is Verdict.CAMPAIGN
+
+
 @pytest.mark.parametrize(
     ("timing", "complaint"),
     [
