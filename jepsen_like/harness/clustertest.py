@@ -14,15 +14,16 @@ import sys
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from types import FrameType
+from typing import Any
 
 from hypothesis import strategies as st
 
+from jepsen_like.harness import crashes, failure_text, properties
 from jepsen_like.harness import cross_process as other_processes
-from jepsen_like.harness import failure_text, properties
 from jepsen_like.harness.determinism import DeterminismCheck
 from jepsen_like.harness.history_check import HistoryCheck
-from jepsen_like.harness.instrumented_machine import Factory
 from jepsen_like.harness.invariant import Holds, Invariant
+from jepsen_like.harness.machine_calls import Factory
 from jepsen_like.harness.options import Options
 from jepsen_like.harness.properties import Describe
 from jepsen_like.harness.run import Run, Tally
@@ -33,11 +34,11 @@ from jepsen_like.harness.scenario import (
     Ask,
     Read,
     Scenario,
+    Step,
     Watch,
     read_scenario,
 )
 from jepsen_like.harness.search import Found, Stage, search
-from jepsen_like.harness.shrinking import Sources
 from jepsen_like.harness.standalone_checks import (
     asked_of,
     resumed_anywhere,
@@ -46,8 +47,13 @@ from jepsen_like.harness.standalone_checks import (
     without_cluster,
 )
 from jepsen_like.harness.strategies import FAULTS, scenarios
+from jepsen_like.harness.subject import Subject
+from jepsen_like.harness.typed_strategies import derived_sources, outdated_commands
 from jepsen_like.harness.verdicts import PromiseBroken, ProvedNothing
-from paxos.core.state_machine import Watchable
+from paxos.core.state_machine import StateMachine, Timed, Watchable
+from paxos.testing.display import display_of
+from paxos.testing.typed_requests import Request, encoded
+from statemachines import typed
 
 ATTRIBUTE = "paxos_cluster_test"
 """The attribute of a generated test function that holds its ``ClusterTest``, for the plugin."""
@@ -55,9 +61,9 @@ ATTRIBUTE = "paxos_cluster_test"
 
 def cluster_test(
     machine: Factory,
-    commands: st.SearchStrategy[bytes],
-    queries: st.SearchStrategy[bytes] | None = None,
-    watches: st.SearchStrategy[bytes] | None = None,
+    commands: st.SearchStrategy[Request] | None = None,
+    queries: st.SearchStrategy[Request] | None = None,
+    watches: st.SearchStrategy[Request] | None = None,
     *,
     faults: Collection[str] = FAULTS,
     nodes_max: int = 5,
@@ -66,19 +72,23 @@ def cluster_test(
     elsewhere: bool = True,
     invariant: Holds | None = None,
     describe: Describe | None = None,
+    fail_on_exception: bool | None = None,
+    upgrade_from: Factory | None = None,
 ) -> Callable[[], None]:
     """Return a test that runs a state machine on simulated clusters with random faults.
 
     Assign the result to a name that your test framework collects::
 
+        test_inventory = cluster_test(inventory.machine)  # a typed state machine
         test_counter = cluster_test(Counter, commands=st.just(b"add"), queries=st.just(b""))
 
     Args:
         machine: A class or function that creates a new state machine when called without arguments.
-        commands: A Hypothesis strategy for the commands passed to ``apply``. Commands need not be
-            unique, and the state machine may reject some of them.
-        queries: A strategy for the queries passed to ``query``. If omitted, no reads are tested.
-        watches: A strategy for the queries passed to ``watch``. If omitted, no watches are tested.
+        commands: A Hypothesis strategy for the commands, as bytes or typed requests. Commands need
+            not be unique, and the state machine may reject some of them. If it is omitted for a
+            typed state machine, all omitted strategies are derived from the annotations.
+        queries: A strategy for the queries passed to ``query``. Without one, no reads are tested.
+        watches: A strategy for the queries passed to ``watch``. Without one, no watches are tested.
         faults: The fault types to inject, from ``jepsen_like.harness.FAULTS``. Defaults to all.
         nodes_max: The maximum cluster size, up to 7.
         clients_max: The maximum number of clients, up to 9.
@@ -86,14 +96,22 @@ def cluster_test(
             Hypothesis profile.
         elsewhere: Whether to also run the commands in subprocesses with a different hash seed,
             clock, time zone and locale. ``machine`` must then be defined at module level.
-        invariant: A function that is called with the state machine after every command, on every
-            node. The test fails if it raises or returns a false value other than None.
+        invariant: A function that is called with the state machine after every command, timer and
+            migration, on every node. The test fails if it raises or returns a false value other
+            than None. If its parameter is annotated with the state class of a typed state machine,
+            it receives the state instead.
         describe: A function that formats a command or query for failure reports. By default,
-            reports show the raw bytes.
+            reports show typed requests as objects, and other requests as bytes.
+        fail_on_exception: Whether an exception other than ``CommandFailed`` fails the test, or only
+            produces a warning. Defaults to True for a typed state machine, and otherwise to False.
+        upgrade_from: Creates the previous release of the state machine. All nodes start with it,
+            and restart with ``machine`` one by one. ``invariant`` and ``fail_on_exception`` then
+            apply only to the new code, once its newest version is in force.
 
     Raises:
         ValueError: ``nodes_max`` or ``clients_max`` is out of range, or a fault type is unknown.
-        TypeError: ``watches`` is given, but the state machine has no ``watch`` method.
+        TypeError: ``machine`` or ``upgrade_from`` is not callable. The test itself raises this if
+            a hand-written state machine has no ``commands``, or ``watches`` but no such method.
     """
     test = ClusterTest(
         machine,
@@ -107,6 +125,8 @@ def cluster_test(
         elsewhere=elsewhere,
         invariant=invariant,
         describe=describe,
+        fail_on_exception=fail_on_exception,
+        upgrade_from=upgrade_from,
     )
 
     def function() -> None:
@@ -144,9 +164,9 @@ class ClusterTest:
     def __init__(
         self,
         machine: Factory,
-        commands: st.SearchStrategy[bytes],
-        queries: st.SearchStrategy[bytes] | None = None,
-        watches: st.SearchStrategy[bytes] | None = None,
+        commands: st.SearchStrategy[Request] | None = None,
+        queries: st.SearchStrategy[Request] | None = None,
+        watches: st.SearchStrategy[Request] | None = None,
         *,
         faults: Collection[str] = FAULTS,
         nodes_max: int = 5,
@@ -155,6 +175,8 @@ class ClusterTest:
         elsewhere: bool = True,
         invariant: Holds | None = None,
         describe: Describe | None = None,
+        fail_on_exception: bool | None = None,
+        upgrade_from: Factory | None = None,
     ) -> None:
         unknown = [fault for fault in faults if fault not in FAULTS]
         if unknown:
@@ -163,26 +185,26 @@ class ClusterTest:
             raise ValueError(f"nodes_max must be from 1 to {NODES_MAX}, not {nodes_max}")
         if not 1 <= clients_max <= CLIENTS_MAX:
             raise ValueError(f"clients_max must be from 1 to {CLIENTS_MAX}, not {clients_max}")
+        for factory in (machine, upgrade_from or machine):
+            if not callable(factory):
+                raise TypeError(
+                    "cluster_test needs a class or function that creates the state machine,"
+                    f" not a {type(factory).__qualname__} instance"
+                )
         self.name = getattr(machine, "__name__", type(machine).__name__)
         self.options = Options()
         self.tally = Tally()
         self._machine = machine
-        self._asks = queries is not None
-        self._watches = watches is not None
-        self._faults = faults
+        self._upgrade_from = upgrade_from
+        self._given = {Ask: commands, Read: queries, Watch: watches}
+        self._faults = tuple(faults)
+        self._nodes_max = nodes_max
+        self._clients_max = clients_max
         self._examples = examples
         self._elsewhere = elsewhere
         self._invariant = None if invariant is None else Invariant(invariant)
         self._describe = describe
-        self._sources: Sources = {Ask: commands, Read: queries, Watch: watches}
-        self._strategy = scenarios(
-            commands,
-            queries,
-            watches,
-            faults=tuple(faults),
-            nodes_max=nodes_max,
-            clients_max=clients_max,
-        )
+        self._fail_on_exception = fail_on_exception
 
     def run(self) -> None:
         """Run generated scenarios, or replay the one given in ``options``.
@@ -192,35 +214,70 @@ class ClusterTest:
             ProvedNothing: No property was violated, but coverage was too low for a conclusion.
         """
         __tracebackhide__ = True
-        with properties.described_by(self._describe):
+        releases = filter(None, (self._machine, self._upgrade_from))
+        with properties.described_by(self._describe, display_of(*releases)):
             self._run()
 
     def _run(self) -> None:
         __tracebackhide__ = True
+        sample = self._machine()
+        is_typed = isinstance(sample, typed.Machine)
+        if isinstance(sample, typed.Machine):
+            self.name = type(sample.state).__name__  # its factory is often named "machine"
+        strict = is_typed if self._fail_on_exception is None else self._fail_on_exception
+        subject = Subject(self._machine, self._invariant, strict, self._upgrade_from)
+        sources = self._sources(sample)
         address = self._address()
-        if self._watches and not isinstance(self._machine(), Watchable):
-            raise TypeError(f"{self.name} has no watch method, but watches were given")
-
-        stages = self._stages(address)
+        stages = self._stages(subject, address)
         if self.options.replay:
-            self._replay(stages, address)
+            self._replay(subject, stages, address)
             return
+        upgrade = self._upgrade_from is not None
+        strategy = scenarios(
+            sources[Ask],
+            sources[Read],
+            sources[Watch],
+            faults=self._faults,
+            nodes_max=self._nodes_max,
+            clients_max=self._clients_max,
+            timers=isinstance(sample, Timed),
+            upgrade=upgrade,
+        )
         name = f"{self.options.test or self._machine.__module__} {self.name}"
         found, self.tally = search(
-            name,
-            self._strategy,
-            self._sources,
-            stages,
-            resumed_anywhere,
-            self._examples,
-            self.options,
+            name, strategy, sources, stages, resumed_anywhere, self._examples, self.options
         )
+        crashes.warn(self.name, self.tally.crashes.values())
         if found is not None:
             self._blame(found.run, address)
-            raise self._broken(found.run, _how_found(found))
-        lacking = failure_text.shortfalls(self.tally, asks=self._asks, faults=bool(self._faults))
+            raise self._broken(subject, found.run, _how_found(found))
+        lacking = failure_text.shortfalls(
+            self.tally, asks=sources[Read] is not None, faults=bool(self._faults), upgrade=upgrade
+        )
         if lacking:
             raise ProvedNothing(failure_text.tell_nothing(self.name, lacking, self.tally))
+
+    def _sources(self, sample: StateMachine) -> dict[type[Step], Any]:
+        """Return the strategy for the encoded requests of each type of step, or None."""
+        sources: dict[type[Step], Any] = {
+            kind: None if given is None else given.map(encoded)
+            for kind, given in self._given.items()
+        }
+        if sources[Watch] is not None and not isinstance(sample, Watchable):
+            raise TypeError(f"{self.name} has no watch method, but watches were given")
+        if isinstance(sample, typed.Machine):
+            if sources[Ask] is None:
+                sources |= derived_sources(sample, [k for k in sources if sources[k] is None])
+            old = None if self._upgrade_from is None else self._upgrade_from()
+            outdated = outdated_commands(old, sample) if isinstance(old, typed.Machine) else None
+            if outdated is not None and sources[Ask] is not None:
+                sources[Ask] |= outdated
+        if sources[Ask] is None:
+            raise TypeError(
+                f"{self.name} has no typed commands to derive a strategy from; pass commands= to"
+                " cluster_test"
+            )
+        return sources
 
     def _address(self) -> other_processes.Address | None:
         if not self._elsewhere:
@@ -232,9 +289,9 @@ class ClusterTest:
             pass  # it loads; the stages will find and report the difference
         return address
 
-    def _stages(self, address: other_processes.Address | None) -> list[Stage]:
-        judged = HistoryCheck(self._machine, self._invariant)
-        on_cluster = partial(run_scenario, factory=self._machine, invariant=self._invariant)
+    def _stages(self, subject: Subject, address: other_processes.Address | None) -> list[Stage]:
+        judged = HistoryCheck(subject)
+        on_cluster = partial(run_scenario, subject=subject)
         alone = partial(run_alone, factory=self._machine, address=address)
         determinism = DeterminismCheck(self._machine)
         return [
@@ -250,7 +307,9 @@ class ClusterTest:
             blamed = other_processes.blame(address, *asked_of(run.scenario))
             run.text += f"; the two processes differ in {blamed}"
 
-    def _replay(self, stages: Sequence[Stage], address: other_processes.Address | None) -> None:
+    def _replay(
+        self, subject: Subject, stages: Sequence[Stage], address: other_processes.Address | None
+    ) -> None:
         __tracebackhide__ = True
         scenario = read_scenario(self.options.replay)
         runs = []
@@ -258,11 +317,12 @@ class ClusterTest:
             runs.append(stage.try_out(scenario))
             if runs[-1].promise:
                 self._blame(runs[-1], address)
-                raise self._broken(runs[-1], "")
+                raise self._broken(subject, runs[-1], "")
         self.tally = runs[0].tally
+        crashes.warn(self.name, self.tally.crashes.values())
         sys.stdout.write(failure_text.tell_kept(self.name, runs[0]) + "\n")
 
-    def _broken(self, run: Run, how_found: str) -> PromiseBroken:
+    def _broken(self, subject: Subject, run: Run, how_found: str) -> PromiseBroken:
         # pytest sets this variable to the current test ID, followed by the phase.
         current = os.environ.get("PYTEST_CURRENT_TEST", "TEST").rpartition(" (")[0]
         test = self.options.test or current or "TEST"
@@ -272,9 +332,7 @@ class ClusterTest:
             from jepsen_like.harness import reporting
 
             title = self.options.test or self.name
-            files = reporting.write(
-                self.options.report, title, run, replay, self._machine, self._invariant
-            )
+            files = reporting.write(self.options.report, title, run, replay, subject)
             parts.append(f"Report: {files[0]}\nScenario: {files[1]}")
         if how_found:
             parts.append(how_found)

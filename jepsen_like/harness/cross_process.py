@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.properties import Asked, Broken, beside, shown_result
+from jepsen_like.harness.properties import Asked, Broken, beside, display
 from paxos.core.errors import PaxosError
 
 _END_S = 5.0
@@ -245,11 +245,13 @@ def _describe(
     where: int, commands: Sequence[bytes], queries: Sequence[bytes], home: bytes, away: bytes
 ) -> str:
     if where < len(commands):
-        what = f"command {where + 1}, {Asked(commands[where])},"
+        request = commands[where]
+        what = f"command {where + 1}, {Asked(request)},"
     elif where < len(commands) + len(queries):
-        what = f"the query {Asked(queries[where - len(commands)])}"
+        request = queries[where - len(commands)]
+        what = f"the query {Asked(request)}"
     else:
         states = beside(home, away)
         return "the snapshot is {} in one process and {} in another".format(*states)
-    one, other = shown_result(home), shown_result(away)
+    one, other = display().outcome(request, home), display().outcome(request, away)
     return f"{what} gives {one} in one process and {other} in another"

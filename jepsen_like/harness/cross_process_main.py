@@ -7,8 +7,10 @@ imports no test framework.
 
 from __future__ import annotations
 
+import ctypes
 import datetime as dt
 import functools
+import gc
 import importlib
 import importlib.util
 import json
@@ -20,7 +22,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from paxos.core.state_machine import StateMachine
-from paxos.testing.state_machine_suite import run, run_all, stamps, state_of
+from paxos.testing.state_machine_suite import fire_timers, run, run_all, stamps, state_of
 
 
 def move_clocks(offset_s: float) -> None:
@@ -52,28 +54,21 @@ def _of_parts(convert: Callable[..., str], now: Callable[[], Any]) -> Callable[.
 
 
 def _move_dates() -> None:
-    class Datetime(dt.datetime):
-        @classmethod
-        def now(cls, tz: dt.tzinfo | None = None) -> Any:
-            return cls.fromtimestamp(time.time(), tz)
+    """Replace the clock methods of ``datetime`` and ``date`` in place.
 
-        @classmethod
-        def utcnow(cls) -> Any:
-            return cls.fromtimestamp(time.time(), dt.UTC).replace(tzinfo=None)
-
-        @classmethod
-        def today(cls) -> Any:
-            return cls.fromtimestamp(time.time())
-
-    class Date(dt.date):
-        @classmethod
-        def today(cls) -> Any:
-            return cls.fromtimestamp(time.time())
-
-    for mine, name in ((Datetime, "datetime"), (Date, "date")):
-        mine.__name__ = mine.__qualname__ = name
-        mine.__module__ = "datetime"
-        setattr(dt, name, mine)
+    Subclasses would not do: typed state machines accept only the exact types.
+    """
+    methods = {
+        "now": lambda cls, tz=None: cls.fromtimestamp(time.time(), tz),
+        "utcnow": lambda cls: cls.fromtimestamp(time.time(), dt.UTC).replace(tzinfo=None),
+        "today": lambda cls: cls.fromtimestamp(time.time()),
+    }
+    for kind in (dt.date, dt.datetime):
+        (attributes,) = gc.get_referents(vars(kind))  # the dictionary behind the read-only view
+        attributes.update(
+            {name: classmethod(m) for name, m in methods.items() if name in attributes}
+        )
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))
 
 
 @functools.cache
@@ -117,6 +112,7 @@ def answer(request: dict[str, Any]) -> dict[str, Any]:
     results = run_all(machine, commands)
     at = next(stamps())
     asked = [run(_Asked(machine), query, at) for query in queries]
+    fire_timers(machine)
     texts = [result.decode("latin-1") for result in (*results, *asked, state_of(machine))]
     return {"texts": texts}
 

@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.instrumented_machine import Answer, Factory, call, state_of
+from jepsen_like.harness.machine_calls import Answer, Factory, call, state_of
 from jepsen_like.harness.properties import Asked, Broken, beside
 from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Scenario

@@ -24,6 +24,7 @@ def tell(title: str, run: Run, replay: str) -> str:
     parts = [
         f"{title} violates a property: {run.promise}",
         _wrap(run.text, "  ", "  "),
+        *(["", textwrap.indent(run.traceback, "  ")] if run.traceback else []),
         "",
         _wrap(f"Steps ({_setting(run)}):", "", ""),
         steps(run),
@@ -81,13 +82,14 @@ def _wrap(text: str, first: str, others: str) -> str:
 # --- coverage -------------------------------------------------------------------------------------
 
 
-def shortfalls(tally: Tally, *, asks: bool, faults: bool) -> list[str]:
+def shortfalls(tally: Tally, *, asks: bool, faults: bool, upgrade: bool = False) -> list[str]:
     """Return the reasons why the runs are inconclusive, or an empty list if coverage suffices.
 
     Args:
         tally: The statistics of the runs.
         asks: Whether the test has queries.
         faults: Whether the test injects faults.
+        upgrade: Whether the test upgrades the state machine.
     """
     why = []
     if tally.commands == 0:
@@ -96,6 +98,10 @@ def shortfalls(tally: Tally, *, asks: bool, faults: bool) -> list[str]:
         why.append(f"the state machine rejected all {tally.commands} commands")
     if asks and tally.reads_of_writes == 0:
         why.append("no read completed after a command")
+    if upgrade and not tally.before_upgrade:
+        why.append("no command succeeded on the old code")
+    if upgrade and not tally.after_upgrade:
+        why.append("no command succeeded after the upgrade")
     if faults and not tally.effects:
         why.append("no fault had an effect")
     elif faults and not tally.in_flight:
@@ -113,7 +119,8 @@ def tell_nothing(title: str, lacking: Sequence[str], tally: Tally) -> str:
 def sum_up(tally: Tally) -> str:
     """Return a one-line summary of the statistics."""
     effects = " ".join(f"{name.replace(' ', '-')}={n}" for name, n in sorted(tally.effects.items()))
+    timers = f" {_count(tally.timers, 'timer')}," if tally.timers else ""
     return (
-        f"{_count(tally.runs, 'run')}, {tally.commands} commands, {tally.reads} reads,"
+        f"{_count(tally.runs, 'run')}, {tally.commands} commands, {tally.reads} reads,{timers}"
         f" {tally.deliveries} messages; faults with effect: {effects or 'none'}"
     )

@@ -78,7 +78,7 @@ class Faults:
         """Inject the fault of a step, and return its description."""
         match step:
             case Restart():
-                return self._restart(self.node(step.node))
+                return self.restart(self.node(step.node))
             case Kill():
                 return self._kill(self.node(step.node))
             case PowerCut():
@@ -106,7 +106,8 @@ class Faults:
 
     # --- nodes ---
 
-    def _restart(self, node: SimNode) -> str:
+    def restart(self, node: SimNode) -> str:
+        """Kill a node if it is running, start it, and return a description."""
         was_up = node.up
         if was_up:
             self._crash("restart", node, power_cut=False)

@@ -11,11 +11,12 @@ from collections.abc import Sequence
 from jepsen_like.checkers.linearizability import Budget, Result, check
 from jepsen_like.checkers.state_machines import ORIGIN, StateMachineModel, Verb
 from jepsen_like.harness import properties
-from jepsen_like.harness.instrumented_machine import Factory, Logged, call, state_of
-from jepsen_like.harness.invariant import Invariant
+from jepsen_like.harness.log_entries import Command, Logged
+from jepsen_like.harness.machine_calls import Factory, state_of
 from jepsen_like.harness.run import APPLY, QUERY, Run
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Scenario
+from jepsen_like.harness.subject import Subject
 from jepsen_like.history import Entry
 
 BUDGET = Budget(seconds=1.0)
@@ -41,13 +42,15 @@ def judge(history: Sequence[Entry], factory: Factory) -> Result:
 def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
     """Return whether the log gives the same results and states with a constant ``Stamp``.
 
-    A history does not record stamps (the time and slot of each command). It can therefore be
-    checked only if the state machine does not depend on them.
+    A history does not record stamps (the time and slot of each command) or timers. It can
+    therefore be checked only if the state machine does not depend on them.
     """
     machine = factory()
     for logged in log:
-        answer, state = call(machine.apply, logged.command, ORIGIN), state_of(machine)
-        if (answer, state) != (logged.answer, logged.state):
+        entry = logged.entry
+        if isinstance(entry, Command) and entry._replace(at=ORIGIN).run(machine) != logged.answer:
+            return False
+        if state_of(machine) != logged.state:
             return False
     return True
 
@@ -56,20 +59,15 @@ class HistoryCheck:
     """Runs scenarios, and checks their histories in a separate stage.
 
     The checker backtracks by restoring snapshots, so its stage runs after snapshots are verified.
-
-    Args:
-        factory: Creates the state machine.
-        invariant: The user's invariant, checked after every command.
     """
 
-    def __init__(self, factory: Factory, invariant: Invariant | None = None) -> None:
-        self._factory = factory
-        self._invariant = invariant
+    def __init__(self, subject: Subject) -> None:
+        self._subject = subject
         self._last: Run | None = None
 
     def run(self, scenario: Scenario) -> Run:
         """Run a scenario, and cache the run for ``judge``."""
-        self._last = run_scenario(scenario, self._factory, invariant=self._invariant)
+        self._last = run_scenario(scenario, self._subject)
         return self._last
 
     def judge(self, scenario: Scenario) -> Run:
@@ -77,8 +75,10 @@ class HistoryCheck:
         run = self._last
         if run is None or run.scenario != scenario:
             run = self.run(scenario)
-        if not run.promise and ignores_stamps(run.log, self._factory):
-            result = judge(run.history, self._factory)
+        factory = self._subject.factory
+        # The checker has one model, so only ``log_check`` covers a history of two releases.
+        if not run.promise and not scenario.upgrades and ignores_stamps(run.log, factory):
+            result = judge(run.history, factory)
             if result.verdict == "no":
                 run.promise, run.text = properties.LINEARIZABLE, result.reason
                 run.lines[-1].wrong = True

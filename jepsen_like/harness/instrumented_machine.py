@@ -1,33 +1,29 @@
 """Wrappers that check every call to the user's state machine in a simulated cluster.
 
-``Reference`` applies the log once, in order, with no restart or restore; its results are correct by
-definition. ``Hosted`` wraps each node's state machine, which must match the reference in result and
-state after every command. Each command is prefixed with a unique number, so that the exactly-once
-checks can distinguish identical commands.
+``Hosted`` wraps each node's state machine, which must match the reference in result and state after
+every log entry. Each command is prefixed with a unique number, so that the exactly-once checks can
+distinguish identical commands.
 """
 
 from __future__ import annotations
 
-import sys
-from bisect import bisect_right
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.invariant import Invariant
-from jepsen_like.harness.properties import Asked, Broken, beside, keep, shown
-from paxos.core.executor import even_recursion_limit
-from paxos.core.ids import Slot
-from paxos.core.results import describe_failure
-from paxos.core.state_machine import (
-    CommandFailed,
-    Stamp,
-    StateMachine,
-    Watchable,
-    pass_time,
+from jepsen_like.harness.log_entries import Command, LogEntry, Timers
+from jepsen_like.harness.machine_calls import (
+    Answer,
+    SlowReading,
+    call,
+    chunks_of,
+    restored,
+    state_of,
 )
-
-Factory = Callable[[], StateMachine]
+from jepsen_like.harness.oracle import Oracle
+from jepsen_like.harness.properties import Asked, Broken, beside, display, keep
+from jepsen_like.harness.reference import Reference
+from paxos.core.state_machine import CommandFailed, Stamp, Timed, Watchable
 
 MACHINE = "machine"
 """The name of the user's state machine in the simulated cluster."""
@@ -45,246 +41,96 @@ def unnumbered(data: bytes) -> tuple[int, bytes]:
     return int.from_bytes(data[:_NUMBER_BYTES], "big"), data[_NUMBER_BYTES:]
 
 
-class Answer(NamedTuple):
-    """The result of a command, query or watch. If it failed, ``data`` is the error message."""
-
-    data: bytes
-    failed: bool
-
-    def __str__(self) -> str:
-        return f"an error ({self.data.decode()})" if self.failed else shown(self.data)
-
-
-class Logged(NamedTuple):
-    """A command in the log, with the reference's result and resulting state."""
-
-    number: int
-    command: bytes
-    at: Stamp
-    answer: Answer
-    state: bytes
-
-
-def state_of(machine: StateMachine) -> bytes:
-    """Return the snapshot of a state machine as one byte string.
-
-    Raises:
-        Broken: Taking the snapshot failed.
-    """
-    return b"".join(chunks_of(machine))
-
-
-def chunks_of(machine: StateMachine) -> list[bytes]:
-    """Return the snapshot of a state machine as a list of chunks.
-
-    Raises:
-        Broken: ``snapshot`` raised, or produced a chunk that is not bytes.
-    """
-    try:
-        chunks = list(machine.snapshot())
-    except Exception as error:
-        raise Broken(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
-    for chunk in chunks:
-        text = "snapshot returned a chunk that is {!r}, not bytes"
-        keep(isinstance(chunk, bytes), properties.SNAPSHOT_WORKS, text, chunk)
-    return chunks
-
-
-def restored(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
-    """Return a new state machine, restored from ``chunks``.
-
-    Raises:
-        Broken: ``restore`` raised.
-    """
-    machine = factory()
-    try:
-        machine.restore(chunks)
-    except Exception as error:
-        text = f"restore raised {error!r} on the output of snapshot"
-        raise Broken(properties.SNAPSHOT_WORKS, text) from error
-    return machine
-
-
-def call(verb: Callable[..., bytes | None], *arguments: object) -> Answer | None:
-    """Call a state machine method as the executor does, turning exceptions into failed results.
-
-    Every call gets the same available recursion depth, as it does on a replica. A result of None is
-    returned unchanged.
-
-    Raises:
-        Broken: The method returned something other than bytes or None.
-    """
-    limit = even_recursion_limit()
-    try:
-        result = verb(*arguments)
-    except MemoryError:
-        raise
-    except Exception as error:  # noqa: BLE001 - a replica also turns it into the result
-        return Answer(describe_failure(error), True)
-    finally:
-        sys.setrecursionlimit(limit)
-    if result is None:
-        return None
-    text = "{} returned {!r}, which is not bytes"
-    name = getattr(verb, "__name__", "it")
-    keep(isinstance(result, bytes), properties.RESULTS_ARE_BYTES, text, name, result)
-    return Answer(result, False)
-
-
-class SlowReading:
-    """Reads a snapshot one chunk at a time, as a node does while it keeps applying commands.
-
-    Args:
-        name: The node name, for the failure report.
-        machine: The state machine. Its ``snapshot`` method is called immediately.
-    """
-
-    def __init__(self, name: str, machine: StateMachine) -> None:
-        self._name = name
-        self._right = chunks_of(machine)
-        self._taken: list[bytes] = []
-        try:
-            self._chunks = iter(machine.snapshot())
-        except Exception as error:
-            raise Broken(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
-
-    def read(self) -> bytes | None:
-        """Return the next chunk, or None at the end.
-
-        Raises:
-            Broken: The chunks differ from the state at the time of the ``snapshot`` call, or end
-                early.
-        """
-        try:
-            chunk = next(self._chunks, None)
-        except Exception as error:
-            text = f"reading a snapshot of {self._name} after further commands raised {error!r}"
-            raise Broken(properties.SNAPSHOT_STANDS_STILL, text) from error
-        if chunk is not None:
-            self._taken.append(chunk)
-        text = "a snapshot of {} was {} when read immediately, but {} when read later"
-        right = self._right if chunk is None else self._right[: len(self._taken)]
-        facts = (self._name, *beside(b"".join(self._right), b"".join(self._taken)))
-        keep(self._taken == right, properties.SNAPSHOT_STANDS_STILL, text, *facts)
-        return chunk
-
-
-class Reference:
-    """The reference state machine, which applies each command of the log exactly once.
-
-    Args:
-        factory: Creates the state machine.
-        invariant: The user's invariant, checked on every node after every command.
-    """
-
-    def __init__(self, factory: Factory, invariant: Invariant | None = None) -> None:
-        self.invariant = invariant
-        self.log: list[Logged] = []
-        self.place: dict[int, int] = {}  # log index by command number
-        self._factory = factory
-        self._machine = factory()
-
-    @property
-    def watchable(self) -> bool:
-        """Whether the state machine supports watches."""
-        return isinstance(self._machine, Watchable)
-
-    def run(self, number: int, command: bytes, at: Stamp) -> Logged:
-        """Return the log entry of a command, applying the command if it is not in the log yet."""
-        known = self.place.get(number)
-        if known is not None:
-            return self.log[known]
-        answer = _command(self._machine, command, at)
-        self.place[number] = len(self.log)
-        self.log.append(Logged(number, command, at, answer, state_of(self._machine)))
-        return self.log[-1]
-
-    def state(self) -> bytes:
-        """Return the state at the end of the log."""
-        return self.log[-1].state if self.log else state_of(self._machine)
-
-    def applied(self, slot: Slot) -> int:
-        """Return the number of commands in the log up to and including ``slot``."""
-        return bisect_right(self.log, slot, key=lambda logged: logged.at.slot)
-
-    def query(self, query: bytes, through: int) -> Answer | None:
-        """Return the result of a query after the first ``through`` commands."""
-        return call(self._after(through).query, query)
-
-    def watch(self, query: bytes, through: int) -> Answer | None:
-        """Return the result of a watch after the first ``through`` commands, or None."""
-        machine = self._after(through)
-        return call(machine.watch, query) if isinstance(machine, Watchable) else None
-
-    def _after(self, through: int) -> StateMachine:
-        if through == len(self.log):
-            return self._machine
-        machine = self._factory()
-        for logged in self.log[:through]:
-            _command(machine, logged.command, logged.at)
-        return machine
-
-
-def _command(machine: StateMachine, command: bytes, at: Stamp) -> Answer:
-    pass_time(machine, at)
-    answer = call(machine.apply, command, at)
-    text = "apply returned None for {}"
-    if answer is None:
-        raise Broken(properties.RESULTS_ARE_BYTES, text.format(Asked(command)))
-    return answer
-
-
 class Hosted:
     """The state machine of one incarnation of a node, checked against the reference.
 
     Args:
         node: The node name.
-        factory: Creates the state machine.
-        reference: The reference that it must match.
+        oracle: The expected results.
+        reference: The release that the node runs.
     """
 
-    def __init__(self, node: str, factory: Factory, reference: Reference) -> None:
+    def __init__(self, node: str, oracle: Oracle, reference: Reference) -> None:
         self.applied = 0
         self._node = node
-        self._factory = factory
+        self._oracle = oracle
         self._reference = reference
-        self._machine = factory()
+        self._machine = reference.factory()
         self._past = ""  # text for failure reports that mentions a restore
-        self._reading: SlowReading | None = None  # advances one chunk per command
+        self._reading: SlowReading | None = None  # advances one chunk per log entry
 
     def apply(self, data: bytes, at: Stamp) -> bytes:
         """Apply a command, and compare the result and state with the reference."""
         number, command = unnumbered(data)
-        pass_time(self._machine, at)
+        self._run(Command(number, command, self._oracle.time.shifted(at)))
+        return _first_answer(self._oracle, number).unwrap()
+
+    def due(self) -> int | None:
+        """Return the replicated time of the next timer.
+
+        For a slot before the latest jump of time this is too early, so ``pass_time`` checks again.
+        """
+        due = self.next_timer()
+        return None if due is None else due - self._oracle.time.offset_us
+
+    def next_timer(self) -> int | None:
+        """Return the time of the next timer, as the state machine sees it."""
+        try:
+            due = self._machine.due() if isinstance(self._machine, Timed) else None
+            return None if due is None else int(due)
+        except Exception as error:  # noqa: BLE001 - a replica also continues without timers
+            self._crashed("due()", error)
+            return None
+
+    def pass_time(self, at: Stamp) -> None:
+        """Fire the timers that are due, and compare the state with the reference."""
+        due, at = self.next_timer(), self._oracle.time.shifted(at)
+        if due is not None and due <= at.time:
+            self._run(Timers(at))
+
+    def _run(self, entry: LogEntry) -> Answer:
         before = state_of(self._machine)
-        answer = _command(self._machine, command, at)
+        answer = entry.run(self._machine)
+        is_command = isinstance(entry, Command)
+        if answer.error is not None and (answer.crashed or not is_command):
+            self._crashed(entry, answer.error)
         after = state_of(self._machine)
-        if answer.failed:
+        if answer.failed and is_command:
             text = "{} rejected {} ({}), but its state changed from {} to {}"
             why = answer.data.decode()
-            facts: tuple[object, ...] = (self._node, Asked(command), why, *beside(before, after))
+            facts: tuple[object, ...] = (self._node, entry, why, *beside(before, after))
             keep(after == before, properties.FAILURE_CHANGES_NOTHING, text, *facts)
-        right = self._reference.run(number, command, at)
-        self.applied += 1
-        self._compare(command, answer, right.answer)
-        text = "after {}, {}{} has the snapshot {}; a standalone machine with the same log has {}"
-        facts = (Asked(command), self._node, self._past, *beside(after, right.state))
+        right = self._oracle.run(self._reference, entry)
         broken = properties.SNAPSHOT_IS_ALL if self._past else properties.SAME_RUN_SAME_STATE
+        expected = self._reference.log[self.applied].entry
+        text = "{}{} runs {} where a standalone machine with the same log runs {}"
+        keep(entry.key == expected.key, broken, text, self._node, self._past, entry, expected)
+        self.applied += 1
+        self._compare(entry, answer, right.answer)
+        text = "after {}, {}{} has the snapshot {}; a standalone machine with the same log has {}"
+        facts = (entry, self._node, self._past, *beside(after, right.state))
         keep(after == right.state, broken, text, *facts)
-        if self._reference.invariant is not None:
-            self._ask_invariant(self._reference.invariant, command, after)
+        invariant = self._oracle.subject.invariant
+        if invariant is not None and self._is_current():
+            self._ask_invariant(invariant, entry, after)
         self._read_on()
-        if answer.failed:
-            raise CommandFailed(answer.data.decode())
-        return answer.data
+        return answer
 
-    def _ask_invariant(self, invariant: Invariant, command: bytes, state: bytes) -> None:
+    def _is_current(self) -> bool:
+        return self._oracle.is_current(self._reference)
+
+    def _crashed(self, what: object, error: Exception) -> None:
+        if self._is_current():
+            self._oracle.crashed(what, error)
+
+    def _ask_invariant(self, invariant: Invariant, entry: LogEntry, state: bytes) -> None:
         """Check that the user's invariant holds and does not modify the state."""
         who = f"{self._node}{self._past}"
         trouble = invariant.trouble(self._machine)
-        text = "after {}, {} has the snapshot {}, and {} {}"
-        facts: tuple[object, ...] = (Asked(command), who, shown(state), invariant.name, trouble)
-        keep(not trouble, invariant.promise, text, *facts)
+        if trouble:
+            text = "after {}, {} has the snapshot {}, and {} {}"
+            told = text.format(entry, who, display().state(state), invariant.name, trouble)
+            raise Broken(invariant.promise, told, text)
         after = state_of(self._machine)
         text = "{} was evaluated on {}, whose state changed from {} to {}"
         facts = (invariant.name, who, *beside(state, after))
@@ -295,9 +141,9 @@ class Hosted:
         if self._reading is None or self._reading.read() is None:
             self._reading = SlowReading(self._node, self._machine)
 
-    def _compare(self, asked: bytes, answer: Answer | None, right: Answer | None) -> None:
+    def _compare(self, asked: object, answer: Answer | None, right: Answer | None) -> None:
         text = "{}{} answers {} with {}; a standalone machine with the same log returns {}"
-        facts = (self._node, self._past, Asked(asked), answer or "nothing", right or "nothing")
+        facts = (self._node, self._past, asked, answer or "nothing", right or "nothing")
         broken = properties.SNAPSHOT_IS_ALL if self._past else properties.SAME_RUN_SAME_ANSWERS
         keep(answer == right, broken, text, *facts)
 
@@ -310,6 +156,13 @@ class Hosted:
             raise Broken(properties.RESULTS_ARE_BYTES, text)
         return answer
 
+    def watch(self, query: bytes) -> bytes | None:
+        """Poll a watch, and check that it does not modify the state."""
+        if not isinstance(self._machine, Watchable):
+            raise CommandFailed("this release of the state machine has no watches")
+        right, change = self._reference.watch, properties.WATCH_CHANGES_NOTHING
+        return self._look(self._machine.watch, right, query, change)
+
     def _look(
         self,
         verb: Callable[[bytes], bytes | None],
@@ -319,16 +172,14 @@ class Hosted:
     ) -> bytes | None:
         before = state_of(self._machine)
         answer = call(verb, query)
+        if answer is not None and answer.error is not None and answer.crashed:
+            self._crashed(Asked(query), answer.error)
         after = state_of(self._machine)
         text = "{} ran the query {}, and its state changed from {} to {}"
         facts = (self._node, Asked(query), *beside(before, after))
         keep(before == after, promise, text, *facts)
-        self._compare(query, answer, reference(query, self.applied))
-        if answer is None:
-            return None
-        if answer.failed:
-            raise CommandFailed(answer.data.decode())
-        return answer.data
+        self._compare(Asked(query), answer, reference(query, self.applied))
+        return None if answer is None else answer.unwrap()
 
     def snapshot(self) -> Iterable[bytes]:
         """Take a snapshot, and check while it is read that later commands do not affect it."""
@@ -338,7 +189,7 @@ class Hosted:
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Restore a new state machine from a snapshot, and check that the snapshot round-trips."""
         kept = list(chunks)
-        machine = restored(self._factory, list(kept))
+        machine = restored(self._reference.factory, list(kept))
         before, after = b"".join(kept), state_of(machine)
         text = "{} was restored from the snapshot {}, but its snapshot is now {}"
         same = before == after
@@ -349,24 +200,28 @@ class Hosted:
 
     def renew(self) -> bytes:
         """Replace the state machine with one restored from its snapshot; return the snapshot."""
-        chunks = chunks_of(self._machine)
+        chunks, due = chunks_of(self._machine), self.next_timer()
         self.restore(chunks)
+        text = "{}'s next timer was due at {}, but it is due at {} after a restore"
+        restored_due = self.next_timer()
+        keep(restored_due == due, properties.SNAPSHOT_IS_ALL, text, self._node, due, restored_due)
         return b"".join(chunks)
 
 
-class HostedWatchable(Hosted):
-    """A ``Hosted`` state machine that supports watches."""
+class LogModel:
+    """The simulator's model of the state machine, which returns the results in the oracle's log.
 
-    def watch(self, query: bytes) -> bytes | None:
-        """Poll a watch, and check that it does not modify the state."""
-        machine = self._machine
-        if not isinstance(machine, Watchable):
-            raise CommandFailed("it cannot be watched any more")
-        right, change = self._reference.watch, properties.WATCH_CHANGES_NOTHING
-        return self._look(machine.watch, right, query, change)
+    ``Hosted`` has already compared them with the reference.
+    """
+
+    def __init__(self, oracle: Oracle) -> None:
+        self._oracle = oracle
+
+    def apply(self, data: bytes, at: Stamp) -> bytes:
+        """Return the logged result of a command."""
+        return _first_answer(self._oracle, unnumbered(data)[0]).unwrap()
 
 
-def host(node: str, factory: Factory, reference: Reference) -> Hosted:
-    """Return a node's wrapped state machine, which supports watches if the user's does."""
-    kind = HostedWatchable if reference.watchable else Hosted
-    return kind(node, factory, reference)
+def _first_answer(oracle: Oracle, number: int) -> Answer:
+    """Return one result for all nodes, because the simulator compares error texts too."""
+    return oracle.outcomes(number)[-1].answer

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from typing import Any
+
+from statemachines import typed
 
 Holds = Callable[[Any], object]
 """A function that takes the state machine, and fails by raising or returning a false value.
 
-None counts as success, so the function may consist only of ``assert`` statements.
+None counts as success, so the function may consist only of ``assert`` statements. If its
+parameter is annotated with the state class of a typed state machine, it receives the state instead.
 """
 
 
@@ -29,14 +33,44 @@ class Invariant:
         self.name = "the invariant" if name == "<lambda>" else name
         self.promise = f"{self.name} holds after every command"
         self._holds = holds
+        self._annotation = _parameter_annotation(holds)
 
     def trouble(self, machine: object) -> str:
         """Evaluate the invariant. Return a description of the violation, or "" if it holds."""
+        given = machine
+        if isinstance(machine, typed.Machine) and _names(self._annotation, type(machine.state)):
+            given = machine.state
         try:
-            answer = self._holds(machine)
+            answer = self._holds(given)
         except Exception as error:  # noqa: BLE001 - any exception is a violation
             # Drop the "+ where ..." lines that pytest's assertion rewriting adds.
             lines = [line.strip() for line in str(error).splitlines()]
             said = [line for line in lines if line and not line.startswith("+")]
-            return ": ".join([f"raises {type(error).__qualname__}", *said[:LINES_MAX]])
+            text = ": ".join([f"raises {type(error).__qualname__}", *said[:LINES_MAX]])
+            return text + _hint(given, error)
         return "" if answer is None or answer else f"returns {answer!r}"
+
+
+def _parameter_annotation(holds: Holds) -> object:
+    try:
+        return next(iter(inspect.signature(holds).parameters.values())).annotation
+    except (StopIteration, TypeError, ValueError):  # a builtin, or no parameter
+        return None
+
+
+def _names(annotation: object, state: type) -> bool:
+    """Return whether an annotation, which may be an unevaluated string, is the state class."""
+    if isinstance(annotation, str):
+        return annotation.strip("'\"").rpartition(".")[2] == state.__name__
+    return annotation is state
+
+
+def _hint(given: object, error: Exception) -> str:
+    if (
+        isinstance(given, typed.Machine)
+        and isinstance(error, AttributeError)
+        and error.obj is given
+    ):
+        state = type(given.state).__name__
+        return f" (use machine.state, or annotate the parameter as {state} to receive the state)"
+    return ""

@@ -12,10 +12,12 @@ from contextvars import ContextVar
 from typing import NamedTuple
 
 from jepsen_like.sim.exception_site import raised_by
+from paxos.testing.display import Display
 
 STATE_OF_ITS_OWN = "every state machine has a state of its own"
 DETERMINISTIC = "apply and snapshot are deterministic"
 RESULTS_ARE_BYTES = "results are bytes"
+NO_CRASH = "the state machine raises no exception but CommandFailed"
 FAILURE_CHANGES_NOTHING = "a command that fails leaves the state as it was"
 QUERY_CHANGES_NOTHING = "a query leaves the state as it was"
 WATCH_CHANGES_NOTHING = "a watch leaves the state as it was"
@@ -32,6 +34,8 @@ DONE_STAYS_DONE = "what a client was told is what the log says"
 LINEARIZABLE = "linearizable: every answer fits one order of all operations"
 WATCHES_TELL = "a watch tells what there is to tell"
 HEALED_CLUSTER_WORKS = "a healed cluster does what it is asked"
+RELEASES_AGREE = "the old and the new code agree until a new version takes effect"
+UPGRADE_COMPLETES = "every node runs the new code, and its version takes effect"
 
 _SAME_RUN = (SAME_RUN_SAME_ANSWERS, SAME_RUN_SAME_STATE, SNAPSHOT_IS_ALL)
 
@@ -74,34 +78,30 @@ def keep(condition: bool, promise: str, text: str, *facts: object) -> None:
         raise Broken(promise, text.format(*facts), text)
 
 
-# --- formatting bytes -----------------------------------------------------------------------------
-
-WHOLE_BYTES_MAX = 4096
-"""Longer values are truncated in failure reports. ``--paxos-report`` saves the full scenario."""
-BESIDE_BYTES_MAX = 200
-"""The number of bytes shown around the first difference between two states."""
+# --- formatting -----------------------------------------------------------------------------------
 
 Describe = Callable[[bytes], object]
 """Formats a command or query for failure reports."""
 
-_DESCRIBE: ContextVar[Describe | None] = ContextVar("describe", default=None)
+_AS_BYTES = Display()
+_FORMAT: ContextVar[tuple[Describe | None, Display]] = ContextVar(
+    "format", default=(None, _AS_BYTES)
+)
 
 
 @contextmanager
-def described_by(describe: Describe | None) -> Iterator[None]:
-    """Use ``describe`` to format commands and queries within this context."""
-    before = _DESCRIBE.set(describe)
+def described_by(describe: Describe | None, others: Display = _AS_BYTES) -> Iterator[None]:
+    """Within this context, format requests with ``describe``, and all else with ``others``."""
+    before = _FORMAT.set((describe, others))
     try:
         yield
     finally:
-        _DESCRIBE.reset(before)
+        _FORMAT.reset(before)
 
 
-def shown(data: bytes) -> str:
-    """Return the ``repr`` of ``data``, truncated after ``WHOLE_BYTES_MAX`` bytes."""
-    if len(data) <= WHOLE_BYTES_MAX:
-        return repr(data)
-    return f"{data[:WHOLE_BYTES_MAX]!r}... ({len(data)} bytes)"
+def display() -> Display:
+    """Return the display of the state machine under test."""
+    return _FORMAT.get()[1]
 
 
 class Asked(NamedTuple):
@@ -110,40 +110,26 @@ class Asked(NamedTuple):
     data: bytes
 
     def __str__(self) -> str:
-        describe = _DESCRIBE.get()
+        describe, others = _FORMAT.get()
         if describe is None:
-            return shown(self.data)
+            return others.request(self.data)
         try:
             text = str(describe(self.data))
         except Exception as error:  # noqa: BLE001 - a command may be malformed on purpose
-            return f"{shown(self.data)} (not described: {type(error).__qualname__})"
+            return f"{others.request(self.data)} (not described: {type(error).__qualname__})"
         return f'"{text}"' if text.isprintable() else repr(text)
 
 
 class Beside(NamedTuple):
-    """A byte string that, if long, is shown from just before it first differs from ``other``."""
+    """A snapshot that is formatted to show where it first differs from ``other``."""
 
     data: bytes
     other: bytes
 
     def __str__(self) -> str:
-        data, other = self
-        if max(len(data), len(other)) <= BESIDE_BYTES_MAX:
-            return shown(data)
-        pairs = enumerate(zip(data, other, strict=False))
-        same = next((at for at, (one, two) in pairs if one != two), min(len(data), len(other)))
-        start = max(0, same - BESIDE_BYTES_MAX // 10)
-        return f"{data[start : start + BESIDE_BYTES_MAX]!r} (from byte {start} of {len(data)})"
+        return display().difference(self.data, self.other)
 
 
 def beside(one: bytes, other: bytes) -> tuple[Beside, Beside]:
-    """Wrap two byte strings so that formatting them shows where they differ."""
+    """Wrap two snapshots so that formatting them shows where they differ."""
     return Beside(one, other), Beside(other, one)
-
-
-def shown_result(result: bytes) -> str:
-    """Format a result that the conformance suite tagged as done, failed or raised."""
-    verb, _, data = result.partition(b" ")
-    if verb == b"done":
-        return shown(data)
-    return f"{verb.decode(errors='backslashreplace')} ({data.decode(errors='backslashreplace')})"

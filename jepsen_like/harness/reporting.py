@@ -11,10 +11,9 @@ import re
 from pathlib import Path
 
 from jepsen_like import report
-from jepsen_like.harness.instrumented_machine import Factory
-from jepsen_like.harness.invariant import Invariant
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.runner import run_scenario
+from jepsen_like.harness.subject import Subject
 from jepsen_like.report import trace
 from jepsen_like.report.facts import Facts, Step
 
@@ -22,14 +21,7 @@ ARROWS_LINES = 600
 """The number of trailing trace lines used for the message diagram."""
 
 
-def write(
-    directory: Path,
-    title: str,
-    run: Run,
-    replay: str,
-    factory: Factory,
-    invariant: Invariant | None = None,
-) -> tuple[str, str]:
+def write(directory: Path, title: str, run: Run, replay: str, subject: Subject) -> tuple[str, str]:
     """Write the HTML report and the scenario file.
 
     Args:
@@ -37,8 +29,7 @@ def write(
         title: The test name, also used for the file names.
         run: The shortest run that violates a property.
         replay: The command that replays the run.
-        factory: Creates the state machine.
-        invariant: The user's invariant, checked after every command.
+        subject: The state machine under test.
 
     Returns:
         The paths of the report and the scenario file.
@@ -46,18 +37,16 @@ def write(
     directory.mkdir(parents=True, exist_ok=True)
     name = re.sub(r"\W+", "-", title).strip("-")
     page, scenario = directory / f"{name}.html", directory / f"{name}.json"
-    report.write(facts_of(title, run, replay, factory, invariant), page)
+    report.write(facts_of(title, run, replay, subject), page)
     text = json.dumps(run.scenario.document(), indent=1)
     scenario.write_text(text + "\n", encoding="utf-8")
     return str(page), str(scenario)
 
 
-def facts_of(
-    title: str, run: Run, replay: str, factory: Factory, invariant: Invariant | None = None
-) -> Facts:
+def facts_of(title: str, run: Run, replay: str, subject: Subject) -> Facts:
     """Build the report data for a run."""
     lines: list[str] = []
-    run_scenario(run.scenario, factory, lines.append, invariant)
+    run_scenario(run.scenario, subject, lines.append)
     story = [
         Step(
             line.time_s,

@@ -9,7 +9,8 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from jepsen_like.harness.instrumented_machine import Logged
+from jepsen_like.harness.crashes import Crash
+from jepsen_like.harness.log_entries import Logged
 from jepsen_like.harness.scenario import Scenario
 from jepsen_like.history import Entry
 from jepsen_like.report.facts import Band, Slots
@@ -57,6 +58,10 @@ class Tally:
         effects: The number of faults that had an effect, by fault type.
         in_flight: Like ``effects``, but only faults injected while an operation was in flight.
         deliveries: Delivered messages.
+        timers: The number of slots in which timers fired.
+        before_upgrade: Successful commands that the old code applied.
+        after_upgrade: Successful commands that were applied after an upgrade was complete.
+        crashes: The first unexpected exception from each place in the state machine's code.
     """
 
     runs: int = 0
@@ -69,6 +74,10 @@ class Tally:
     effects: Counter[str] = field(default_factory=Counter)
     in_flight: Counter[str] = field(default_factory=Counter)
     deliveries: int = 0
+    timers: int = 0
+    before_upgrade: int = 0
+    after_upgrade: int = 0
+    crashes: dict[str, Crash] = field(default_factory=dict)
 
     def add(self, other: Tally) -> None:
         """Add the statistics of other runs."""
@@ -82,6 +91,11 @@ class Tally:
         self.effects.update(other.effects)
         self.in_flight.update(other.in_flight)
         self.deliveries += other.deliveries
+        self.timers += other.timers
+        self.before_upgrade += other.before_upgrade
+        self.after_upgrade += other.after_upgrade
+        for site, crash in other.crashes.items():
+            self.crashes.setdefault(site, crash)
 
     def counts(self) -> Mapping[str, int]:
         """Return the counters by display name, for a report."""
@@ -107,7 +121,8 @@ class Run:
         promise: The name of the violated property, or "".
         text: A description of the violation.
         way: The failure mode, or "" if the property has only one.
-        log: The applied commands, in order.
+        traceback: The traceback of the exception that caused the violation, or "".
+        log: The applied log entries, in order.
         history: The client-visible history.
         bands: The time intervals of the faults.
         slots: Each node's log contents, if the violation occurred on a cluster.
@@ -119,6 +134,7 @@ class Run:
     promise: str = ""
     text: str = ""
     way: str = ""
+    traceback: str = ""
     log: list[Logged] = field(default_factory=list)
     history: list[Entry] = field(default_factory=list)
     bands: list[Band] = field(default_factory=list)

@@ -9,47 +9,42 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from jepsen_like.harness import properties
+from jepsen_like.harness.crashes import crash_of
+from jepsen_like.harness.deployment import Deployment
 from jepsen_like.harness.faults import Faults
-from jepsen_like.harness.instrumented_machine import (
-    MACHINE,
-    Answer,
-    Factory,
-    Hosted,
-    Reference,
-    host,
-    numbered,
-)
-from jepsen_like.harness.invariant import Invariant
+from jepsen_like.harness.instrumented_machine import MACHINE, numbered
 from jepsen_like.harness.log_check import Witness
-from jepsen_like.harness.properties import Asked, Broken, beside, shown
+from jepsen_like.harness.log_entries import Command, Timers
+from jepsen_like.harness.machine_calls import Answer
+from jepsen_like.harness.oracle import Oracle
+from jepsen_like.harness.properties import Asked, Broken, beside, display
 from jepsen_like.harness.run import APPLY, QUERY, WATCH, Line, Run, Tally
 from jepsen_like.harness.scenario import (
     Ask,
+    NextTimer,
     Patience,
     Read,
     Scenario,
     Snapshot,
     Step,
+    Upgrade,
     Wait,
     Watch,
 )
+from jepsen_like.harness.simulator_plan import plan_of
+from jepsen_like.harness.subject import Subject
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.report.facts import Slots
 from jepsen_like.sim.client_driver import Caller
-from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.invariants import NAMES, Violation
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.plan import Plan, draw_plan
 from jepsen_like.sim.world import Sink, World
 from paxos.core.client_events import Done, Failed, Outcome, Refused
 from paxos.core.ids import Slot
-from paxos.core.limits import Limits, Timing
 from paxos.core.messages import Level
-from paxos.core.replica import Replica
-from paxos.core.state_machine import StateMachine
 
 GAP_S = 0.01
 """The delay after a non-blocking step: a few network round trips."""
@@ -69,45 +64,6 @@ _LEVELS = {
     "session": Level.SESSION,
     "local": Level.LOCAL,
 }
-_TIMING = Timing(
-    heartbeat_interval_s=0.15,
-    election_timeout_s=0.5,
-    resend_interval_s=0.15,
-    notice_interval_s=0.02,
-)
-
-
-def plan_of(scenario: Scenario) -> Plan:
-    """Return a simulator plan that contains only the faults named in the scenario."""
-    weather, majority = scenario.weather, scenario.nodes // 2 + 1
-    return replace(
-        draw_plan(0),
-        nodes=scenario.nodes,
-        phase1=majority,
-        phase2=majority,
-        alpha=8,
-        limits=Limits(),
-        timing=_TIMING,
-        codec=False,
-        inline_sync=False,
-        sync_s=(0.001, 0.002),
-        latency_s=(0.0005, 0.0005),
-        clients=scenario.clients,
-        edge_config=False,
-        faults=(),
-        churn=(),
-        loss=0.1 if "loss" in weather else 0.0,
-        duplication=0.2 if "duplication" in weather else 0.0,
-        spikes=0.05 if "delay" in weather else 0.0,
-        overtaking=0.3 if "reordering" in weather else 0.0,
-        replays=0.03 if "duplication" in weather else 0.0,
-        corruption=0.0,
-        drift=0.0,
-        outbox_bytes=1_000_000,
-        real_log=False,
-        beyond=False,
-        permanent=False,
-    )
 
 
 @dataclass(slots=True)
@@ -125,25 +81,19 @@ class _Operation:
     ended: bool = False
 
 
-def run_scenario(
-    scenario: Scenario,
-    factory: Factory,
-    sink: Sink | None = None,
-    invariant: Invariant | None = None,
-) -> Run:
+def run_scenario(scenario: Scenario, subject: Subject, sink: Sink | None = None) -> Run:
     """Run a scenario to its end, or until a property is violated.
 
     Args:
         scenario: The scenario to run.
-        factory: Creates the user's state machine.
+        subject: The state machine under test.
         sink: Receives each line of the simulator trace.
-        invariant: The user's invariant, checked after every command.
     """
-    runner = _Runner(scenario, factory, sink, invariant)
+    runner = _Runner(scenario, subject, sink)
     try:
         runner.play()
     except Broken as broken:
-        runner.break_off(broken.promise, broken.text, broken.way)
+        runner.break_off(broken.promise, broken.text, broken.way, broken.__cause__)
     except Violation as violation:
         name = f"invariant {violation.number}: {NAMES[violation.number]}"
         runner.break_off(name, violation.text, violation.rule)
@@ -153,40 +103,25 @@ def run_scenario(
 class _Runner:
     """The state of a run in progress."""
 
-    def __init__(
-        self,
-        scenario: Scenario,
-        factory: Factory,
-        sink: Sink | None,
-        invariant: Invariant | None,
-    ) -> None:
+    def __init__(self, scenario: Scenario, subject: Subject, sink: Sink | None) -> None:
         self._scenario = scenario
-        self._factory = factory
         self._world = World(scenario.seed, plan_of(scenario), sink)
-        self._reference = Reference(factory, invariant)
-        self._witness = Witness(self._reference)
-        self._starting = "the model"
-        self._hosted: dict[str, Hosted] = {}
-        self._cluster = Cluster(self._world, Replica, self._machines)
-        self._faults = Faults(self._cluster, self._start)
+        self._oracle = Oracle(subject, upgrade=scenario.upgrades)
+        self._witness = Witness(self._oracle)
+        self._deployment = Deployment(self._world, self._oracle)
+        self._cluster = self._deployment.cluster
+        self._faults = Faults(self._cluster, self._deployment.start)
         numbers = range(1, scenario.clients + 1)
         self._callers = [Caller(self._world, n, self._cluster.endpoints) for n in numbers]
         self._operations: list[_Operation] = []
         self._run = Run(scenario, tally=Tally(runs=1))
-        self._line = self._say(0, "cluster", "starts")
+        self._line = Line(0, self._world.now, "cluster", "starts")
+        self._run.lines.append(self._line)
         self._led = ""
+        self._noted = 0  # the number of log entries that were considered for the report
         self._at_end = False
 
     # --- the cluster ---
-
-    def _machines(self) -> dict[str, StateMachine]:
-        hosted = host(self._starting, self._factory, self._reference)
-        self._hosted[self._starting] = hosted
-        return {MACHINE: hosted}
-
-    def _start(self, node: SimNode) -> None:
-        self._starting = str(node.voter)
-        node.start()
 
     def play(self) -> None:
         """Start the cluster, run all steps, then heal the faults and run the final checks.
@@ -196,7 +131,7 @@ class _Runner:
             Violation: An invariant of the protocol was violated.
         """
         for node in self._cluster.nodes:
-            self._start(node)
+            self._deployment.start(node)
         self._until(WAIT_S, lambda: self._faults.leader() is not None)
         self._note_leader()
         for number, step in enumerate(self._scenario.steps, 1):
@@ -210,6 +145,15 @@ class _Runner:
         if leads not in ("", self._led):
             self._led = leads
             self._line.results.append(f"{leads} leads")
+
+    def _note_log(self) -> None:
+        """Add the log entries that no client submitted to the current step of the report."""
+        log = self._oracle.furthest.log
+        timers = [each.entry for each in log[self._noted :] if isinstance(each.entry, Timers)]
+        if timers:
+            times = f" and {len(timers) - 1} later slots" if len(timers) > 1 else ""
+            self._line.results.append(f"timers fire in slot {timers[0].at.slot}{times}")
+        self._noted = len(log)
 
     def _until(self, longest_s: float, reached: Callable[[], bool]) -> bool:
         """Advance time until ``reached()`` is true. Return False after ``longest_s`` seconds."""
@@ -236,6 +180,10 @@ class _Runner:
             self._until(step.milliseconds / 1000, _never)
         elif isinstance(step, Snapshot):
             self._snapshot(number, step)
+        elif isinstance(step, NextTimer):
+            self._next_timer(number)
+        elif isinstance(step, Upgrade):
+            self._upgrade(number, self._faults.node(step.node))
         else:
             with self._fault(number, "nemesis"):
                 self._line.text = self._faults.strike(step)
@@ -263,9 +211,23 @@ class _Runner:
             self._line.text = (
                 f"{name}'s state machine is replaced by a fresh one, restored from its snapshot"
             )
-            snapshot = self._hosted[name].renew()
-            self._line.results.append(shown(snapshot))
-            self._faults.struck["snapshot"] += self._hosted[name].applied > 0
+            hosted = self._deployment.hosted(node)
+            self._line.results.append(display().state(hosted.renew()))
+            self._faults.struck["snapshot"] += hosted.applied > 0
+
+    def _next_timer(self, number: int) -> None:
+        self._line = self._say(number, "nemesis", "time advances to the next timer")
+        entries = len(self._oracle.furthest.log)
+        if self._deployment.jump_to_next_timer():
+            self._until(WAIT_S, lambda: len(self._oracle.furthest.log) > entries)
+        else:
+            self._line.results.append("there is none")
+
+    def _upgrade(self, number: int, node: SimNode) -> None:
+        with self._fault(number, "nemesis"):
+            self._line.text = f"{node.voter} restarts with the new code"
+            self._deployment.deploy(node)
+            self._faults.restart(node)
 
     def _ask(self, number: int, step: Ask) -> None:
         caller, what = self._callers[step.client - 1], f"submits {Asked(step.command)}"
@@ -330,7 +292,7 @@ class _Runner:
     def _ends(self, operation: _Operation, outcome: Outcome) -> None:
         operation.ended = True
         if isinstance(outcome, Done | Failed):
-            answer = _answer(outcome)
+            answer = _answer(operation.text, outcome)
             text = f"{answer}, in slot {outcome.slot}"
             operation.line.results.append(self._when(operation, text))
             self._record(operation, "fail" if answer.failed else "ok", answer.data)
@@ -369,7 +331,7 @@ class _Runner:
             witness.done(client, operation.number, text, floor, slot, answer)
         elif operation.f != WATCH:
             tally.reads += 1
-            tally.reads_of_writes += bool(self._reference.log)
+            tally.reads_of_writes += self._last_command_slot() > 0
             witness.read(client, text, floor, slot, answer, latest=operation.latest)
         else:
             tally.told += 1
@@ -381,7 +343,17 @@ class _Runner:
         self._at_end = True
         self._line = self._say(0, "nemesis", "all faults end, and pending requests complete")
         self._faults.heal()
-        progress, nodes = -1, self._cluster.nodes
+        self._converge()
+        for node in self._deployment.outdated():
+            self._upgrade(0, node)
+            self._converge()
+        self._oracle.finished()
+        self._cluster.judge(self._cluster.nodes)
+        self._judge_states()
+        self._witness.finished()
+
+    def _converge(self) -> None:
+        progress = -1
         while self._lacking():
             before, progress = progress, self._progress()
             if progress == before:
@@ -389,9 +361,6 @@ class _Runner:
                 text = f"no progress for {PROGRESS_S:.0f} s: {self._lacking()}"
                 raise Broken(properties.HEALED_CLUSTER_WORKS, text)
             self._until(PROGRESS_S, lambda: not self._lacking())
-        self._cluster.judge(nodes)
-        self._judge_states()
-        self._witness.finished()
 
     def _lacking(self) -> str:
         """Describe the outstanding work, or return "" if there is none.
@@ -402,15 +371,15 @@ class _Runner:
             if not operation.ended and not (operation.f == WATCH and self._quiet(operation)):
                 return f"{operation.client} waits for {Asked(operation.text)}"
         # Just after a power cut, all nodes are equal but have not yet reapplied the log.
-        log, nodes = self._reference.log, self._cluster.nodes
-        last = log[-1].at.slot if log else 0
+        log, nodes = self._oracle.furthest.log, self._cluster.nodes
+        last = log[-1].entry.at.slot if log else 0
         for node in nodes:
             if node.replica.executor.applied_through < last:
                 return f"{node.voter} has not reapplied slot {last}"
         return self._cluster.lacking(nodes)
 
     def _quiet(self, watch: _Operation) -> bool:
-        return self._reference.watch(watch.text, len(self._reference.log)) is None
+        return self._oracle.last_watch(watch.text) is None
 
     def _judge_watches(self) -> None:
         for operation in self._operations:
@@ -418,14 +387,19 @@ class _Runner:
                 self._witness.still_watches(operation.client, operation.text)
 
     def _progress(self) -> int:
-        nodes = self._cluster.nodes
-        applied = sum(node.replica.executor.applied_through for node in nodes)
+        # Later slots do not count, because a periodic timer fills slots forever.
+        last, nodes = self._last_command_slot(), self._cluster.nodes
+        applied = sum(min(node.replica.executor.applied_through, last) for node in nodes)
         return applied + sum(operation.ended for operation in self._operations)
 
+    def _last_command_slot(self) -> Slot:
+        entries = (logged.entry for logged in reversed(self._oracle.furthest.log))
+        return next((entry.at.slot for entry in entries if isinstance(entry, Command)), 0)
+
     def _judge_states(self) -> None:
-        right = self._reference.state()
+        right = self._oracle.new.state()
         for node in self._cluster.nodes:
-            state = b"".join(self._hosted[str(node.voter)].snapshot())
+            state = b"".join(self._deployment.hosted(node).snapshot())
             text = "{} ends with the snapshot {}; a standalone machine with the same log has {}"
             facts = (node.voter, *beside(state, right))
             properties.keep(state == right, properties.SAME_RUN_SAME_STATE, text, *facts)
@@ -433,6 +407,7 @@ class _Runner:
     # --- recording ---
 
     def _say(self, number: int, who: str, text: str) -> Line:
+        self._note_log()
         line = Line(number, self._world.now, who, text)
         self._run.lines.append(line)
         return line
@@ -443,9 +418,13 @@ class _Runner:
         time = int(self._world.now * 1e9)
         return Entry(process, type_, f, None, value, time, error)  # type: ignore[arg-type]
 
-    def break_off(self, promise: str, text: str, way: str) -> None:
+    def break_off(
+        self, promise: str, text: str, way: str, cause: BaseException | None = None
+    ) -> None:
         """Record the violation that ends the run."""
         self._run.promise, self._run.text, self._run.way = promise, text, way
+        if cause is not None:
+            self._run.traceback = crash_of(text, cause).traceback
         self._line.wrong = True
         self._run.slots = self._slots()
 
@@ -454,7 +433,7 @@ class _Runner:
         nodes = self._cluster.nodes
         up = [node for node in nodes if node.up]
         known = [node.replica.acceptor for node in up]
-        last = max((logged.at.slot for logged in self._reference.log), default=0)
+        last = max((logged.entry.at.slot for logged in self._oracle.furthest.log), default=0)
         rows = []
         for slot in range(1, last + 1):
             held = {n.voter: acceptor.held(slot) for n, acceptor in zip(up, known, strict=True)}
@@ -469,7 +448,11 @@ class _Runner:
     def sum_up(self) -> Run:
         """Complete and return the ``Run``."""
         run, effects = self._run, self._world.effects
-        run.log = self._reference.log
+        self._note_log()
+        run.log = self._oracle.furthest.log
+        run.tally.timers = sum(isinstance(logged.entry, Timers) for logged in run.log)
+        run.tally.crashes = self._oracle.crashes
+        run.tally.before_upgrade, run.tally.after_upgrade = self._oracle.upgrade_coverage()
         run.bands = sorted(self._faults.bands, key=lambda band: band.start_s)
         run.tally.deliveries = self._world.deliveries
         struck = self._faults.struck
@@ -482,9 +465,9 @@ def _patience_s(patience: Patience) -> float:
     return SOON_S if patience == "gives up" else PATIENCE_S
 
 
-def _answer(outcome: Done | Failed) -> Answer:
+def _answer(request: bytes, outcome: Done | Failed) -> Answer:
     if isinstance(outcome, Done):
-        return Answer(outcome.data, False)
+        return Answer(outcome.data, False, request)
     return Answer(outcome.reason.encode(errors="surrogateescape"), True)
 
 

@@ -157,6 +157,22 @@ class Wait:
     milliseconds: int
 
 
+@dataclass(frozen=True, slots=True)
+class NextTimer:
+    """The state machine's time jumps forward to its next timer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Upgrade:
+    """A node restarts with the new code.
+
+    If a scenario has such a step, all nodes start with the old code. Nodes that still run it after
+    the last step are then upgraded one by one.
+    """
+
+    node: int
+
+
 Step = (
     Ask
     | Read
@@ -171,6 +187,8 @@ Step = (
     | Resume
     | ClockJump
     | Wait
+    | NextTimer
+    | Upgrade
 )
 
 WORDS: Mapping[str, type[Step]] = {
@@ -187,6 +205,8 @@ WORDS: Mapping[str, type[Step]] = {
     "resume": Resume,
     "clock jump": ClockJump,
     "wait": Wait,
+    "next timer": NextTimer,
+    "upgrade": Upgrade,
 }
 _NAMES = {kind: word for word, kind in WORDS.items()}
 _CHOICES: Mapping[str, tuple[str, ...]] = {
@@ -219,6 +239,11 @@ class Scenario:
     steps: tuple[Step, ...]
     weather: tuple[Weather, ...] = ()
     seed: int = 0
+
+    @property
+    def upgrades(self) -> bool:
+        """Whether the nodes start with the old code."""
+        return any(isinstance(step, Upgrade) for step in self.steps)
 
     @property
     def size(self) -> tuple[int, int, int, int, int]:

@@ -21,6 +21,7 @@ from jepsen_like.harness.scenario import (
     Ask,
     Cut,
     Mend,
+    NextTimer,
     PowerCut,
     Read,
     Scenario,
@@ -148,7 +149,7 @@ def _fold(step: Step, nodes: int, clients: int) -> Step:
     """Renumber a step's node or client to fit the given numbers of nodes and clients."""
     if isinstance(step, Ask | Read | Watch):
         return replace(step, client=1 + (step.client - 1) % clients)
-    if isinstance(step, PowerCut | Mend | Wait) or step.node == LEADER:
+    if isinstance(step, PowerCut | Mend | Wait | NextTimer) or step.node == LEADER:
         return step
     return replace(step, node=1 + (step.node - 1) % nodes)
 
@@ -168,7 +169,7 @@ def _simpler_step(step: Step) -> Iterator[Step]:
     if isinstance(step, Ask | Read | Watch):
         if step.client > 1:
             yield replace(step, client=1)
-    elif not isinstance(step, PowerCut | Mend | Wait) and step.node != 1:
+    elif not isinstance(step, PowerCut | Mend | Wait | NextTimer) and step.node != 1:
         yield replace(step, node=1)
 
 

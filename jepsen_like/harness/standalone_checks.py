@@ -12,8 +12,8 @@ from functools import partial
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.cross_process import Address, check_everywhere
-from jepsen_like.harness.instrumented_machine import Factory
-from jepsen_like.harness.properties import Asked, Broken, shown_result
+from jepsen_like.harness.machine_calls import Factory
+from jepsen_like.harness.properties import Asked, Broken, display
 from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Read, Scenario, Snapshot, Step, Watch
 from jepsen_like.sim.exception_site import raised_by
@@ -146,7 +146,7 @@ def _tell(
     run.lines.clear()
     for number, (command, result) in enumerate(zip(commands, results, strict=True), 1):
         line = Line(number, 0.0, "machine", f"a standalone machine applies {Asked(command)}")
-        line.results += [] if result is None else [shown_result(result)]
+        line.results += [] if result is None else [display().outcome(command, result)]
         run.lines.append(line)
     for query in queries:
         number = len(run.lines) + 1

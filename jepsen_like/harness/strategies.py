@@ -24,6 +24,7 @@ from jepsen_like.harness.scenario import (
     LevelName,
     Mend,
     Mode,
+    NextTimer,
     Patience,
     Pause,
     PowerCut,
@@ -34,9 +35,11 @@ from jepsen_like.harness.scenario import (
     Shape,
     Snapshot,
     Step,
+    Upgrade,
     Wait,
     Watch,
 )
+from paxos.testing.typed_requests import Request, encoded
 
 FAULTS = (
     *("snapshot", "restart", "kill", "power cut", "partition", "pause", "clock jump"),
@@ -64,6 +67,7 @@ _KINDS: tuple[tuple[str, str], ...] = (
     ("clock jump", "clock jump"),
     *([("wait", "")] * 2),
 )
+_TIMER_KINDS = ["next timer"] * 3
 WAITS_MS = (10, 100, 400, 1500)
 JUMPS_S = (1, -1, 3600, -3600, 10**8)
 
@@ -89,13 +93,15 @@ _JUMP_S = st.sampled_from(JUMPS_S)
 @st.composite
 def scenarios(
     draw: st.DrawFn,
-    commands: st.SearchStrategy[bytes],
-    queries: st.SearchStrategy[bytes] | None = None,
-    watches: st.SearchStrategy[bytes] | None = None,
+    commands: st.SearchStrategy[Request],
+    queries: st.SearchStrategy[Request] | None = None,
+    watches: st.SearchStrategy[Request] | None = None,
     *,
     faults: Collection[str] = FAULTS,
     nodes_max: int = 5,
     clients_max: int = 3,
+    timers: bool = False,
+    upgrade: bool = False,
 ) -> Scenario:
     """Generate one scenario.
 
@@ -107,6 +113,8 @@ def scenarios(
         faults: The fault types to inject, from ``FAULTS``.
         nodes_max: The maximum cluster size.
         clients_max: The maximum number of clients.
+        timers: Whether time sometimes jumps to the state machine's next timer.
+        upgrade: Whether each node restarts with the new code at some point.
     """
     nodes = draw(st.integers(1, nodes_max))
     clients = draw(st.integers(1, clients_max))
@@ -117,23 +125,36 @@ def scenarios(
         for kind, fault in _KINDS
         if fault not in left_out and asked.get(kind, commands) is not None
     ]
-    step = _steps(kinds, asked, nodes, clients)
+    step = _steps(kinds + _TIMER_KINDS if timers else kinds, asked, nodes, clients)
     round_ = st.lists(step, max_size=ROUND_STEPS_MAX)
     rounds = draw(st.lists(round_, min_size=ROUNDS_MIN, max_size=ROUNDS_MAX))
+    steps = [step for steps in rounds for step in steps]
+    if upgrade:
+        steps = _with_upgrades(draw, steps, nodes)
     return Scenario(
         nodes,
         clients,
-        tuple(step for steps in rounds for step in steps),
+        tuple(steps),
         tuple(each for each in WEATHERS if each not in left_out and draw(_COIN)),
         draw(_SEED),
     )
+
+
+def _with_upgrades(draw: st.DrawFn, steps: Sequence[Step], nodes: int) -> list[Step]:
+    """Upgrade every node, in any order, and leave some steps before and after the rollout."""
+    position = st.integers(len(steps) // 4, len(steps) * 3 // 4)
+    positions = sorted((draw(position) for _ in range(nodes)), reverse=True)
+    mixed = list(steps)
+    for at, node in zip(positions, draw(st.permutations(range(1, nodes + 1))), strict=True):
+        mixed.insert(at, Upgrade(node))
+    return mixed
 
 
 @st.composite
 def _steps(
     draw: st.DrawFn,
     kinds: Sequence[str],
-    asked: dict[str, st.SearchStrategy[bytes] | None],
+    asked: dict[str, st.SearchStrategy[Request] | None],
     nodes: int,
     clients: int,
 ) -> Step:
@@ -141,17 +162,16 @@ def _steps(
     asks = asked.get(kind)
     if asks is not None:
         client = 1 + draw(_ANY_CLIENT) % clients
-        text = _only_bytes(draw(asks))
+        text = encoded(draw(asks))
         if kind == "watch":
             return Watch(client, text)
         patience = draw(_PATIENCE)
         if kind == "ask":
             return Ask(client, text, patience)
         return Read(client, text, draw(_LEVEL), patience)
-    if kind == "power cut":
-        return PowerCut()
-    if kind == "mend":
-        return Mend()
+    plain: dict[str, Step] = {"power cut": PowerCut(), "mend": Mend(), "next timer": NextTimer()}
+    if kind in plain:
+        return plain[kind]
     if kind == "wait":
         return Wait(draw(_WAIT_MS))
     which = draw(_ANY_NODE)
@@ -169,12 +189,3 @@ def _steps(
         "resume": Resume,
     }
     return simple[kind](node)
-
-
-def _only_bytes(drawn: object) -> bytes:
-    if not isinstance(drawn, bytes):
-        kind = type(drawn).__qualname__
-        raise TypeError(
-            f"commands, queries and watches must be bytes, but the strategy drew a {kind}"
-        )
-    return drawn

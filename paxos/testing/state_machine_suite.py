@@ -25,10 +25,14 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, islice
 
-from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Watchable, batched
+from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Timed, Watchable, batched
+from paxos.testing.display import TypedDisplay, display_of
+from paxos.testing.typed_requests import Request, encoded
+from statemachines import typed
 
 Factory = Callable[[], StateMachine]
 
@@ -54,6 +58,7 @@ _LENGTH_BYTES = 4
 _BATCH = 5
 _CHILD_TIMEOUT_S = 120
 _CUTS_MAX = 8
+_TIMERS_MAX = 20
 _NOT_ISOLATED = "a snapshot includes commands applied after snapshot() was called"
 
 
@@ -67,12 +72,13 @@ class Exercise:
 
     Attributes:
         commands: The commands to apply, in order. Include some that the state machine rejects.
-        queries: Queries that are valid after the commands.
+            Each is bytes or a typed request.
+        queries: Queries that are valid after the commands, in the same form.
         malformed: Byte strings that are neither a valid command nor a valid query.
     """
 
-    commands: Sequence[bytes]
-    queries: Sequence[bytes] = ()
+    commands: Sequence[Request]
+    queries: Sequence[Request] = ()
     malformed: Sequence[bytes] = MALFORMED
 
 
@@ -83,15 +89,19 @@ def check_state_machine(name: str, exercise: Exercise) -> None:
         StateMachineBroken: A check failed.
     """
     factory = load_factory(name)
-    check_results_equal(factory, exercise.commands)
-    check_batches_alike(factory, [*exercise.commands, *exercise.malformed])
-    check_environment_ignored(name, exercise.commands)
-    check_snapshot_round_trip(factory, exercise.commands)
-    check_snapshot_stands_still(factory, exercise.commands)
-    check_arguments_untouched(factory, exercise.commands)
-    check_failures_change_nothing(factory, [*exercise.commands, *exercise.malformed])
-    check_malformed_refused(factory, exercise.commands, exercise.malformed)
-    check_queries_change_nothing(factory, exercise.commands, exercise.queries)
+    commands = [encoded(command) for command in exercise.commands]
+    queries = [encoded(query) for query in exercise.queries]
+    if isinstance(factory(), typed.Machine):
+        check_no_crash(factory, commands, queries)
+    check_results_equal(factory, commands)
+    check_batches_alike(factory, [*commands, *exercise.malformed])
+    check_environment_ignored(name, commands)
+    check_snapshot_round_trip(factory, commands)
+    check_snapshot_stands_still(factory, commands)
+    check_arguments_untouched(factory, commands)
+    check_failures_change_nothing(factory, [*commands, *exercise.malformed])
+    check_malformed_refused(factory, commands, exercise.malformed)
+    check_queries_change_nothing(factory, commands, queries)
 
 
 def load_factory(name: str) -> Factory:
@@ -143,15 +153,47 @@ def chunks_of(machine: StateMachine) -> list[bytes]:
     return list(machine.snapshot())
 
 
+def fire_timers(machine: StateMachine) -> None:
+    """Advance time from timer to timer, as an idle cluster does after the commands."""
+    at = next(stamps())
+    # A replica ignores an exception from a timer, and keeps the state that it left.
+    with suppress(Exception):
+        for _ in range(_TIMERS_MAX):
+            due = machine.due() if isinstance(machine, Timed) else None
+            if due is None:
+                return
+            at = Stamp(at.slot + 1, 0, max(at.time, due))
+            machine.pass_time(at)  # type: ignore[attr-defined]
+
+
+def check_no_crash(factory: Factory, commands: Sequence[bytes], queries: Sequence[bytes]) -> None:
+    """Commands and queries raise no exception other than ``CommandFailed``."""
+    machine, at = factory(), stamps()
+    for number, request in enumerate([*commands, *queries]):
+        try:
+            if number < len(commands):
+                machine.apply(request, next(at))
+            else:
+                _ask(machine, request)
+        except CommandFailed:
+            continue
+        except Exception as error:
+            text = f"{display_of(factory).request(request)} raised {error!r}"
+            raise StateMachineBroken(text) from error
+
+
 def check_results_equal(factory: Factory, commands: Sequence[bytes]) -> None:
     """Two instances that apply the same commands give the same results and final state."""
     one, other = factory(), factory()
     pairs = zip(run_all(one, commands), run_all(other, commands), strict=True)
     for number, (first, second) in enumerate(pairs):
-        _expect(
-            first == second, f"command {number} gave {first!r} in one run and {second!r} in another"
-        )
-    _expect(chunks_of(one) == chunks_of(other), "the same commands led to different states")
+        if first != second:
+            first_text, second_text = _outcomes(factory, commands[number], first, second)
+            raise StateMachineBroken(
+                f"command {number} gave {first_text} in one run and {second_text} in another"
+            )
+    text = "the same commands led to different states"
+    _expect_same_state(factory, chunks_of(one), chunks_of(other), text)
 
 
 def check_environment_ignored(name: str, commands: Sequence[bytes]) -> None:
@@ -173,12 +215,16 @@ def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> No
     # Give the copy a different state first: restore must replace all of it.
     run_all(copy, commands[half:])
     copy.restore(list(original.snapshot()))
-    _expect(chunks_of(copy) == chunks_of(original), "a restored machine has a different snapshot")
+    text = "a restored machine has a different snapshot"
+    _expect_same_state(factory, chunks_of(copy), chunks_of(original), text)
     for number, command in enumerate(commands[half:], half):
         stamp = next(at)
         first, second = run(original, command, stamp), run(copy, command, stamp)
-        _expect(first == second, f"command {number} gave {second!r} after a restore, not {first!r}")
-    _expect(chunks_of(copy) == chunks_of(original), "a restored machine diverged from the original")
+        if first != second:
+            right, wrong = _outcomes(factory, command, first, second)
+            raise StateMachineBroken(f"command {number} gave {wrong} after a restore, not {right}")
+    text = "a restored machine diverged from the original"
+    _expect_same_state(factory, chunks_of(copy), chunks_of(original), text)
     copy.restore(list(factory().snapshot()))
     _expect(
         chunks_of(copy) == chunks_of(factory()),
@@ -337,8 +383,9 @@ def check_failures_change_nothing(factory: Factory, commands: Sequence[bytes]) -
     for number, command in enumerate(commands):
         result = run(machine, command, next(at))
         after = state_of(machine)
-        failed = not result.startswith(b"done ")
-        _expect(not failed or after == before, f"command {number} failed and changed the state")
+        if not result.startswith(b"done "):
+            text = f"command {number} failed and changed the state"
+            _expect_same_state(factory, [before], [after], text)
         before = after
 
 
@@ -373,11 +420,15 @@ def check_queries_change_nothing(
     before = state_of(machine)
     for number, query in enumerate(queries):
         first, second = _ask(machine, query), _ask(machine, query)
-        _expect(first == second, f"query {number} gave {first!r}, then {second!r}")
-        _expect(state_of(machine) == before, f"query {number} changed the state")
+        for one, other in zip(first, second, strict=True):
+            if one != other:
+                one_text, other_text = _outcomes(factory, query, one, other)
+                raise StateMachineBroken(f"query {number} gave {one_text}, then {other_text}")
+        text = f"query {number} changed the state"
+        _expect_same_state(factory, [before], [state_of(machine)], text)
 
 
-def _ask(machine: StateMachine, query: bytes) -> bytes:
+def _ask(machine: StateMachine, query: bytes) -> list[bytes]:
     """Run ``query`` as a query and, if the state machine supports it, as a watch."""
     answers = []
     verbs: list[Callable[[bytes], bytes | None]] = [machine.query]
@@ -385,10 +436,26 @@ def _ask(machine: StateMachine, query: bytes) -> bytes:
         verbs.append(machine.watch)
     for verb in verbs:
         try:
-            answers.append(verb(query) or b"nothing yet")
+            answer = verb(query)
+            answers.append(b"pending no event" if answer is None else _encode_result(answer))
         except CommandFailed as failure:
-            answers.append(b"failed " + str(failure).encode())
-    return b"; ".join(answers)
+            answers.append(_encode_result(failure))
+    return answers
+
+
+def _outcomes(factory: Factory, request: bytes, *results: bytes) -> list[str]:
+    display = display_of(factory)
+    return [display.outcome(request, result) for result in results]
+
+
+def _expect_same_state(factory: Factory, one: list[bytes], other: list[bytes], text: str) -> None:
+    """Compare two snapshots. For a typed state machine, the error names the field that differs."""
+    if one == other:
+        return
+    display, first, second = display_of(factory), b"".join(one), b"".join(other)
+    if isinstance(display, TypedDisplay):
+        text += f": {display.difference(first, second)} and {display.difference(second, first)}"
+    raise StateMachineBroken(text)
 
 
 def _expect(condition: bool, text: str) -> None:
@@ -427,6 +494,7 @@ def main(name: str) -> None:
         length = int.from_bytes(packed[start:stop], "big")
         lines.append(run(machine, packed[stop : stop + length], next(at)))
         start = stop + length
+    fire_timers(machine)
     lines.append(state_of(machine))
     for line in lines:
         sys.stdout.write(hashlib.blake2b(line, digest_size=16).hexdigest() + "\n")

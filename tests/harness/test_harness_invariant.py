@@ -11,8 +11,9 @@ from hypothesis import strategies as st
 from jepsen_like.harness import PromiseBroken, cluster_test, failure_text, properties
 from jepsen_like.harness.clustertest import ClusterTest
 from jepsen_like.harness.options import Budget, Options
-from jepsen_like.harness.properties import Asked, beside, described_by, shown
+from jepsen_like.harness.properties import Asked, beside, described_by
 from paxos.core.state_machine import Stamp
+from paxos.testing.display import shown
 from tests.harness import planted
 
 

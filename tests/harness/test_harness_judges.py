@@ -10,16 +10,13 @@ from jepsen_like.harness import properties
 from jepsen_like.harness.failure_text import shortfalls, steps
 from jepsen_like.harness.faults import links_of
 from jepsen_like.harness.history_check import ignores_stamps, judge
-from jepsen_like.harness.instrumented_machine import (
-    Answer,
-    Hosted,
-    Reference,
-    host,
-    numbered,
-    unnumbered,
-)
+from jepsen_like.harness.instrumented_machine import Hosted, numbered, unnumbered
 from jepsen_like.harness.log_check import Witness
+from jepsen_like.harness.log_entries import Command
+from jepsen_like.harness.machine_calls import Answer, Factory
+from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import Broken
+from jepsen_like.harness.reference import Reference
 from jepsen_like.harness.run import Tally
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import (
@@ -39,6 +36,7 @@ from jepsen_like.harness.scenario import (
     Wait,
     Watch,
 )
+from jepsen_like.harness.subject import Subject
 from jepsen_like.history import Entry
 from jepsen_like.sim.client_driver import Caller
 from paxos.core.executor import Executor
@@ -49,15 +47,20 @@ from tests.harness import planted
 ONE, TWO = Answer(b"1", False), Answer(b"2", False)
 
 
-def two_adds() -> Reference:
-    reference = Reference(planted.Watched)
-    reference.run(1, b"add", Stamp(2, 0, 0))
-    reference.run(2, b"add", Stamp(4, 0, 0))
-    return reference
+def two_adds() -> Oracle:
+    oracle = Oracle(Subject(planted.Watched))
+    oracle.new.run(Command(1, b"add", Stamp(2, 0, 0)))
+    oracle.new.run(Command(2, b"add", Stamp(4, 0, 0)))
+    return oracle
+
+
+def hosted(machine: Factory) -> Hosted:
+    oracle = Oracle(Subject(machine))
+    return Hosted("n1", oracle, oracle.new)
 
 
 def test_reference_after_fewer_commands_answers_as_it_did_then() -> None:
-    reference = two_adds()
+    reference = two_adds().new
     through = [reference.applied(slot) for slot in (1, 2, 3, 4, 9)]
     assert through == [0, 1, 1, 2, 2]
     assert [reference.query(b"", count) for count in through[1:4]] == [ONE, ONE, TWO]
@@ -147,10 +150,10 @@ class TellsTheSlot(planted.Counter):
 def test_second_opinion_is_not_asked_where_answers_depend_on_stamps() -> None:
     for machine, ignores in ((planted.Counter, True), (TellsTheSlot, False)):
         reference = Reference(machine)
-        reference.run(1, b"add", Stamp(2, 0, 0))
+        reference.run(Command(1, b"add", Stamp(2, 0, 0)))
         assert ignores_stamps(reference.log, machine) is ignores
     asked = Scenario(3, 1, (Ask(1, b"add"), Ask(1, b"add"), Read(1, b"total")))
-    assert run_scenario(asked, TellsTheSlot).promise == ""
+    assert run_scenario(asked, Subject(TellsTheSlot)).promise == ""
 
 
 # --- hosted machines ------------------------------------------------------------------------------
@@ -161,15 +164,14 @@ def test_command_with_a_number_in_front_reads_back() -> None:
 
 
 def test_hosted_machine_can_be_watched_only_if_the_users_can() -> None:
-    for machine, watchable in ((planted.Counter, False), (planted.Watched, True)):
-        hosted: Hosted = host("n1", machine, Reference(machine))
-        assert hasattr(hosted, "watch") is watchable
+    assert hosted(planted.Watched).watch(b"1") is None
+    with pytest.raises(CommandFailed, match="has no watches"):
+        hosted(planted.Counter).watch(b"1")
 
 
 def test_hosted_machine_refuses_what_the_users_refuses() -> None:
-    hosted = host("n1", planted.Counter, Reference(planted.Counter))
     with pytest.raises(CommandFailed, match="only add"):
-        hosted.apply(numbered(1, b"sub"), Stamp(1, 0, 0))
+        hosted(planted.Counter).apply(numbered(1, b"sub"), Stamp(1, 0, 0))
 
 
 class DeepRecursion(planted.Counter):
@@ -185,7 +187,7 @@ class DeepRecursion(planted.Counter):
 @pytest.mark.parametrize("depth", range(885, 905, 2))
 def test_command_near_the_recursion_bound_gives_the_same_everywhere(depth: int) -> None:
     """Every caller stands at another depth of the stack; each leaves a command the same room."""
-    run = run_scenario(Scenario(3, 1, (Ask(1, b"%d" % depth), Restart(1))), DeepRecursion)
+    run = run_scenario(Scenario(3, 1, (Ask(1, b"%d" % depth), Restart(1))), Subject(DeepRecursion))
     assert run.promise == ""
 
 
@@ -206,13 +208,13 @@ EVERYTHING = Scenario(
 
 
 def test_run_of_every_kind_of_step_twice_is_equal() -> None:
-    first, second = (run_scenario(EVERYTHING, planted.Watched) for _ in range(2))
+    first, second = (run_scenario(EVERYTHING, Subject(planted.Watched)) for _ in range(2))
     assert first.promise == ""
     assert first == second
 
 
 def test_run_of_every_kind_of_step_tells_what_had_no_effect() -> None:
-    told = steps(run_scenario(EVERYTHING, planted.Watched))
+    told = steps(run_scenario(EVERYTHING, Subject(planted.Watched)))
     assert "n1 is killed, but it was already down" in told
     assert "n2 is resumed, but it was not paused" in told
     assert "n1 is down, so it is not restored from a snapshot" in told
@@ -221,7 +223,7 @@ def test_run_of_every_kind_of_step_tells_what_had_no_effect() -> None:
 
 
 def test_run_counts_faults_that_struck_and_those_under_load() -> None:
-    tally = run_scenario(EVERYTHING, planted.Watched).tally
+    tally = run_scenario(EVERYTHING, Subject(planted.Watched)).tally
     assert tally.told == 1
     assert tally.effects["kill"] == 2
     assert tally.effects["partition"] == 1
@@ -230,21 +232,23 @@ def test_run_counts_faults_that_struck_and_those_under_load() -> None:
 
 
 def test_run_on_one_node_has_no_links_to_cut() -> None:
-    run = run_scenario(Scenario(1, 1, (Cut(1), Mend(), Ask(1, b"add"))), planted.Counter)
+    run = run_scenario(Scenario(1, 1, (Cut(1), Mend(), Ask(1, b"add"))), Subject(planted.Counter))
     assert run.promise == ""
     assert run.tally.effects == {}
 
 
 def test_run_of_a_machine_that_ends_its_process_lets_it_through() -> None:
     with pytest.raises(SystemExit):
-        run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), planted.Exits)
+        run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), Subject(planted.Exits))
 
 
 def test_run_on_replicas_that_answer_reads_from_the_past_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Executor, "query", lambda *_, **__: (Status.DONE, b"0"))
-    run = run_scenario(Scenario(3, 1, (Ask(1, b"add"), Read(1, b"total"))), planted.Counter)
+    run = run_scenario(
+        Scenario(3, 1, (Ask(1, b"add"), Read(1, b"total"))), Subject(planted.Counter)
+    )
     assert run.promise == properties.SAME_RUN_SAME_ANSWERS
     assert run.text == (
         "c1 reads b'total' at slot 2 and gets b'0'; a standalone machine with the same log returns"
@@ -254,20 +258,20 @@ def test_run_on_replicas_that_answer_reads_from_the_past_is_found(
 
 def test_run_on_replicas_that_tell_no_watch_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Executor, "watch", lambda *_, **__: None)
-    run = run_scenario(Scenario(1, 1, (Watch(1, b"1"), Ask(1, b"add"))), planted.Watched)
+    run = run_scenario(Scenario(1, 1, (Watch(1, b"1"), Ask(1, b"add"))), Subject(planted.Watched))
     assert run.promise == properties.WATCHES_TELL
 
 
 def test_run_on_replicas_that_raise_names_the_invariant(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Executor, "watch", lambda *_, **__: 1 // 0)
-    run = run_scenario(Scenario(1, 1, (Watch(1, b"1"),)), planted.Watched)
+    run = run_scenario(Scenario(1, 1, (Watch(1, b"1"),)), Subject(planted.Watched))
     assert run.promise == "invariant 0: a replica never raises"
     assert "ZeroDivisionError" in run.text
 
 
 def test_run_in_which_a_request_is_never_answered_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Caller, "leave", lambda self: None)
-    run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), planted.Counter)
+    run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), Subject(planted.Counter))
     assert run.promise == properties.HEALED_CLUSTER_WORKS
     assert run.text == "no progress for 10 s: c1 waits for b'add'"
     assert run.lines[-1].wrong

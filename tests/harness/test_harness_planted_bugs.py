@@ -8,7 +8,7 @@ import pytest
 from hypothesis import strategies as st
 
 from jepsen_like.harness import ClusterTest, PromiseBroken, cluster_test, failure_text, properties
-from jepsen_like.harness.instrumented_machine import Factory
+from jepsen_like.harness.machine_calls import Factory
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.workload.registers import Registers, operation
 from statemachines.edge_config import client

@@ -7,7 +7,7 @@ import time
 from hypothesis import strategies as st
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.instrumented_machine import restored
+from jepsen_like.harness.machine_calls import restored
 from jepsen_like.harness.properties import Broken
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.scenario import Ask, Scenario

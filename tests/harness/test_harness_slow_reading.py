@@ -5,14 +5,18 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.instrumented_machine import Factory, Hosted, Reference, numbered
+from jepsen_like.harness.instrumented_machine import Hosted, numbered
+from jepsen_like.harness.machine_calls import Factory
+from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import Broken
+from jepsen_like.harness.subject import Subject
 from paxos.core.state_machine import Stamp
 from tests.harness import planted
 
 
 def apply_all(machine: Factory, commands: int) -> Hosted:
-    hosted = Hosted("n1", machine, Reference(machine))
+    oracle = Oracle(Subject(machine))
+    hosted = Hosted("n1", oracle, oracle.new)
     for number in range(commands):
         hosted.apply(numbered(number, b"add"), Stamp(number + 1, 0, 0))
     return hosted

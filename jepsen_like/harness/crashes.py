@@ -1,0 +1,55 @@
+"""Unexpected exceptions in the user's state machine: their tracebacks, and the warning."""
+
+from __future__ import annotations
+
+import traceback
+import warnings
+from collections.abc import Iterable
+from typing import NamedTuple
+
+_LIBRARY = ("jepsen_like.", "paxos.", "statemachines.typed")
+
+
+class StateMachineCrashWarning(UserWarning):
+    """A state machine raised an exception other than ``CommandFailed`` during a cluster test."""
+
+
+class Crash(NamedTuple):
+    """An unexpected exception.
+
+    Attributes:
+        text: What raised it, for example the command.
+        traceback: The formatted traceback.
+        file: The source file that raised it.
+        line: The line number in that file.
+    """
+
+    text: str
+    traceback: str
+    file: str
+    line: int
+
+
+def crash_of(text: str, error: BaseException) -> Crash:
+    """Describe an exception. The traceback starts at the first frame of the user's code."""
+    first = error.__traceback__
+    while first is not None and first.tb_frame.f_globals.get("__name__", "").startswith(_LIBRARY):
+        first = first.tb_next
+    lines = traceback.format_exception(type(error), error, first)
+    last = traceback.extract_tb(error.__traceback__)[-1]
+    return Crash(text, "".join(lines).rstrip(), last.filename, last.lineno or 0)
+
+
+def warn(name: str, crashes: Iterable[Crash]) -> None:
+    """Show a warning for each crash: in pytest's summary, or else on standard error.
+
+    This bypasses the warning filters. With ``filterwarnings = error``, a test that was written for
+    an earlier release would otherwise start to fail.
+    """
+    for crash in crashes:
+        warning = StateMachineCrashWarning(
+            f"{name} CRASHED during the cluster test: {crash.text}\n{crash.traceback}\n"
+            "To reject a request, raise paxos.CommandFailed. To fail the test on any other"
+            " exception, pass fail_on_exception=True to cluster_test."
+        )
+        warnings.showwarning(warning, StateMachineCrashWarning, crash.file, crash.line, line="")

@@ -1,0 +1,64 @@
+"""A simulated cluster that runs the user's state machine, and the release that each node has."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import cast
+
+from jepsen_like.harness.instrumented_machine import MACHINE, Hosted, LogModel
+from jepsen_like.harness.oracle import Oracle
+from jepsen_like.sim.cluster import Cluster
+from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.world import World
+from paxos.core.replica import Replica
+from paxos.core.state_machine import StateMachine
+
+JUMP_US_MAX = 20 * 365 * 86_400 * 1_000_000
+"""A timer that is further away is taken to mean "never"; its date may not be representable."""
+
+
+class Deployment:
+    """The nodes of a run, which all start with the old code.
+
+    Attributes:
+        cluster: The simulated cluster.
+    """
+
+    def __init__(self, world: World, oracle: Oracle) -> None:
+        self._oracle = oracle
+        model = cast("StateMachine", LogModel(oracle))  # a model only applies commands
+        self.cluster = Cluster(world, Replica, lambda: {MACHINE: model})
+        self._release = dict.fromkeys(self.cluster.nodes, oracle.old)
+        self._hosted: dict[SimNode, Hosted] = {}
+        for node in self.cluster.nodes:
+            node.machines = partial(self._machines, node)
+
+    def _machines(self, node: SimNode) -> dict[str, StateMachine]:
+        self._hosted[node] = Hosted(str(node.voter), self._oracle, self._release[node])
+        return {MACHINE: self._hosted[node]}
+
+    def hosted(self, node: SimNode) -> Hosted:
+        """Return the state machine of a node's latest process."""
+        return self._hosted[node]
+
+    def start(self, node: SimNode) -> None:
+        """Start a node with the release that it has."""
+        node.start()
+
+    def deploy(self, node: SimNode) -> None:
+        """Give a node the new code, which it runs from its next start."""
+        self._release[node] = self._oracle.new
+
+    def outdated(self) -> list[SimNode]:
+        """Return the nodes that have the old code."""
+        return [node for node, release in self._release.items() if release is not self._oracle.new]
+
+    def jump_to_next_timer(self) -> bool:
+        """Advance the state machine's time to its next timer. Return False if there is none."""
+        log = self._oracle.furthest.log
+        due = max(self._hosted.values(), key=lambda hosted: hosted.applied).next_timer()
+        if due is None or not log or due - log[-1].entry.at.time > JUMP_US_MAX:
+            return False
+        chosen = self.cluster.invariants.ledger.chosen_through
+        self._oracle.time.jump(chosen, max(0, due - log[-1].entry.at.time))
+        return True

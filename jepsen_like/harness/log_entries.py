@@ -1,0 +1,64 @@
+"""The events that change a state machine, as the harness logs and replays them."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from jepsen_like.harness import properties
+from jepsen_like.harness.machine_calls import Answer, call
+from jepsen_like.harness.properties import Asked, Broken
+from paxos.core.state_machine import Stamp, StateMachine, pass_time
+
+NO_RESULT = Answer(b"", False)
+
+
+class Command(NamedTuple):
+    """A command. Its ``number`` distinguishes it from other commands with the same ``data``."""
+
+    number: int
+    data: bytes
+    at: Stamp
+
+    @property
+    def key(self) -> object:
+        """Identifies the entry on every node."""
+        return self.number
+
+    def run(self, machine: StateMachine) -> Answer:
+        """Apply the command."""
+        answer = call(machine.apply, self.data, self.at)
+        if answer is None:
+            raise Broken(properties.RESULTS_ARE_BYTES, f"apply returned None for {self}")
+        return answer
+
+    def __str__(self) -> str:
+        return str(Asked(self.data))
+
+
+class Timers(NamedTuple):
+    """The expiry of the timers that are due before the commands of a slot."""
+
+    at: Stamp
+
+    @property
+    def key(self) -> object:
+        """Identifies the entry on every node."""
+        return ("timers", self.at.slot)
+
+    def run(self, machine: StateMachine) -> Answer:
+        """Fire the timers."""
+        return call(pass_time, machine, self.at) or NO_RESULT
+
+    def __str__(self) -> str:
+        return f"the timers of slot {self.at.slot}"
+
+
+LogEntry = Command | Timers
+
+
+class Logged(NamedTuple):
+    """A log entry, with its result and the resulting state."""
+
+    entry: LogEntry
+    answer: Answer
+    state: bytes

@@ -1,0 +1,124 @@
+"""The expected results of one run: the reference of each release, and the exceptions so far."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from jepsen_like.harness import properties
+from jepsen_like.harness.crashes import Crash, crash_of
+from jepsen_like.harness.fast_forward import FastForward
+from jepsen_like.harness.log_entries import Command, LogEntry, Logged
+from jepsen_like.harness.machine_calls import Answer
+from jepsen_like.harness.properties import Broken, beside, keep
+from jepsen_like.harness.reference import Reference
+from jepsen_like.harness.subject import Subject
+from jepsen_like.sim.exception_site import raised_by
+from paxos.core.ids import Slot
+
+
+class Oracle:
+    """Knows the correct outcome of every log entry and query.
+
+    Args:
+        subject: The state machine under test.
+        upgrade: Whether nodes start with ``subject.upgrade_from``.
+
+    Attributes:
+        subject: The state machine under test.
+        new: The reference for ``subject.factory``.
+        old: The reference for the code that nodes start with. It is ``new`` without an upgrade.
+        time: The jumps of the state machine's time.
+        crashes: The first unexpected exception from each place in the code.
+    """
+
+    def __init__(self, subject: Subject, *, upgrade: bool = False) -> None:
+        self.subject = subject
+        self.new = self.old = Reference(subject.factory)
+        if upgrade and subject.upgrade_from is not None:
+            self.old = Reference(subject.upgrade_from)
+        self.time = FastForward()
+        self.crashes: dict[str, Crash] = {}
+        self._references = list(dict.fromkeys((self.new, self.old)))
+
+    @property
+    def furthest(self) -> Reference:
+        """The reference with the longest log."""
+        return max(self._references, key=lambda reference: len(reference.log))
+
+    def is_current(self, reference: Reference) -> bool:
+        """Return whether the user's requirements apply to a release.
+
+        The old code may have the very bug that the upgrade fixes.
+        """
+        return reference is self.new
+
+    def run(self, reference: Reference, entry: LogEntry) -> Logged:
+        """Return the outcome of an entry in one release, and compare it with the other release."""
+        logged = reference.run(entry)
+        index = reference.place[entry.key]
+        if self.old is not self.new and index < min(len(self.old.log), len(self.new.log)):
+            _compare_releases(self.old.log[index], self.new.log[index])
+        return logged
+
+    def outcomes(self, key: object) -> list[Logged]:
+        """Return the outcome of a log entry in each release that has applied it."""
+        return [each.log[each.place[key]] for each in self._references if key in each.place]
+
+    def queries(self, query: bytes, slot: Slot) -> list[Answer | None]:
+        """Return the result of a query at ``slot`` in each release that can have served it."""
+        return [each.query(query, each.applied(slot)) for each in self._serving(slot)]
+
+    def watches(self, query: bytes, slot: Slot) -> list[Answer | None]:
+        """Return the result of a watch at ``slot`` in each release that can have served it."""
+        return [each.watch(query, each.applied(slot)) for each in self._serving(slot)]
+
+    def last_watch(self, query: bytes) -> Answer | None:
+        """Return the result of a watch at the end of the log."""
+        return self.furthest.watch(query, len(self.furthest.log))
+
+    def _serving(self, slot: Slot) -> Iterable[Reference]:
+        entries = self.furthest.applied(slot)
+        return (each for each in self._references if each.applied(slot) == entries)
+
+    def crashed(self, what: object, error: Exception) -> None:
+        """Record that ``what`` raised an unexpected exception.
+
+        Raises:
+            Broken: The subject must not raise such exceptions.
+        """
+        text = f"{what} raised {type(error).__qualname__}"
+        if self.subject.fail_on_exception:
+            raise Broken(properties.NO_CRASH, text) from error
+        if raised_by(error) not in self.crashes:
+            self.crashes[raised_by(error)] = crash_of(text, error)
+
+    def upgrade_coverage(self) -> tuple[int, int]:
+        """Return the numbers of successful commands before and after the upgrade."""
+        if self.old is self.new:
+            return 0, 0
+        return _successes(self.old.log), _successes(self.new.log[len(self.old.log) :])
+
+    def finished(self) -> None:
+        """Check, at the end of the run, that the new code has applied the whole log."""
+        for logged in self.old.log[len(self.new.log) :]:
+            text = f"the old code runs {logged.entry}, but the new code does not{_HINT}"
+            raise Broken(properties.RELEASES_AGREE, text)
+
+
+_HINT = "; a change of behavior needs a new version of the state machine"
+
+
+def _successes(log: Iterable[Logged]) -> int:
+    return sum(isinstance(each.entry, Command) and not each.answer.failed for each in log)
+
+
+def _compare_releases(old: Logged, new: Logged) -> None:
+    promise = properties.RELEASES_AGREE
+    text = "the old code runs {} where the new code runs {}" + _HINT
+    keep(old.entry.key == new.entry.key, promise, text, old.entry, new.entry)
+    # Replicas do not compare the text of a CommandFailed, so a release may reword it.
+    rejected = all(each.answer.failed and not each.answer.crashed for each in (old, new))
+    text = "the old code answers {} with {}, but the new code with {}" + _HINT
+    keep(rejected or old.answer == new.answer, promise, text, old.entry, old.answer, new.answer)
+    text = "after {}, the old code has {}, but the new code has {}" + _HINT
+    keep(old.state == new.state, promise, text, old.entry, *beside(old.state, new.state))

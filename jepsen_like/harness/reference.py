@@ -1,0 +1,64 @@
+"""The reference state machine, against which nodes and client responses are checked.
+
+It applies the log once, in order, with no restart or restore, so its results are correct by
+definition. An upgrade test has one reference for each release, and compares the two.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+
+from jepsen_like.harness.log_entries import LogEntry, Logged
+from jepsen_like.harness.machine_calls import Answer, Factory, call, state_of
+from paxos.core.ids import Slot
+from paxos.core.state_machine import StateMachine, Watchable
+
+
+class Reference:
+    """One release of the state machine, and the log entries that nodes have applied with it.
+
+    Attributes:
+        factory: Creates the state machine.
+        machine: The state machine at the end of the log.
+        log: The entries, in order.
+        place: The index in ``log`` of each entry, by its key.
+    """
+
+    def __init__(self, factory: Factory) -> None:
+        self.factory = factory
+        self.machine = factory()
+        self.log: list[Logged] = []
+        self.place: dict[object, int] = {}
+
+    def run(self, entry: LogEntry) -> Logged:
+        """Return the outcome of an entry, applying the entry if it is not in the log yet."""
+        if entry.key not in self.place:
+            answer = entry.run(self.machine)
+            self.place[entry.key] = len(self.log)
+            self.log.append(Logged(entry, answer, state_of(self.machine)))
+        return self.log[self.place[entry.key]]
+
+    def state(self) -> bytes:
+        """Return the state at the end of the log."""
+        return self.log[-1].state if self.log else state_of(self.machine)
+
+    def applied(self, slot: Slot) -> int:
+        """Return the number of entries in the log up to and including ``slot``."""
+        return bisect_right(self.log, slot, key=lambda logged: logged.entry.at.slot)
+
+    def query(self, query: bytes, through: int) -> Answer | None:
+        """Return the result of a query after the first ``through`` entries."""
+        return call(self._after(through).query, query)
+
+    def watch(self, query: bytes, through: int) -> Answer | None:
+        """Return the result of a watch after the first ``through`` entries, or None."""
+        machine = self._after(through)
+        return call(machine.watch, query) if isinstance(machine, Watchable) else None
+
+    def _after(self, through: int) -> StateMachine:
+        if through == len(self.log):
+            return self.machine
+        machine = self.factory()
+        for logged in self.log[:through]:
+            logged.entry.run(machine)
+        return machine

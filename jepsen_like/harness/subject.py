@@ -1,0 +1,25 @@
+"""The subject of a cluster test: the user's state machine, and what is required of it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from jepsen_like.harness.invariant import Invariant
+from jepsen_like.harness.machine_calls import Factory
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """A state machine under test.
+
+    Attributes:
+        factory: Creates the state machine.
+        invariant: The user's invariant, checked on every node after every change of the state.
+        fail_on_exception: Whether an exception other than ``CommandFailed`` is a violation.
+        upgrade_from: Creates the previous release, which nodes run until their ``Upgrade`` step.
+    """
+
+    factory: Factory
+    invariant: Invariant | None = None
+    fail_on_exception: bool = False
+    upgrade_from: Factory | None = None

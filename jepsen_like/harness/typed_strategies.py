@@ -1,0 +1,122 @@
+"""Hypothesis strategies for the requests of a typed state machine, derived from annotations.
+
+Values come from small pools, so that different requests use the same keys and IDs. Each pool also
+has the edge values of its type. The first value of a pool is the one that shrinking prefers, and
+repetition sets the weight.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+from collections.abc import Iterable, Mapping
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from functools import partial
+from types import NoneType, UnionType
+from typing import Any, Literal, NewType, Union, get_args, get_origin, get_type_hints
+from uuid import UUID
+
+from hypothesis import strategies as st
+
+from jepsen_like.harness.scenario import Ask, Read, Step
+from jepsen_like.harness.shrinking import Sources
+from paxos.testing.typed_requests import encoded, request_classes
+from statemachines import typed
+
+ITEMS_MAX = 3
+"""The maximum length of a generated collection."""
+
+_PAST, _FUTURE = datetime(2001, 2, 3, 4, 5, tzinfo=UTC), datetime(2031, 1, 1, tzinfo=UTC)
+_POOLS: Mapping[object, tuple[object, ...]] = {
+    NoneType: (None,),
+    bool: (False, True),
+    int: (1, 1, 1, 2, 2, 3, 10, 100, 0, -1),
+    float: (1.0, 1.0, 2.5, 0.1, 100.0, 0.0, -1.0),
+    Decimal: tuple(map(Decimal, ("1", "1", "2.50", "0.01", "100", "0", "-1"))),
+    str: ("a", "a", "a", "a", "b", "b", "é", ""),
+    bytes: (b"a", b"a", b"a", b"a", b"b", b"b", b"\xff", b""),
+    UUID: tuple(UUID(int=number) for number in (1, 1, 1, 2, 2, 0)),
+    datetime: (_FUTURE, _FUTURE + timedelta(microseconds=1), _PAST, datetime.fromtimestamp(0, UTC)),
+    date: (_FUTURE.date(), _PAST.date(), date(2028, 2, 29)),
+    time: (time(12), time.min, time.max),
+    timedelta: tuple(timedelta(seconds=seconds) for seconds in (1, 1, 60, 86_400, 0, -1)),
+}
+
+
+_BASES: Mapping[type[Step], type] = {Ask: typed.Command, Read: typed.Query}
+
+
+def derived_sources(machine: typed.Machine[Any], kinds: Iterable[type[Step]]) -> Sources:
+    """Return a strategy for the encoded requests of each type of step, or None if it has none."""
+    classes = request_classes(machine).values()
+    return {
+        kind: _requests_of(each for each in classes if issubclass(each, _BASES.get(kind, ())))
+        for kind in kinds
+    }
+
+
+def outdated_commands(
+    old: typed.Machine[Any], new: typed.Machine[Any]
+) -> st.SearchStrategy[bytes] | None:
+    """Return a strategy for the commands that a new release removed or changed, if there are any.
+
+    Clients of the old release send them, and they are in the log that the new release replays.
+    """
+    classes, schema = request_classes(old), new.command_schema()
+    changed = (name for name, fields in old.command_schema().items() if schema.get(name) != fields)
+    return _requests_of(classes[name] for name in changed)
+
+
+def _requests_of(classes: Iterable[type]) -> st.SearchStrategy[bytes] | None:
+    strategies = [values_of(each) for each in classes]
+    return st.one_of(strategies).map(encoded) if strategies else None
+
+
+def values_of(annotation: Any) -> st.SearchStrategy[Any]:
+    """Return a strategy for the values of an annotation that typed state machines support.
+
+    Raises:
+        TypeError: No strategy can be derived for the annotation.
+    """
+    kind, inner = get_origin(annotation), get_args(annotation)
+    if kind is Literal:
+        return st.sampled_from(inner)
+    if kind in (Union, UnionType):
+        return st.one_of([values_of(each) for each in inner])
+    if kind is tuple and Ellipsis not in inner:
+        return st.tuples(*map(values_of, inner))
+    if kind in (tuple, list, frozenset, set):
+        return st.lists(values_of(inner[0]), max_size=ITEMS_MAX).map(kind)
+    if kind is dict:
+        return st.lists(st.tuples(*map(values_of, inner)), max_size=ITEMS_MAX).map(dict)
+    if isinstance(annotation, NewType):
+        return values_of(annotation.__supertype__)
+    if isinstance(annotation, enum.EnumType):
+        return st.sampled_from(annotation)  # type: ignore[arg-type]
+    if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
+        return _instances_of(annotation)
+    if annotation in _POOLS:
+        return st.sampled_from(_POOLS[annotation])
+    raise TypeError(
+        f"cannot derive a strategy for {annotation!r}; pass commands= and queries= to cluster_test"
+    )
+
+
+def _instances_of(record: Any) -> st.SearchStrategy[Any]:
+    annotations = get_type_hints(record)
+    fields = {}
+    for field in dataclasses.fields(record):
+        values = values_of(annotations[field.name])
+        has_default = field.default is not dataclasses.MISSING
+        fields[field.name] = st.just(field.default) | values if has_default else values
+    instances = st.fixed_dictionaries(fields).map(partial(_construct, record))
+    return instances.filter(lambda instance: instance is not None)
+
+
+def _construct(record: type, fields: Mapping[str, object]) -> object:
+    """Return an instance, or None if its ``__post_init__`` rejects the fields."""
+    try:
+        return record(**fields)
+    except Exception:  # noqa: BLE001 - no client can send such a request either
+        return None

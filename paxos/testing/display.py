@@ -1,0 +1,166 @@
+"""Formatting of requests, results and snapshots for test failures.
+
+The data of a hand-written state machine is shown as bytes. The data of a typed state machine is
+decoded, and two states are reduced to the first field and key in which they differ.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+from paxos.core.state_machine import StateMachine
+from paxos.testing.typed_requests import decoded, decoded_result
+from statemachines import typed
+
+WHOLE_BYTES_MAX = 4096
+"""Longer values are truncated."""
+BESIDE_BYTES_MAX = 200
+"""The number of bytes shown around the first difference between two snapshots."""
+
+
+def shown(data: bytes) -> str:
+    """Return the ``repr`` of ``data``, truncated after ``WHOLE_BYTES_MAX`` bytes."""
+    if len(data) <= WHOLE_BYTES_MAX:
+        return repr(data)
+    return f"{data[:WHOLE_BYTES_MAX]!r}... ({len(data)} bytes)"
+
+
+class Display:
+    """Formats the data of a state machine as bytes. A snapshot is given as its joined chunks."""
+
+    def request(self, data: bytes) -> str:
+        """Format a command, query or watch."""
+        return shown(data)
+
+    def result(self, request: bytes, data: bytes) -> str:
+        """Format the result of a request."""
+        return shown(data)
+
+    def outcome(self, request: bytes, tagged: bytes) -> str:
+        """Format a result that the conformance suite tagged as done, failed or raised."""
+        tag, _, data = tagged.partition(b" ")
+        if tag == b"done":
+            return self.result(request, data)
+        return f"{tag.decode()} ({data.decode(errors='backslashreplace')})"
+
+    def state(self, snapshot: bytes) -> str:
+        """Format a whole snapshot."""
+        return shown(snapshot)
+
+    def difference(self, snapshot: bytes, other: bytes) -> str:
+        """Format the part of ``snapshot`` in which it first differs from ``other``."""
+        if max(len(snapshot), len(other)) <= BESIDE_BYTES_MAX:
+            return shown(snapshot)
+        pairs = enumerate(zip(snapshot, other, strict=False))
+        shorter = min(len(snapshot), len(other))
+        same = next((at for at, (one, two) in pairs if one != two), shorter)
+        start = max(0, same - BESIDE_BYTES_MAX // 10)
+        part = snapshot[start : start + BESIDE_BYTES_MAX]
+        return f"{part!r} (from byte {start} of {len(snapshot)})"
+
+
+class TypedDisplay(Display):
+    """Formats the data of a typed state machine as Python values.
+
+    Data that no machine can decode is shown as bytes. Decoding runs the user's ``__post_init__``
+    methods, so it can raise anything, and that must not hide the failure that is being reported.
+
+    Args:
+        machines: Instances that may be overwritten, in the order in which to try them.
+    """
+
+    def __init__(self, machines: list[typed.Machine[Any]]) -> None:
+        self._machines = machines
+
+    def request(self, data: bytes) -> str:
+        """Format a request as, for example, ``Take(count=1)``."""
+        for request in self._requests(data):
+            return _short(request)
+        return super().request(data)
+
+    def result(self, request: bytes, data: bytes) -> str:
+        """Format the result of a request as the value that a client receives."""
+        for each in self._requests(request):
+            with suppress(Exception):
+                return _short(decoded_result(each, data))
+        return super().result(request, data)
+
+    def state(self, snapshot: bytes) -> str:
+        """Format a snapshot as the state dataclass."""
+        for state in self._states(snapshot):
+            return _short(state)
+        return super().state(snapshot)
+
+    def difference(self, snapshot: bytes, other: bytes) -> str:
+        """Format the first value that differs as, for example, ``stock['a'].count=1``."""
+        for machine in self._machines:
+            with suppress(Exception):
+                path, value = _first_difference(
+                    "", _restored(machine, snapshot), _restored(machine, other)
+                )
+                return f"{path.removeprefix('.')}={_short(value)}" if path else _short(value)
+        for state in self._states(snapshot):  # the two snapshots have different fields
+            return _short(state)
+        return super().difference(snapshot, other)
+
+    def _requests(self, data: bytes) -> Iterator[object]:
+        for machine in self._machines:
+            with suppress(Exception):
+                yield decoded(machine, data)
+
+    def _states(self, snapshot: bytes) -> Iterator[object]:
+        for machine in self._machines:
+            with suppress(Exception):
+                yield _restored(machine, snapshot)
+
+
+def display_of(*factories: Callable[[], StateMachine]) -> Display:
+    """Return the display for one or more releases of a state machine, the newest first."""
+    machines = [factory() for factory in factories]
+    typed_ones = [machine for machine in machines if isinstance(machine, typed.Machine)]
+    return TypedDisplay(typed_ones) if typed_ones else Display()
+
+
+def _restored(machine: typed.Machine[Any], snapshot: bytes) -> object:
+    size = typed.CHUNK_BYTES_MAX  # the size of every chunk but the last
+    machine.restore(snapshot[start : start + size] for start in range(0, len(snapshot), size))
+    return machine.state
+
+
+class _Missing:
+    def __repr__(self) -> str:
+        return "<missing>"
+
+
+def _first_difference(path: str, one: Any, other: Any) -> tuple[str, object]:
+    """Return the path of the first difference, and the value that ``one`` has there."""
+    if type(one) is not type(other):
+        return path, one
+    mine, theirs = _members(one), _members(other)
+    # Sorted, so that both sides of a comparison name the same member.
+    for name in sorted(mine.keys() | theirs.keys(), key=lambda name: (len(name), name)):
+        value, their_value = mine.get(name, _Missing()), theirs.get(name, _Missing())
+        # Values that are equal can have different encodings, such as 1 and True.
+        if repr(value) != repr(their_value):
+            return _first_difference(path + name, value, their_value)
+    if isinstance(one, dict):
+        return f"list({path.removeprefix('.')})", list(one)  # only the order of the keys differs
+    return path, one
+
+
+def _members(value: Any) -> dict[str, object]:
+    if isinstance(value, dict):
+        return {f"[{key!r}]": item for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return {f"[{index}]": item for index, item in enumerate(value)}
+    if dataclasses.is_dataclass(value):
+        return {f".{field.name}": getattr(value, field.name) for field in dataclasses.fields(value)}
+    return {}
+
+
+def _short(value: object) -> str:
+    text = repr(value)
+    return text if len(text) <= WHOLE_BYTES_MAX else f"{text[:WHOLE_BYTES_MAX]}..."

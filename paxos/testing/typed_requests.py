@@ -1,0 +1,42 @@
+"""Access to the request classes of a typed state machine, for test tools."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from statemachines import typed
+
+Request = bytes | typed.Command[Any, Any] | typed.Query[Any, Any]
+"""A command, query or watch: either a typed request or its encoding."""
+
+
+def encoded(request: object) -> bytes:
+    """Return the bytes that a state machine receives for a request.
+
+    Raises:
+        TypeError: ``request`` is neither bytes nor a typed request.
+        RequestInvalid: A field of a typed request does not match its annotation.
+    """
+    if isinstance(request, bytes):
+        return request
+    if isinstance(request, typed.Command | typed.Query):
+        return typed.request_bytes(request)
+    raise TypeError(
+        "commands, queries and watches must be bytes or typed requests,"
+        f" not {type(request).__qualname__}"
+    )
+
+
+def request_classes(machine: typed.Machine[Any]) -> dict[str, type]:
+    """Return the classes of a machine's commands, queries and watches, by wire name."""
+    return {**machine._commands, **machine._queries}
+
+
+def decoded(machine: typed.Machine[Any], data: bytes) -> Any:
+    """Return the request that ``data`` encodes, or raise ``CommandFailed``."""
+    return typed._request_of(data, request_classes(machine))
+
+
+def decoded_result(request: Any, data: bytes) -> object:
+    """Return the result of ``request`` that ``data`` encodes, or raise ``AnswerInvalid``."""
+    return typed._result(request, data)
