@@ -12,6 +12,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from types import FrameType
 from typing import Any
@@ -50,9 +51,10 @@ from jepsen_like.harness.strategies import FAULTS, scenarios
 from jepsen_like.harness.subject import Subject
 from jepsen_like.harness.typed_strategies import derived_sources, outdated_commands
 from jepsen_like.harness.verdicts import PromiseBroken, ProvedNothing
-from paxos.core.state_machine import StateMachine, Timed, Watchable
+from paxos.core.state_machine import StateMachine, Watchable, supported_versions
 from paxos.testing.display import display_of
-from paxos.testing.typed_requests import Request, encoded
+from paxos.testing.state_machine_suite import at_newest
+from paxos.testing.typed_requests import Request, encoded, has_timers
 from statemachines import typed
 
 ATTRIBUTE = "paxos_cluster_test"
@@ -240,7 +242,7 @@ class ClusterTest:
             faults=self._faults,
             nodes_max=self._nodes_max,
             clients_max=self._clients_max,
-            timers=isinstance(sample, Timed),
+            timers=has_timers(sample),
             upgrade=upgrade,
         )
         name = f"{self.options.test or self._machine.__module__} {self.name}"
@@ -283,6 +285,8 @@ class ClusterTest:
         if not self._elsewhere:
             return None
         address = other_processes.address_of(self._machine)
+        if self._upgrade_from is not None:
+            address = replace(address, old_version=supported_versions(self._upgrade_from())[1])
         try:
             other_processes.check_everywhere(address, ())  # verify that subprocesses can load it
         except properties.Broken:
@@ -292,8 +296,8 @@ class ClusterTest:
     def _stages(self, subject: Subject, address: other_processes.Address | None) -> list[Stage]:
         judged = HistoryCheck(subject)
         on_cluster = partial(run_scenario, subject=subject)
-        alone = partial(run_alone, factory=self._machine, address=address)
-        determinism = DeterminismCheck(self._machine)
+        alone = partial(run_alone, factory=at_newest(self._machine), address=address)
+        determinism = DeterminismCheck(at_newest(self._machine))
         return [
             Stage(_as_drawn, determinism.before(judged.run)),
             Stage(resumed_half_way, determinism.before(on_cluster)),

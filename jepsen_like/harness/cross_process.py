@@ -68,11 +68,15 @@ SUSPECTS = (
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """The import location of a state machine factory."""
+    """The import location of a state machine factory.
+
+    If ``old_version`` is not 0, the migration from that version is checked as well.
+    """
 
     module: str
     path: str
     attribute: str
+    old_version: int = 0
 
 
 def address_of(factory: Callable[[], object]) -> Address:
@@ -119,7 +123,7 @@ class Process:
             self._died()
 
     def answer(self) -> list[bytes]:
-        """Read the response: the results, followed by the snapshot.
+        """Read the response: the results, the snapshot, and the snapshot after an upgrade.
 
         Raises:
             CannotLoadElsewhere: The subprocess could not run the commands.
@@ -203,6 +207,7 @@ def _request(address: Address, commands: Sequence[bytes], queries: Sequence[byte
         "module": address.module,
         "path": address.path,
         "attribute": address.attribute,
+        "old_version": address.old_version,
         "commands": [command.decode("latin-1") for command in commands],
         "queries": [query.decode("latin-1") for query in queries],
     }
@@ -251,7 +256,8 @@ def _describe(
         request = queries[where - len(commands)]
         what = f"the query {Asked(request)}"
     else:
-        states = beside(home, away)
-        return "the snapshot is {} in one process and {} in another".format(*states)
+        when = "" if where == len(commands) + len(queries) else " after the migration"
+        one_state, other_state = beside(home, away)
+        return f"the snapshot{when} is {one_state} in one process and {other_state} in another"
     one, other = display().outcome(request, home), display().outcome(request, away)
     return f"{what} gives {one} in one process and {other} in another"

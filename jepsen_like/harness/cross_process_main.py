@@ -18,11 +18,12 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from paxos.core.state_machine import StateMachine
-from paxos.testing.state_machine_suite import fire_timers, run, run_all, stamps, state_of
+from paxos.core.state_machine import Described, StateMachine, migrate, supported_versions
+from paxos.testing.state_machine_suite import at_newest, fire_timers, run, run_all, stamps, state_of
 
 
 def move_clocks(offset_s: float) -> None:
@@ -58,7 +59,7 @@ def _move_dates() -> None:
 
     Subclasses would not do: typed state machines accept only the exact types.
     """
-    methods = {
+    methods: dict[str, Callable[..., Any]] = {
         "now": lambda cls, tz=None: cls.fromtimestamp(time.time(), tz),
         "utcnow": lambda cls: cls.fromtimestamp(time.time(), dt.UTC).replace(tzinfo=None),
         "today": lambda cls: cls.fromtimestamp(time.time()),
@@ -108,13 +109,34 @@ def answer(request: dict[str, Any]) -> dict[str, Any]:
     factory = load(request["module"], request["path"], request["attribute"])
     commands = [command.encode("latin-1") for command in request["commands"]]
     queries = [query.encode("latin-1") for query in request["queries"]]
-    machine = factory()
+    machine = at_newest(factory)()
     results = run_all(machine, commands)
     at = next(stamps())
     asked = [run(_Asked(machine), query, at) for query in queries]
     fire_timers(machine)
-    texts = [result.decode("latin-1") for result in (*results, *asked, state_of(machine))]
+    upgraded = _upgraded(factory(), request["old_version"], commands)
+    texts = [result.decode("latin-1") for result in (*results, *asked, state_of(machine), upgraded)]
     return {"texts": texts}
+
+
+def _upgraded(machine: StateMachine, version: int, commands: list[bytes]) -> bytes:
+    """Apply the commands at an old version, migrate to the newest, and return the snapshot."""
+    oldest, newest = supported_versions(machine)
+    if not oldest <= version < newest:
+        return b""
+    at = stamps()
+    try:
+        if isinstance(machine, Described):
+            machine.adopt(version, b"")
+        else:
+            migrate(machine, oldest, version, next(at))
+        for command in commands:
+            with suppress(Exception):  # a failed command is a result like any other
+                machine.apply(command, next(at).at_version(version))
+        migrate(machine, version, newest, next(at))
+        return state_of(machine)
+    except Exception as error:  # noqa: BLE001 - the run on a cluster reports it, with the traceback
+        return type(error).__qualname__.encode()
 
 
 class _Asked:

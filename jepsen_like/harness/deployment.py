@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import cast
 
+from jepsen_like.harness.hosted_versions import host
 from jepsen_like.harness.instrumented_machine import MACHINE, Hosted, LogModel
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.sim.cluster import Cluster
@@ -34,16 +35,17 @@ class Deployment:
             node.machines = partial(self._machines, node)
 
     def _machines(self, node: SimNode) -> dict[str, StateMachine]:
-        self._hosted[node] = Hosted(str(node.voter), self._oracle, self._release[node])
+        self._hosted[node] = host(
+            str(node.voter),
+            self._oracle,
+            self._release[node],
+            lambda: node.replica.executor.applied_through,
+        )
         return {MACHINE: self._hosted[node]}
 
     def hosted(self, node: SimNode) -> Hosted:
         """Return the state machine of a node's latest process."""
         return self._hosted[node]
-
-    def start(self, node: SimNode) -> None:
-        """Start a node with the release that it has."""
-        node.start()
 
     def deploy(self, node: SimNode) -> None:
         """Give a node the new code, which it runs from its next start."""
@@ -53,9 +55,19 @@ class Deployment:
         """Return the nodes that have the old code."""
         return [node for node, release in self._release.items() if release is not self._oracle.new]
 
+    def not_in_force(self) -> str:
+        """Describe the part of the new code that has not taken effect, or return "" if none."""
+        for node in self.cluster.nodes:
+            status = node.replica.activation.status().get(MACHINE)
+            if status is not None and status.version != status.newest:
+                return f"{node.voter} runs version {status.version} instead of {status.newest}"
+            if status is not None and status.disabled:
+                return f"{node.voter} refuses {', '.join(status.disabled)}"
+        return ""
+
     def jump_to_next_timer(self) -> bool:
         """Advance the state machine's time to its next timer. Return False if there is none."""
-        log = self._oracle.furthest.log
+        log = self._oracle.furthest.steps
         due = max(self._hosted.values(), key=lambda hosted: hosted.applied).next_timer()
         if due is None or not log or due - log[-1].entry.at.time > JUMP_US_MAX:
             return False

@@ -19,7 +19,7 @@ from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Scenario
 from jepsen_like.harness.shared_state import SharedState, kept_by_both
 from paxos.core.state_machine import Stamp, StateMachine
-from paxos.testing.state_machine_suite import stamps
+from paxos.testing.state_machine_suite import stamp_for, stamps
 
 _FIX_HINT = "; create it per instance in __init__"
 
@@ -198,6 +198,6 @@ class _Pair:
 
 
 def _apply(machine: StateMachine, command: bytes, at: Stamp, results: list[str]) -> Answer | None:
-    answer = call(machine.apply, command, at)
+    answer = call(machine.apply, command, stamp_for(machine, at))
     results.append(str(answer))
     return answer

@@ -7,7 +7,6 @@ fault for the failure report. Only faults that had an effect count toward covera
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 
 from jepsen_like.harness.scenario import (
     LEADER,
@@ -52,14 +51,12 @@ class Faults:
 
     Args:
         cluster: The simulated cluster.
-        start: Starts a node.
     """
 
-    def __init__(self, cluster: Cluster, start: Callable[[SimNode], None]) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.struck: Counter[str] = Counter()
         self.bands: list[Band] = []
         self._cluster = cluster
-        self._start = start
         self._cuts: list[tuple[list[Link], network.Cut]] = []
         self._began: dict[tuple[str, int], float] = {}  # start time by (fault type, node)
 
@@ -138,7 +135,7 @@ class Faults:
 
     def _start_again(self, node: SimNode) -> None:
         self._end("kill", node)
-        self._start(node)
+        node.start()
 
     def _pause(self, node: SimNode) -> str:
         if not node.up or node.paused:

@@ -18,6 +18,7 @@ from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Scenario
 from jepsen_like.harness.subject import Subject
 from jepsen_like.history import Entry
+from paxos.testing.state_machine_suite import at_newest, stamp_for
 
 BUDGET = Budget(seconds=1.0)
 """The time limit of the history check.
@@ -35,7 +36,7 @@ def judge(history: Sequence[Entry], factory: Factory) -> Result:
         factory: Creates the state machine, whose results must not depend on the ``Stamp``.
     """
     verbs = {APPLY: Verb(_encode, _decode), QUERY: Verb(_encode, _decode, is_query=True)}
-    model = StateMachineModel(factory, verbs)
+    model = StateMachineModel(factory, verbs, stamp=stamp_for(factory(), ORIGIN))
     return check([entry for entry in history if entry.f in verbs], model, BUDGET)
 
 
@@ -46,9 +47,10 @@ def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
     therefore be checked only if the state machine does not depend on them.
     """
     machine = factory()
+    at = stamp_for(machine, ORIGIN)
     for logged in log:
         entry = logged.entry
-        if isinstance(entry, Command) and entry._replace(at=ORIGIN).run(machine) != logged.answer:
+        if isinstance(entry, Command) and entry._replace(at=at).run(machine) != logged.answer:
             return False
         if state_of(machine) != logged.state:
             return False
@@ -75,7 +77,7 @@ class HistoryCheck:
         run = self._last
         if run is None or run.scenario != scenario:
             run = self.run(scenario)
-        factory = self._subject.factory
+        factory = at_newest(self._subject.factory)
         # The checker has one model, so only ``log_check`` covers a history of two releases.
         if not run.promise and not scenario.upgrades and ignores_stamps(run.log, factory):
             result = judge(run.history, factory)

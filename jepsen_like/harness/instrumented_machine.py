@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.invariant import Invariant
-from jepsen_like.harness.log_entries import Command, LogEntry, Timers
+from jepsen_like.harness.log_entries import Adoption, Command, LogEntry, Migration, Timers
 from jepsen_like.harness.machine_calls import (
     Answer,
     SlowReading,
@@ -23,12 +23,16 @@ from jepsen_like.harness.machine_calls import (
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import Asked, Broken, beside, display, keep
 from jepsen_like.harness.reference import Reference
-from paxos.core.state_machine import CommandFailed, Stamp, Timed, Watchable
+from paxos.core.errors import MachineIncompatible
+from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Timed, Watchable
 
 MACHINE = "machine"
 """The name of the user's state machine in the simulated cluster."""
 
 _NUMBER_BYTES = 4
+
+NO_OP = b"\xff" * _NUMBER_BYTES
+"""A command that the wrappers do not pass to the user's state machine."""
 
 
 def numbered(number: int, command: bytes) -> bytes:
@@ -56,11 +60,14 @@ class Hosted:
         self._oracle = oracle
         self._reference = reference
         self._machine = reference.factory()
+        self._version = 1
         self._past = ""  # text for failure reports that mentions a restore
         self._reading: SlowReading | None = None  # advances one chunk per log entry
 
     def apply(self, data: bytes, at: Stamp) -> bytes:
         """Apply a command, and compare the result and state with the reference."""
+        if data == NO_OP:
+            return b""
         number, command = unnumbered(data)
         self._run(Command(number, command, self._oracle.time.shifted(at)))
         return _first_answer(self._oracle, number).unwrap()
@@ -88,12 +95,13 @@ class Hosted:
         if due is not None and due <= at.time:
             self._run(Timers(at))
 
-    def _run(self, entry: LogEntry) -> Answer:
+    def _run(self, entry: LogEntry) -> None:
         before = state_of(self._machine)
         answer = entry.run(self._machine)
         is_command = isinstance(entry, Command)
-        if answer.error is not None and (answer.crashed or not is_command):
-            self._crashed(entry, answer.error)
+        if answer.error is not None:
+            self._failed(entry, answer.error)
+        self._version = entry.at.version
         after = state_of(self._machine)
         if answer.failed and is_command:
             text = "{} rejected {} ({}), but its state changed from {} to {}"
@@ -111,13 +119,22 @@ class Hosted:
         facts = (entry, self._node, self._past, *beside(after, right.state))
         keep(after == right.state, broken, text, *facts)
         invariant = self._oracle.subject.invariant
-        if invariant is not None and self._is_current():
+        if invariant is not None and self._is_current() and not isinstance(entry, Adoption):
             self._ask_invariant(invariant, entry, after)
         self._read_on()
-        return answer
+
+    def _failed(self, entry: LogEntry, error: Exception) -> None:
+        if isinstance(error, MachineIncompatible):
+            raise Broken(properties.CODE_IS_COMPATIBLE, f"{self._node} stops at {entry}: {error}")
+        if isinstance(entry, Migration | Adoption):
+            text = f"{entry} raised {type(error).__qualname__} on {self._node}"
+            raise Broken(properties.MIGRATION_WORKS, text) from error
+        if isinstance(entry, Timers) or not isinstance(error, CommandFailed):
+            self._crashed(entry, error)
 
     def _is_current(self) -> bool:
-        return self._oracle.is_current(self._reference)
+        """Whether the user's requirements apply. An older version may have the bug being fixed."""
+        return self._reference is self._oracle.new and self._version == self._oracle.newest
 
     def _crashed(self, what: object, error: Exception) -> None:
         if self._is_current():
@@ -189,7 +206,7 @@ class Hosted:
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Restore a new state machine from a snapshot, and check that the snapshot round-trips."""
         kept = list(chunks)
-        machine = restored(self._reference.factory, list(kept))
+        machine = restored(self._blank, list(kept))
         before, after = b"".join(kept), state_of(machine)
         text = "{} was restored from the snapshot {}, but its snapshot is now {}"
         same = before == after
@@ -197,6 +214,10 @@ class Hosted:
         self._machine = machine
         self._reading = None
         self._past = ", restored from its snapshot,"
+
+    def _blank(self) -> StateMachine:
+        """Return a new state machine, as a node has it just before it restores a snapshot."""
+        return self._reference.factory()
 
     def renew(self) -> bytes:
         """Replace the state machine with one restored from its snapshot; return the snapshot."""
@@ -219,7 +240,7 @@ class LogModel:
 
     def apply(self, data: bytes, at: Stamp) -> bytes:
         """Return the logged result of a command."""
-        return _first_answer(self._oracle, unnumbered(data)[0]).unwrap()
+        return b"" if data == NO_OP else _first_answer(self._oracle, unnumbered(data)[0]).unwrap()
 
 
 def _first_answer(oracle: Oracle, number: int) -> Answer:

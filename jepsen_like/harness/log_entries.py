@@ -7,7 +7,7 @@ from typing import NamedTuple
 from jepsen_like.harness import properties
 from jepsen_like.harness.machine_calls import Answer, call
 from jepsen_like.harness.properties import Asked, Broken
-from paxos.core.state_machine import Stamp, StateMachine, pass_time
+from paxos.core.state_machine import Described, Stamp, StateMachine, migrate, pass_time
 
 NO_RESULT = Answer(b"", False)
 
@@ -53,7 +53,46 @@ class Timers(NamedTuple):
         return f"the timers of slot {self.at.slot}"
 
 
-LogEntry = Command | Timers
+class Migration(NamedTuple):
+    """The conversion of the state to ``at.version``."""
+
+    at: Stamp
+
+    @property
+    def key(self) -> object:
+        """Identifies the entry on every node."""
+        return ("migration", self.at.version)
+
+    def run(self, machine: StateMachine) -> Answer:
+        """Run the migration, if the state machine has one."""
+        version = self.at.version
+        return call(migrate, machine, version - 1, version, self.at) or NO_RESULT
+
+    def __str__(self) -> str:
+        return f"the migration to version {self.at.version}"
+
+
+class Adoption(NamedTuple):
+    """The switch of a typed state machine to ``at.version`` and to the commands in ``schema``."""
+
+    schema: bytes
+    at: Stamp
+
+    @property
+    def key(self) -> object:
+        """Identifies the entry on every node."""
+        return ("adoption", self.at.slot, self.at.version, self.schema)
+
+    def run(self, machine: StateMachine) -> Answer:
+        """Switch the state machine."""
+        assert isinstance(machine, Described)
+        return call(machine.adopt, self.at.version, self.schema) or NO_RESULT
+
+    def __str__(self) -> str:
+        return f"the activation of version {self.at.version} in slot {self.at.slot}"
+
+
+LogEntry = Command | Timers | Migration | Adoption
 
 
 class Logged(NamedTuple):

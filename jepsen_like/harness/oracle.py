@@ -14,6 +14,7 @@ from jepsen_like.harness.reference import Reference
 from jepsen_like.harness.subject import Subject
 from jepsen_like.sim.exception_site import raised_by
 from paxos.core.ids import Slot
+from paxos.core.state_machine import supported_versions
 
 
 class Oracle:
@@ -27,6 +28,7 @@ class Oracle:
         subject: The state machine under test.
         new: The reference for ``subject.factory``.
         old: The reference for the code that nodes start with. It is ``new`` without an upgrade.
+        newest: The newest version that the new code supports.
         time: The jumps of the state machine's time.
         crashes: The first unexpected exception from each place in the code.
     """
@@ -36,28 +38,22 @@ class Oracle:
         self.new = self.old = Reference(subject.factory)
         if upgrade and subject.upgrade_from is not None:
             self.old = Reference(subject.upgrade_from)
+        self.newest = supported_versions(self.new.machine)[1]
         self.time = FastForward()
         self.crashes: dict[str, Crash] = {}
         self._references = list(dict.fromkeys((self.new, self.old)))
 
     @property
     def furthest(self) -> Reference:
-        """The reference with the longest log."""
-        return max(self._references, key=lambda reference: len(reference.log))
-
-    def is_current(self, reference: Reference) -> bool:
-        """Return whether the user's requirements apply to a release.
-
-        The old code may have the very bug that the upgrade fixes.
-        """
-        return reference is self.new
+        """The reference that has applied the most, or the new one if both have applied as much."""
+        return max(self._references, key=lambda each: (len(each.steps), bool(each.log)))
 
     def run(self, reference: Reference, entry: LogEntry) -> Logged:
         """Return the outcome of an entry in one release, and compare it with the other release."""
         logged = reference.run(entry)
-        index = reference.place[entry.key]
-        if self.old is not self.new and index < min(len(self.old.log), len(self.new.log)):
-            _compare_releases(self.old.log[index], self.new.log[index])
+        index = len(reference.steps) - 1
+        if self.old is not self.new and 0 <= index < min(len(self.old.steps), len(self.new.steps)):
+            _compare_releases(self.old.steps[index], self.new.steps[index])
         return logged
 
     def outcomes(self, key: object) -> list[Logged]:
@@ -77,8 +73,8 @@ class Oracle:
         return self.furthest.watch(query, len(self.furthest.log))
 
     def _serving(self, slot: Slot) -> Iterable[Reference]:
-        entries = self.furthest.applied(slot)
-        return (each for each in self._references if each.applied(slot) == entries)
+        steps = self.furthest.stepped(slot)
+        return (each for each in self._references if each.stepped(slot) == steps)
 
     def crashed(self, what: object, error: Exception) -> None:
         """Record that ``what`` raised an unexpected exception.
@@ -96,11 +92,15 @@ class Oracle:
         """Return the numbers of successful commands before and after the upgrade."""
         if self.old is self.new:
             return 0, 0
-        return _successes(self.old.log), _successes(self.new.log[len(self.old.log) :])
+        return _successes(self.old.steps), _successes(
+            each
+            for each in self.new.steps[len(self.old.steps) :]
+            if each.entry.at.version == self.newest
+        )
 
     def finished(self) -> None:
         """Check, at the end of the run, that the new code has applied the whole log."""
-        for logged in self.old.log[len(self.new.log) :]:
+        for logged in self.old.steps[len(self.new.steps) :]:
             text = f"the old code runs {logged.entry}, but the new code does not{_HINT}"
             raise Broken(properties.RELEASES_AGREE, text)
 

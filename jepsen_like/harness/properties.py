@@ -35,7 +35,9 @@ LINEARIZABLE = "linearizable: every answer fits one order of all operations"
 WATCHES_TELL = "a watch tells what there is to tell"
 HEALED_CLUSTER_WORKS = "a healed cluster does what it is asked"
 RELEASES_AGREE = "the old and the new code agree until a new version takes effect"
-UPGRADE_COMPLETES = "every node runs the new code, and its version takes effect"
+CODE_IS_COMPATIBLE = "the code can run what is in the log"
+MIGRATION_WORKS = "a migration never fails"
+UPGRADE_COMPLETES = "the new version takes effect once every node runs the new code"
 
 _SAME_RUN = (SAME_RUN_SAME_ANSWERS, SAME_RUN_SAME_STATE, SNAPSHOT_IS_ALL)
 

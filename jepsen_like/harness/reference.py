@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 
-from jepsen_like.harness.log_entries import LogEntry, Logged
+from jepsen_like.harness.log_entries import Command, LogEntry, Logged, Timers
 from jepsen_like.harness.machine_calls import Answer, Factory, call, state_of
 from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine, Watchable
@@ -21,6 +21,8 @@ class Reference:
         factory: Creates the state machine.
         machine: The state machine at the end of the log.
         log: The entries, in order.
+        steps: The commands and timers in ``log``. Every release must have the same ones, whereas
+            its migrations depend on the version at which it starts.
         place: The index in ``log`` of each entry, by its key.
     """
 
@@ -28,6 +30,7 @@ class Reference:
         self.factory = factory
         self.machine = factory()
         self.log: list[Logged] = []
+        self.steps: list[Logged] = []
         self.place: dict[object, int] = {}
 
     def run(self, entry: LogEntry) -> Logged:
@@ -36,6 +39,8 @@ class Reference:
             answer = entry.run(self.machine)
             self.place[entry.key] = len(self.log)
             self.log.append(Logged(entry, answer, state_of(self.machine)))
+            if isinstance(entry, Command | Timers):
+                self.steps.append(self.log[-1])
         return self.log[self.place[entry.key]]
 
     def state(self) -> bytes:
@@ -44,7 +49,11 @@ class Reference:
 
     def applied(self, slot: Slot) -> int:
         """Return the number of entries in the log up to and including ``slot``."""
-        return bisect_right(self.log, slot, key=lambda logged: logged.entry.at.slot)
+        return bisect_right(self.log, slot, key=_slot_of)
+
+    def stepped(self, slot: Slot) -> int:
+        """Return the number of ``steps`` up to and including ``slot``."""
+        return bisect_right(self.steps, slot, key=_slot_of)
 
     def query(self, query: bytes, through: int) -> Answer | None:
         """Return the result of a query after the first ``through`` entries."""
@@ -62,3 +71,7 @@ class Reference:
         for logged in self.log[:through]:
             logged.entry.run(machine)
         return machine
+
+
+def _slot_of(logged: Logged) -> Slot:
+    return logged.entry.at.slot

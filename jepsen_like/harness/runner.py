@@ -15,9 +15,9 @@ from jepsen_like.harness import properties
 from jepsen_like.harness.crashes import crash_of
 from jepsen_like.harness.deployment import Deployment
 from jepsen_like.harness.faults import Faults
-from jepsen_like.harness.instrumented_machine import MACHINE, numbered
+from jepsen_like.harness.instrumented_machine import MACHINE, NO_OP, numbered
 from jepsen_like.harness.log_check import Witness
-from jepsen_like.harness.log_entries import Command, Timers
+from jepsen_like.harness.log_entries import Command, Migration, Timers
 from jepsen_like.harness.machine_calls import Answer
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import Asked, Broken, beside, display
@@ -43,6 +43,7 @@ from jepsen_like.sim.invariants import NAMES, Violation
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.world import Sink, World
 from paxos.core.client_events import Done, Failed, Outcome, Refused
+from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 
@@ -95,8 +96,13 @@ def run_scenario(scenario: Scenario, subject: Subject, sink: Sink | None = None)
     except Broken as broken:
         runner.break_off(broken.promise, broken.text, broken.way, broken.__cause__)
     except Violation as violation:
-        name = f"invariant {violation.number}: {NAMES[violation.number]}"
-        runner.break_off(name, violation.text, violation.rule)
+        if isinstance(violation.__cause__, MachineIncompatible):
+            runner.break_off(
+                properties.CODE_IS_COMPATIBLE, f"a node stops: {violation.__cause__}", ""
+            )
+        else:
+            name = f"invariant {violation.number}: {NAMES[violation.number]}"
+            runner.break_off(name, violation.text, violation.rule)
     return runner.sum_up()
 
 
@@ -110,7 +116,7 @@ class _Runner:
         self._witness = Witness(self._oracle)
         self._deployment = Deployment(self._world, self._oracle)
         self._cluster = self._deployment.cluster
-        self._faults = Faults(self._cluster, self._deployment.start)
+        self._faults = Faults(self._cluster)
         numbers = range(1, scenario.clients + 1)
         self._callers = [Caller(self._world, n, self._cluster.endpoints) for n in numbers]
         self._operations: list[_Operation] = []
@@ -118,7 +124,7 @@ class _Runner:
         self._line = Line(0, self._world.now, "cluster", "starts")
         self._run.lines.append(self._line)
         self._led = ""
-        self._noted = 0  # the number of log entries that were considered for the report
+        self._noted: set[object] = set()  # the log entries that were considered for the report
         self._at_end = False
 
     # --- the cluster ---
@@ -130,14 +136,22 @@ class _Runner:
             Broken: A property of the state machine was violated.
             Violation: An invariant of the protocol was violated.
         """
-        for node in self._cluster.nodes:
-            self._deployment.start(node)
+        self._cluster.start()
         self._until(WAIT_S, lambda: self._faults.leader() is not None)
+        if self._scenario.upgrades:
+            self._write_first_batch()
         self._note_leader()
         for number, step in enumerate(self._scenario.steps, 1):
             self._step(number, step)
             self._note_leader()
         self._heal()
+
+    def _write_first_batch(self) -> None:
+        """Let the old code start the log. A cluster with an empty log would skip the upgrade."""
+        ended: list[Outcome] = []
+        self._callers[0].submit(MACHINE, [NO_OP], PATIENCE_S, [ended.append])
+        self._callers[0].leave()
+        self._until(PATIENCE_S, lambda: bool(ended))
 
     def _note_leader(self) -> None:
         leader = self._faults.leader()
@@ -148,12 +162,20 @@ class _Runner:
 
     def _note_log(self) -> None:
         """Add the log entries that no client submitted to the current step of the report."""
-        log = self._oracle.furthest.log
-        timers = [each.entry for each in log[self._noted :] if isinstance(each.entry, Timers)]
+        entries = [each.entry for each in self._oracle.furthest.log]
+        new = [entry for entry in entries if entry.key not in self._noted]
+        self._noted.update(entry.key for entry in new)
+        timers = [entry.at.slot for entry in new if isinstance(entry, Timers)]
         if timers:
-            times = f" and {len(timers) - 1} later slots" if len(timers) > 1 else ""
-            self._line.results.append(f"timers fire in slot {timers[0].at.slot}{times}")
-        self._noted = len(log)
+            later = f" and {len(timers) - 1} later slots" if len(timers) > 1 else ""
+            self._line.results.append(f"timers fire in slot {timers[0]}{later}")
+        self._line.results += [
+            f"version {entry.at.version} takes effect in slot {entry.at.slot}"
+            for entry in new
+            if isinstance(entry, Migration)
+            and self._line.who != "cluster"
+            and self._scenario.upgrades
+        ]
 
     def _until(self, longest_s: float, reached: Callable[[], bool]) -> bool:
         """Advance time until ``reached()`` is true. Return False after ``longest_s`` seconds."""
@@ -228,6 +250,12 @@ class _Runner:
             self._line.text = f"{node.voter} restarts with the new code"
             self._deployment.deploy(node)
             self._faults.restart(node)
+        if not self._deployment.outdated():
+            self._until(WAIT_S, self._is_upgraded)
+
+    def _is_upgraded(self) -> bool:
+        all_up = all(node.up for node in self._cluster.nodes)
+        return all_up and not self._deployment.not_in_force()
 
     def _ask(self, number: int, step: Ask) -> None:
         caller, what = self._callers[step.client - 1], f"submits {Asked(step.command)}"
@@ -346,6 +374,11 @@ class _Runner:
         self._converge()
         for node in self._deployment.outdated():
             self._upgrade(0, node)
+            self._converge()
+        if self._scenario.upgrades:
+            if not self._until(PROGRESS_S, self._is_upgraded):
+                text = f"after {PROGRESS_S:.0f} s without faults, {self._deployment.not_in_force()}"
+                raise Broken(properties.UPGRADE_COMPLETES, text)
             self._converge()
         self._oracle.finished()
         self._cluster.judge(self._cluster.nodes)

@@ -218,8 +218,11 @@ class _StillBreaksError(Exception):
 
 
 def _other(source: st.SearchStrategy[bytes] | None, text: bytes) -> st.SearchStrategy[bytes]:
-    # Keep the original payload as a fallback, in case no simpler one fails.
-    return st.just(text) if source is None else source | st.just(text)
+    if source is None:
+        return st.just(text)
+    # Keep the original payload as a fallback, in case no simpler one fails. Hypothesis prefers
+    # fewer draws, so the fallback must draw from the source too, or it would always win.
+    return st.builds(lambda keep, drawn: text if keep else drawn, st.booleans(), source)
 
 
 def _text(step: Step) -> bytes | None:

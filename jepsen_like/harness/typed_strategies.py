@@ -14,15 +14,17 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from types import NoneType, UnionType
-from typing import Any, Literal, NewType, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, Union, get_args, get_origin
 from uuid import UUID
 
 from hypothesis import strategies as st
 
-from jepsen_like.harness.scenario import Ask, Read, Step
+from jepsen_like.harness.scenario import Ask, Read, Step, Watch
 from jepsen_like.harness.shrinking import Sources
 from paxos.testing.typed_requests import encoded, request_classes
 from statemachines import typed
+from statemachines.typed.names import declared_fields, is_named_tuple
+from statemachines.typed.serialization import unwrapped
 
 ITEMS_MAX = 3
 """The maximum length of a generated collection."""
@@ -44,14 +46,14 @@ _POOLS: Mapping[object, tuple[object, ...]] = {
 }
 
 
-_BASES: Mapping[type[Step], type] = {Ask: typed.Command, Read: typed.Query}
+_BASES: Mapping[type[Step], type] = {Ask: typed.Command, Read: typed.Query, Watch: typed.Watch}
 
 
 def derived_sources(machine: typed.Machine[Any], kinds: Iterable[type[Step]]) -> Sources:
     """Return a strategy for the encoded requests of each type of step, or None if it has none."""
     classes = request_classes(machine).values()
     return {
-        kind: _requests_of(each for each in classes if issubclass(each, _BASES.get(kind, ())))
+        kind: _requests_of(each for each in classes if issubclass(each, _BASES[kind]))
         for kind in kinds
     }
 
@@ -79,6 +81,7 @@ def values_of(annotation: Any) -> st.SearchStrategy[Any]:
     Raises:
         TypeError: No strategy can be derived for the annotation.
     """
+    annotation = unwrapped(annotation)
     kind, inner = get_origin(annotation), get_args(annotation)
     if kind is Literal:
         return st.sampled_from(inner)
@@ -90,11 +93,11 @@ def values_of(annotation: Any) -> st.SearchStrategy[Any]:
         return st.lists(values_of(inner[0]), max_size=ITEMS_MAX).map(kind)
     if kind is dict:
         return st.lists(st.tuples(*map(values_of, inner)), max_size=ITEMS_MAX).map(dict)
-    if isinstance(annotation, NewType):
-        return values_of(annotation.__supertype__)
     if isinstance(annotation, enum.EnumType):
-        return st.sampled_from(annotation)  # type: ignore[arg-type]
-    if isinstance(annotation, type) and dataclasses.is_dataclass(annotation):
+        return st.sampled_from(annotation)
+    if isinstance(annotation, type) and (
+        dataclasses.is_dataclass(annotation) or is_named_tuple(annotation)
+    ):
         return _instances_of(annotation)
     if annotation in _POOLS:
         return st.sampled_from(_POOLS[annotation])
@@ -104,10 +107,9 @@ def values_of(annotation: Any) -> st.SearchStrategy[Any]:
 
 
 def _instances_of(record: Any) -> st.SearchStrategy[Any]:
-    annotations = get_type_hints(record)
     fields = {}
-    for field in dataclasses.fields(record):
-        values = values_of(annotations[field.name])
+    for field in declared_fields(record):
+        values = values_of(field.annotation)
         has_default = field.default is not dataclasses.MISSING
         fields[field.name] = st.just(field.default) | values if has_default else values
     instances = st.fixed_dictionaries(fields).map(partial(_construct, record))

@@ -29,7 +29,16 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, islice
 
-from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Timed, Watchable, batched
+from paxos.core.state_machine import (
+    CommandFailed,
+    Stamp,
+    StateMachine,
+    Timed,
+    Versioned,
+    Watchable,
+    batched,
+    start_at_newest,
+)
 from paxos.testing.display import TypedDisplay, display_of
 from paxos.testing.typed_requests import Request, encoded
 from statemachines import typed
@@ -88,7 +97,7 @@ def check_state_machine(name: str, exercise: Exercise) -> None:
     Raises:
         StateMachineBroken: A check failed.
     """
-    factory = load_factory(name)
+    factory = at_newest(load_factory(name))
     commands = [encoded(command) for command in exercise.commands]
     queries = [encoded(query) for query in exercise.queries]
     if isinstance(factory(), typed.Machine):
@@ -111,6 +120,22 @@ def load_factory(name: str) -> Factory:
     return factory
 
 
+def at_newest(factory: Factory) -> Factory:
+    """Return a factory whose state machines are at their newest version, as in a new cluster."""
+
+    def create() -> StateMachine:
+        machine = factory()
+        start_at_newest(machine)
+        return machine
+
+    return create
+
+
+def stamp_for(machine: StateMachine, at: Stamp) -> Stamp:
+    """Return ``at`` with the newest version of a state machine."""
+    return at.at_version(machine.machine_version) if isinstance(machine, Versioned) else at
+
+
 def stamps() -> Iterator[Stamp]:
     """Yield realistic ``Stamp`` values: several commands per slot, at non-decreasing times."""
     slot, time = 1, 1_700_000_000_000_000
@@ -124,7 +149,7 @@ def stamps() -> Iterator[Stamp]:
 def run(machine: StateMachine, command: bytes, at: Stamp) -> bytes:
     """Apply a command as a replica does, turning an exception into a result."""
     try:
-        return _encode_result(machine.apply(command, at))
+        return _encode_result(machine.apply(command, stamp_for(machine, at)))
     except Exception as error:  # noqa: BLE001 - the executor reports the class of any exception
         return _encode_result(error)
 
@@ -163,7 +188,7 @@ def fire_timers(machine: StateMachine) -> None:
             if due is None:
                 return
             at = Stamp(at.slot + 1, 0, max(at.time, due))
-            machine.pass_time(at)  # type: ignore[attr-defined]
+            machine.pass_time(stamp_for(machine, at))  # type: ignore[attr-defined]
 
 
 def check_no_crash(factory: Factory, commands: Sequence[bytes], queries: Sequence[bytes]) -> None:
@@ -172,7 +197,7 @@ def check_no_crash(factory: Factory, commands: Sequence[bytes], queries: Sequenc
     for number, request in enumerate([*commands, *queries]):
         try:
             if number < len(commands):
-                machine.apply(request, next(at))
+                machine.apply(request, stamp_for(machine, next(at)))
             else:
                 _ask(machine, request)
         except CommandFailed:
@@ -240,7 +265,7 @@ def check_batches_alike(factory: Factory, commands: Sequence[bytes]) -> None:
     single = factory()
     for slot, first in enumerate(range(0, len(commands), _BATCH), 1):
         some = commands[first : first + _BATCH]
-        at = Stamp(slot, 0, slot)
+        at = stamp_for(together, Stamp(slot, 0, slot))
         given = together.apply_all(some, at)
         wanted = [run(single, command, at.moved_to(n)) for n, command in enumerate(some)]
         found = [_encode_result(each) for each in given]
@@ -395,7 +420,9 @@ def check_malformed_refused(
     """Malformed input is rejected with ``CommandFailed``."""
     machine = factory()
     run_all(machine, commands)
-    verbs: list[Callable[[bytes], object]] = [lambda data: machine.apply(data, next(stamps()))]
+    verbs: list[Callable[[bytes], object]] = [
+        lambda data: machine.apply(data, stamp_for(machine, next(stamps())))
+    ]
     verbs.append(machine.query)
     if isinstance(machine, Watchable):
         verbs.append(machine.watch)
@@ -484,7 +511,7 @@ def _run_in_subprocess(name: str, commands: Sequence[bytes], environment: dict[s
 
 def main(name: str) -> None:
     """Apply the commands from standard input. Print a digest of each result and of the state."""
-    machine = load_factory(name)()
+    machine = at_newest(load_factory(name))()
     packed = sys.stdin.buffer.read()
     at = stamps()
     lines = []

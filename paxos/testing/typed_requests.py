@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from paxos.core.state_machine import Timed
 from statemachines import typed
+from statemachines.typed import requests
+from statemachines.typed.encoding import from_bytes
 
-Request = bytes | typed.Command[Any, Any] | typed.Query[Any, Any]
+Request = bytes | requests.Request
 """A command, query or watch: either a typed request or its encoding."""
 
 
@@ -19,7 +22,7 @@ def encoded(request: object) -> bytes:
     """
     if isinstance(request, bytes):
         return request
-    if isinstance(request, typed.Command | typed.Query):
+    if isinstance(request, typed.Command | typed.Query | typed.Watch):
         return typed.request_bytes(request)
     raise TypeError(
         "commands, queries and watches must be bytes or typed requests,"
@@ -29,14 +32,21 @@ def encoded(request: object) -> bytes:
 
 def request_classes(machine: typed.Machine[Any]) -> dict[str, type]:
     """Return the classes of a machine's commands, queries and watches, by wire name."""
-    return {**machine._commands, **machine._queries}
+    return {**machine._commands, **machine._queries, **machine._watches}
+
+
+def has_timers(machine: object) -> bool:
+    """Return whether a state machine has timers. Every typed machine has the methods for them."""
+    if isinstance(machine, typed.Machine):
+        return machine._hooks.has_timers
+    return isinstance(machine, Timed)
 
 
 def decoded(machine: typed.Machine[Any], data: bytes) -> Any:
     """Return the request that ``data`` encodes, or raise ``CommandFailed``."""
-    return typed._request_of(data, request_classes(machine))
+    return requests.request_of(data, request_classes(machine))
 
 
 def decoded_result(request: Any, data: bytes) -> object:
-    """Return the result of ``request`` that ``data`` encodes, or raise ``AnswerInvalid``."""
-    return typed._result(request, data)
+    """Return the result of ``request`` that ``data`` encodes."""
+    return requests.result_form(type(request)).unpack(from_bytes(data))

@@ -1,0 +1,93 @@
+"""The ``Hosted`` wrappers for state machines with versions, and for typed state machines.
+
+The replica detects these interfaces by their members, so each needs its own wrapper class.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from jepsen_like.harness.instrumented_machine import Hosted
+from jepsen_like.harness.log_entries import Adoption, Migration
+from jepsen_like.harness.oracle import Oracle
+from jepsen_like.harness.reference import Reference
+from paxos.core.ids import Slot
+from paxos.core.state_machine import Described, Stamp, StateMachine, Versioned, supported_versions
+
+
+class HostedVersioned(Hosted):
+    """A ``Hosted`` state machine that implements ``Versioned``."""
+
+    def __init__(self, node: str, oracle: Oracle, reference: Reference) -> None:
+        super().__init__(node, oracle, reference)
+        self.oldest_version, self.machine_version = supported_versions(self._machine)
+        self._version = self.oldest_version
+
+    def migrate(self, at: Stamp) -> None:
+        """Run one migration, and compare the state with the reference."""
+        self._run(Migration(self._oracle.time.shifted(at)))
+
+
+class HostedTyped(HostedVersioned):
+    """A ``Hosted`` state machine that implements ``Described``.
+
+    Args:
+        node: The node name.
+        oracle: The expected results.
+        reference: The release that the node runs.
+        slot: Returns the slot that the node is applying.
+    """
+
+    def __init__(
+        self, node: str, oracle: Oracle, reference: Reference, slot: Callable[[], Slot]
+    ) -> None:
+        super().__init__(node, oracle, reference)
+        self._version = self.machine_version
+        self._slot = slot
+        self._adopted: Adoption | None = None
+
+    @property
+    def _described(self) -> Described:
+        assert isinstance(self._machine, Described)
+        return self._machine
+
+    def describe(self) -> bytes:
+        """Delegate to the wrapped state machine."""
+        return self._described.describe()
+
+    def common_schema(
+        self, version: int, described: Sequence[bytes], active: bytes, may_widen: bool
+    ) -> bytes | None:
+        """Delegate to the wrapped state machine."""
+        return self._described.common_schema(version, described, active, may_widen)
+
+    def disabled(self) -> Sequence[str]:
+        """Delegate to the wrapped state machine."""
+        return self._described.disabled()
+
+    def adopt(self, version: int, schema: bytes) -> None:
+        """Switch to a version and schema, and compare the state with the reference."""
+        self._adopted = Adoption(schema, Stamp(self._slot(), 0, 0).at_version(version))
+        self._run(self._adopted)
+
+    def rehearse(self, version: int, at: Stamp) -> None:
+        """Try the migration on a copy of the state. A failure would block the upgrade forever."""
+        at = self._oracle.time.shifted(at)
+        try:
+            self._described.rehearse(version, at)
+        except Exception as error:  # noqa: BLE001 - reported as a violation
+            self._failed(Migration(at.at_version(version)), error)
+
+    def _blank(self) -> StateMachine:
+        machine = super()._blank()
+        if self._adopted is not None:
+            self._adopted.run(machine)
+        return machine
+
+
+def host(node: str, oracle: Oracle, reference: Reference, slot: Callable[[], Slot]) -> Hosted:
+    """Return a node's wrapped state machine, which has the same version interfaces."""
+    if isinstance(reference.machine, Described):
+        return HostedTyped(node, oracle, reference, slot)
+    kind = HostedVersioned if isinstance(reference.machine, Versioned) else Hosted
+    return kind(node, oracle, reference)
