@@ -222,7 +222,7 @@ class ClusterTest:
 
     def _run(self) -> None:
         __tracebackhide__ = True
-        sample = self._machine()
+        sample = at_newest(self._machine)()
         is_typed = isinstance(sample, typed.Machine)
         if isinstance(sample, typed.Machine):
             self.name = type(sample.state).__name__  # its factory is often named "machine"
@@ -242,7 +242,8 @@ class ClusterTest:
             faults=self._faults,
             nodes_max=self._nodes_max,
             clients_max=self._clients_max,
-            timers=has_timers(sample),
+            timers=has_timers(sample)
+            or (self._upgrade_from is not None and has_timers(self._upgrade_from())),
             upgrade=upgrade,
         )
         name = f"{self.options.test or self._machine.__module__} {self.name}"

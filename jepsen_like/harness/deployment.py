@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import cast
+from typing import Any, cast
 
 from jepsen_like.harness.hosted_versions import host
 from jepsen_like.harness.instrumented_machine import MACHINE, Hosted, LogModel
@@ -11,6 +11,7 @@ from jepsen_like.harness.oracle import Oracle
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.world import World
+from paxos.core.ids import Voter
 from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
 
@@ -28,18 +29,25 @@ class Deployment:
     def __init__(self, world: World, oracle: Oracle) -> None:
         self._oracle = oracle
         model = cast("StateMachine", LogModel(oracle))  # a model only applies commands
-        self.cluster = Cluster(world, Replica, lambda: {MACHINE: model})
+        self.cluster = Cluster(world, self._new_replica, lambda: {MACHINE: model})
         self._release = dict.fromkeys(self.cluster.nodes, oracle.old)
+        self._replicas: dict[Voter, Replica] = {}
         self._hosted: dict[SimNode, Hosted] = {}
         for node in self.cluster.nodes:
             node.machines = partial(self._machines, node)
+
+    def _new_replica(self, me: Voter, *arguments: Any, **options: Any) -> Replica:
+        # The constructor replays the log, and the wrappers need the replica's slot during that.
+        replica = self._replicas[me] = Replica.__new__(Replica)
+        Replica.__init__(replica, me, *arguments, **options)
+        return replica
 
     def _machines(self, node: SimNode) -> dict[str, StateMachine]:
         self._hosted[node] = host(
             str(node.voter),
             self._oracle,
             self._release[node],
-            lambda: node.replica.executor.applied_through,
+            lambda: self._replicas[node.voter].executor.applied_through,
         )
         return {MACHINE: self._hosted[node]}
 

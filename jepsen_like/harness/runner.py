@@ -95,14 +95,14 @@ def run_scenario(scenario: Scenario, subject: Subject, sink: Sink | None = None)
         runner.play()
     except Broken as broken:
         runner.break_off(broken.promise, broken.text, broken.way, broken.__cause__)
-    except Violation as violation:
-        if isinstance(violation.__cause__, MachineIncompatible):
-            runner.break_off(
-                properties.CODE_IS_COMPATIBLE, f"a node stops: {violation.__cause__}", ""
-            )
+    except (Violation, MachineIncompatible) as error:
+        # The simulator wraps an exception from a running node, but not from one that starts.
+        if isinstance(error, Violation) and not isinstance(error.__cause__, MachineIncompatible):
+            name = f"invariant {error.number}: {NAMES[error.number]}"
+            runner.break_off(name, error.text, error.rule)
         else:
-            name = f"invariant {violation.number}: {NAMES[violation.number]}"
-            runner.break_off(name, violation.text, violation.rule)
+            cause = error.__cause__ if isinstance(error, Violation) else error
+            runner.break_off(properties.CODE_IS_COMPATIBLE, f"a node stops: {cause}", "")
     return runner.sum_up()
 
 

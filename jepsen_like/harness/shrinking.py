@@ -53,7 +53,10 @@ def shrink(scenario: Scenario, breaks: Breaks, sources: Sources) -> Scenario:
         sources: The strategies that generate alternative payloads.
     """
     smaller = _shorten(scenario, breaks)
-    worded = _reword(smaller, breaks, sources)
+    # Hypothesis prefers fewer draws, so a payload that may be kept is rarely replaced. Allow that
+    # only if replacing all of them loses the failure.
+    worded = _reword(smaller, breaks, sources, may_keep=False)
+    worded = worded or _reword(smaller, breaks, sources, may_keep=True) or smaller
     return smaller if worded == smaller else _shorten(worded, breaks)
 
 
@@ -176,16 +179,18 @@ def _simpler_step(step: Step) -> Iterator[Step]:
 # --- payloads -------------------------------------------------------------------------------------
 
 
-def _reword(scenario: Scenario, breaks: Breaks, sources: Sources) -> Scenario:
-    """Use Hypothesis to find simpler payloads for the same steps."""
+def _reword(
+    scenario: Scenario, breaks: Breaks, sources: Sources, *, may_keep: bool
+) -> Scenario | None:
+    """Use Hypothesis to find the simplest failing payloads for the same steps, or return None."""
     texts = [_text(step) for step in scenario.steps]
     drawn = st.tuples(
         *(
-            st.none() if text is None else _other(sources.get(type(step)), text)
+            st.none() if text is None else _other(sources.get(type(step)), text, may_keep)
             for step, text in zip(scenario.steps, texts, strict=True)
         )
     )
-    best = scenario
+    best: Scenario | None = None
 
     def explore(texts: tuple[bytes | None, ...]) -> None:
         nonlocal best
@@ -217,12 +222,12 @@ class _StillBreaksError(Exception):
     """Signals to Hypothesis that the scenario still fails with these payloads."""
 
 
-def _other(source: st.SearchStrategy[bytes] | None, text: bytes) -> st.SearchStrategy[bytes]:
+def _other(
+    source: st.SearchStrategy[bytes] | None, text: bytes, may_keep: bool
+) -> st.SearchStrategy[bytes]:
     if source is None:
         return st.just(text)
-    # Keep the original payload as a fallback, in case no simpler one fails. Hypothesis prefers
-    # fewer draws, so the fallback must draw from the source too, or it would always win.
-    return st.builds(lambda keep, drawn: text if keep else drawn, st.booleans(), source)
+    return source | st.just(text) if may_keep else source
 
 
 def _text(step: Step) -> bytes | None:

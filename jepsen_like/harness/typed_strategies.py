@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 
 from jepsen_like.harness.scenario import Ask, Read, Step, Watch
 from jepsen_like.harness.shrinking import Sources
-from paxos.testing.typed_requests import encoded, request_classes
+from paxos.testing.typed_requests import command_schemas, encoded, request_classes
 from statemachines import typed
 from statemachines.typed.names import declared_fields, is_named_tuple
 from statemachines.typed.serialization import unwrapped
@@ -65,8 +65,8 @@ def outdated_commands(
 
     Clients of the old release send them, and they are in the log that the new release replays.
     """
-    classes, schema = request_classes(old), new.command_schema()
-    changed = (name for name, fields in old.command_schema().items() if schema.get(name) != fields)
+    classes, schema = request_classes(old), command_schemas(new)
+    changed = (name for name, fields in command_schemas(old).items() if schema.get(name) != fields)
     return _requests_of(classes[name] for name in changed)
 
 

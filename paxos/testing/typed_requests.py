@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from paxos.core.state_machine import Timed
@@ -35,10 +36,15 @@ def request_classes(machine: typed.Machine[Any]) -> dict[str, type]:
     return {**machine._commands, **machine._queries, **machine._watches}
 
 
+def command_schemas(machine: typed.Machine[Any]) -> Mapping[str, object]:
+    """Return a description of each command's fields, by wire name."""
+    return machine._generation.commands
+
+
 def has_timers(machine: object) -> bool:
     """Return whether a state machine has timers. Every typed machine has the methods for them."""
     if isinstance(machine, typed.Machine):
-        return machine._hooks.has_timers
+        return machine._generation.hooks.has_timers
     return isinstance(machine, Timed)
 
 
