@@ -54,13 +54,17 @@ def _of_parts(convert: Callable[..., str], now: Callable[[], Any]) -> Callable[.
     return lambda *given: convert(*given) if len(given) > formats else convert(*given, now())
 
 
+def _now(cls: type[dt.datetime], tz: dt.tzinfo | None = None) -> dt.datetime:
+    return cls.fromtimestamp(time.time(), tz)
+
+
 def _move_dates() -> None:
     """Replace the clock methods of ``datetime`` and ``date`` in place.
 
     Subclasses would not do: typed state machines accept only the exact types.
     """
     methods: dict[str, Callable[..., Any]] = {
-        "now": lambda cls, tz=None: cls.fromtimestamp(time.time(), tz),
+        "now": _now,
         "utcnow": lambda cls: cls.fromtimestamp(time.time(), dt.UTC).replace(tzinfo=None),
         "today": lambda cls: cls.fromtimestamp(time.time()),
     }

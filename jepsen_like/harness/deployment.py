@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, cast
 
 from jepsen_like.harness.hosted_versions import host
-from jepsen_like.harness.instrumented_machine import MACHINE, Hosted, LogModel
+from jepsen_like.harness.instrumented_machine import MACHINE, Hosted, LogModel, Position
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.node import SimNode
@@ -47,9 +47,16 @@ class Deployment:
             str(node.voter),
             self._oracle,
             self._release[node],
-            lambda: self._replicas[node.voter].executor.applied_through,
+            partial(self._position, node),
         )
         return {MACHINE: self._hosted[node]}
+
+    def _position(self, node: SimNode) -> Position:
+        applied, restoring = (
+            self._replicas[node.voter].executor.applied_through,
+            node.facts.restoring,
+        )
+        return Position(max(applied, restoring), restoring > applied)
 
     def hosted(self, node: SimNode) -> Hosted:
         """Return the state machine of a node's latest process."""

@@ -7,19 +7,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from jepsen_like.harness.instrumented_machine import Hosted
+from jepsen_like.harness.instrumented_machine import Hosted, Position
 from jepsen_like.harness.log_entries import Adoption, Migration
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.reference import Reference
-from paxos.core.ids import Slot
 from paxos.core.state_machine import Described, Stamp, StateMachine, Versioned, supported_versions
 
 
 class HostedVersioned(Hosted):
     """A ``Hosted`` state machine that implements ``Versioned``."""
 
-    def __init__(self, node: str, oracle: Oracle, reference: Reference) -> None:
-        super().__init__(node, oracle, reference)
+    def __init__(
+        self, node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+    ) -> None:
+        super().__init__(node, oracle, reference, position)
         self.oldest_version, self.machine_version = supported_versions(self._machine)
         self._version = self.oldest_version
 
@@ -29,21 +30,13 @@ class HostedVersioned(Hosted):
 
 
 class HostedTyped(HostedVersioned):
-    """A ``Hosted`` state machine that implements ``Described``.
-
-    Args:
-        node: The node name.
-        oracle: The expected results.
-        reference: The release that the node runs.
-        slot: Returns the slot that the node is applying.
-    """
+    """A ``Hosted`` state machine that implements ``Described``."""
 
     def __init__(
-        self, node: str, oracle: Oracle, reference: Reference, slot: Callable[[], Slot]
+        self, node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
     ) -> None:
-        super().__init__(node, oracle, reference)
+        super().__init__(node, oracle, reference, position)
         self._version = self.machine_version
-        self._slot = slot
         self._adopted: Adoption | None = None
 
     @property
@@ -67,8 +60,10 @@ class HostedTyped(HostedVersioned):
 
     def adopt(self, version: int, schema: bytes) -> None:
         """Switch to a version and schema, and compare the state with the reference."""
-        self._adopted = Adoption(schema, Stamp(self._slot(), 0, 0).at_version(version))
-        self._run(self._adopted)
+        slot, is_restoring = self._position()
+        self._adopted = Adoption(schema, Stamp(slot, 0, 0).at_version(version))
+        if not is_restoring:  # otherwise ``restore`` follows, which adopts it on a new instance
+            self._run(self._adopted)
 
     def rehearse(self, version: int, at: Stamp) -> None:
         """Try the migration on a copy of the state. A failure would block the upgrade forever."""
@@ -80,14 +75,16 @@ class HostedTyped(HostedVersioned):
 
     def _blank(self) -> StateMachine:
         machine = super()._blank()
-        if self._adopted is not None:
-            self._adopted.run(machine)
+        if self._adopted is not None and (error := self._adopted.run(machine).error):
+            self._failed(self._adopted, error)
         return machine
 
 
-def host(node: str, oracle: Oracle, reference: Reference, slot: Callable[[], Slot]) -> Hosted:
+def host(
+    node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+) -> Hosted:
     """Return a node's wrapped state machine, which has the same version interfaces."""
-    if isinstance(reference.machine, Described):
-        return HostedTyped(node, oracle, reference, slot)
     kind = HostedVersioned if isinstance(reference.machine, Versioned) else Hosted
-    return kind(node, oracle, reference)
+    if isinstance(reference.machine, Described):
+        kind = HostedTyped
+    return kind(node, oracle, reference, position)

@@ -8,6 +8,7 @@ distinguish identical commands.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.invariant import Invariant
@@ -24,6 +25,7 @@ from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import Asked, Broken, beside, display, keep
 from jepsen_like.harness.reference import Reference
 from paxos.core.errors import MachineIncompatible
+from paxos.core.ids import Slot
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Timed, Watchable
 
 MACHINE = "machine"
@@ -45,6 +47,13 @@ def unnumbered(data: bytes) -> tuple[int, bytes]:
     return int.from_bytes(data[:_NUMBER_BYTES], "big"), data[_NUMBER_BYTES:]
 
 
+class Position(NamedTuple):
+    """The slot that a node is applying, or the slot of the snapshot that it is restoring."""
+
+    slot: Slot
+    is_restoring: bool
+
+
 class Hosted:
     """The state machine of one incarnation of a node, checked against the reference.
 
@@ -52,10 +61,14 @@ class Hosted:
         node: The node name.
         oracle: The expected results.
         reference: The release that the node runs.
+        position: Returns the node's position in the log.
     """
 
-    def __init__(self, node: str, oracle: Oracle, reference: Reference) -> None:
+    def __init__(
+        self, node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+    ) -> None:
         self.applied = 0
+        self._position = position
         self._node = node
         self._oracle = oracle
         self._reference = reference
@@ -70,7 +83,7 @@ class Hosted:
             return b""
         number, command = unnumbered(data)
         self._run(Command(number, command, self._oracle.time.shifted(at)))
-        return _first_answer(self._oracle, number).unwrap()
+        return self._oracle.first_answers[number].unwrap()
 
     def due(self) -> int | None:
         """Return the replicated time of the next timer.
@@ -204,8 +217,14 @@ class Hosted:
         return iter(reading.read, None)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
+        """Restore a snapshot that the node has read from its disk or from a peer."""
+        self.applied = self._reference.applied(self._position().slot)
+        if self.applied:
+            self._version = self._reference.log[self.applied - 1].entry.at.version
+        self._replace(list(chunks))
+
+    def _replace(self, kept: list[bytes]) -> None:
         """Restore a new state machine from a snapshot, and check that the snapshot round-trips."""
-        kept = list(chunks)
         machine = restored(self._blank, list(kept))
         before, after = b"".join(kept), state_of(machine)
         text = "{} was restored from the snapshot {}, but its snapshot is now {}"
@@ -222,7 +241,7 @@ class Hosted:
     def renew(self) -> bytes:
         """Replace the state machine with one restored from its snapshot; return the snapshot."""
         chunks, due = chunks_of(self._machine), self.next_timer()
-        self.restore(chunks)
+        self._replace(chunks)
         text = "{}'s next timer was due at {}, but it is due at {} after a restore"
         restored_due = self.next_timer()
         keep(restored_due == due, properties.SNAPSHOT_IS_ALL, text, self._node, due, restored_due)
@@ -240,9 +259,4 @@ class LogModel:
 
     def apply(self, data: bytes, at: Stamp) -> bytes:
         """Return the logged result of a command."""
-        return b"" if data == NO_OP else _first_answer(self._oracle, unnumbered(data)[0]).unwrap()
-
-
-def _first_answer(oracle: Oracle, number: int) -> Answer:
-    """Return one result for all nodes, because the simulator compares error texts too."""
-    return oracle.outcomes(number)[-1].answer
+        return b"" if data == NO_OP else self._oracle.first_answers[unnumbered(data)[0]].unwrap()

@@ -10,7 +10,7 @@ from jepsen_like.harness import properties
 from jepsen_like.harness.failure_text import shortfalls, steps
 from jepsen_like.harness.faults import links_of
 from jepsen_like.harness.history_check import ignores_stamps, judge
-from jepsen_like.harness.instrumented_machine import Hosted, numbered, unnumbered
+from jepsen_like.harness.instrumented_machine import Hosted, Position, numbered, unnumbered
 from jepsen_like.harness.log_check import Witness
 from jepsen_like.harness.log_entries import Command
 from jepsen_like.harness.machine_calls import Answer, Factory
@@ -56,7 +56,7 @@ def two_adds() -> Oracle:
 
 def hosted(machine: Factory) -> Hosted:
     oracle = Oracle(Subject(machine))
-    return Hosted("n1", oracle, oracle.new)
+    return Hosted("n1", oracle, oracle.new, lambda: Position(0, False))
 
 
 def test_reference_after_fewer_commands_answers_as_it_did_then() -> None:

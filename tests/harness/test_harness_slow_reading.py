@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.instrumented_machine import Hosted, numbered
+from jepsen_like.harness.instrumented_machine import Hosted, Position, numbered
 from jepsen_like.harness.machine_calls import Factory
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import Broken
@@ -16,7 +16,7 @@ from tests.harness import planted
 
 def apply_all(machine: Factory, commands: int) -> Hosted:
     oracle = Oracle(Subject(machine))
-    hosted = Hosted("n1", oracle, oracle.new)
+    hosted = Hosted("n1", oracle, oracle.new, lambda: Position(0, False))
     for number in range(commands):
         hosted.apply(numbered(number, b"add"), Stamp(number + 1, 0, 0))
     return hosted

@@ -89,7 +89,7 @@ SAME_STATE = properties.SAME_RUN_SAME_STATE
 )
 def test_careless_upgrade_is_reported(old, new, scenario, promise, text) -> None:
     run = upgrade(old, new, scenario)
-    assert run.promise == promise
+    assert properties.alike(run.promise, promise)
     assert text in run.text
     assert bool(run.traceback) == (promise == properties.MIGRATION_WORKS)
 
