@@ -42,6 +42,7 @@ class Cluster:
         invariants: The invariant checkers.
         nodes: The nodes, ordered by ID.
         endpoints: The nodes, by client endpoint.
+        on_join: Called with each node that is added, before it starts.
     """
 
     def __init__(self, world: World, factory: ReplicaFactory, machines: Machines) -> None:
@@ -68,6 +69,7 @@ class Cluster:
             self.network.add(node)
         self._last = plan.nodes  # the highest node ID assigned
         self.endpoints = {str(node.voter): node for node in self.nodes}
+        self.on_join: Callable[[SimNode], None] = lambda _: None
 
     def start(self) -> None:
         """Start every node."""
@@ -82,6 +84,7 @@ class Cluster:
         self.network.add(node)
         self.nodes.append(node)
         self.endpoints[str(voter)] = node
+        self.on_join(node)
         return node
 
     def retire(self, node: SimNode) -> None:

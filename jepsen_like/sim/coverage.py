@@ -30,6 +30,8 @@ class Mark:
     example: str = ""
 
 
+_ROLLOUTS = "test_rollouts_reach_every_situation_around_a_version_change"
+
 MARKS = (
     # Phase 1.
     Mark(
@@ -230,6 +232,42 @@ MARKS = (
         "unknown slot was mended by a snapshot",
         "a peer supplies a snapshot that covers the slot",
         example="test_unknown_slots_that_no_peer_holds_any_more_are_mended_by_a_snapshot",
+    ),
+    # State machine versions, in the profile "versions".
+    Mark(
+        "version changed under faults",
+        "leaders, snapshots and members change around the switch",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "outdated activation was ignored",
+        "a new leader derived its entry from a log that it had not yet applied",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "member joined after a version change",
+        "the member must reach the version from the log or a snapshot",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "snapshot from before a version change was restored",
+        "the new code restores the old state, and then migrates it",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "command was refused until every member knew it",
+        "nodes that know the command must refuse it too",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "node refused code that could not run the log",
+        "the node must stop before it applies anything differently",
+        example=_ROLLOUTS,
+    ),
+    Mark(
+        "snapshots differed only in an error text",
+        "replicas must not take that for divergence",
+        example=_ROLLOUTS,
     ),
     # Not implemented yet.
     Mark("lease held against a campaign", "no other ballot may complete phase 1", "leases"),

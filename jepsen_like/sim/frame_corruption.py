@@ -3,7 +3,7 @@
 A frame with flipped bits is either rejected by the decoder or decoded as a message that was never
 sent. Paxos does not tolerate such messages (it relies on the transport for integrity), so they are
 never delivered to cluster members. They go to an isolated replica instead, which must not raise
-anything other than ``InvariantBroken``.
+anything other than ``InvariantBroken`` or ``MachineIncompatible``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from jepsen_like.sim.invariants import Violation
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
 from paxos import codec
-from paxos.core.errors import InvariantBroken
+from paxos.core.errors import InvariantBroken, MachineIncompatible
 from paxos.core.events import Received
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import ClientAnswer, ClientMessage, PeerMessage
@@ -100,7 +100,7 @@ class Garbler:
             )
         try:
             self._victim.handle(Received(sender, message), now)
-        except InvariantBroken:
+        except (InvariantBroken, MachineIncompatible):
             self._victim = None  # for example, it received two values for one slot
         except Exception as error:
             raise Violation(0, f"a replica raised {error!r} on corrupted {message}") from error

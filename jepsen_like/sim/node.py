@@ -29,6 +29,7 @@ from paxos.core.effects import (
     ServeSnapshot,
     StoreChunk,
 )
+from paxos.core.errors import MachineIncompatible
 from paxos.core.events import (
     AdminRequested,
     ClientGone,
@@ -88,6 +89,8 @@ class SimNode(Machine):
     Attributes:
         machines: Creates the node's state machines at each start. Replace it to deploy different
             code, which takes effect at the next start.
+        on_incompatible: Called after the node has stopped because its code cannot run the log. If
+            it is None, that is an error.
     """
 
     def __init__(
@@ -106,6 +109,8 @@ class SimNode(Machine):
         self._network = network
         self._setup = setup
         self.machines = setup.machines
+        self.on_incompatible: Callable[[MachineIncompatible], None] | None = None
+        self._is_halted = False  # the replica has raised, and the process is about to end
         self.witness = witness
         self.configurations = setup.configurations()  # membership history; rebuilt at each start
         self._replica: Replica | None = None
@@ -155,7 +160,27 @@ class SimNode(Machine):
         self._invariants.found(self.facts, found.survived, found.torn, kept)
         self._invariants.restarting(self.facts)
         self.configurations = self._setup.configurations()
-        self._replica = self._setup.factory(
+        try:
+            self._replica = self._make_replica(kept)
+        except MachineIncompatible as error:
+            if self.on_incompatible is None:
+                raise
+            self.disk.crash(self._disk_rng, False)
+            self.on_incompatible(error)
+            return
+        self._is_halted = False
+        self.up = True
+        self._wake_at = float("inf")
+        self._desk = self._open_desk()
+        if self._world.tracing:
+            self._world.say(f"{self.voter} starts life {self.life} with {_contents(found)}")
+        self.facts.configurations = self.configurations
+        self._invariants.started(self.facts, self._replica)
+        self._network.join(self.voter.node)
+        self._plan_wake(self._replica.next_deadline())
+
+    def _make_replica(self, kept: Recovered) -> Replica:
+        return self._setup.factory(
             self.voter,
             self.configurations,
             kept,
@@ -167,15 +192,6 @@ class SimNode(Machine):
             timing=self._plan.timing,
             **self._chosen_roles(),
         )
-        self.up = True
-        self._wake_at = float("inf")
-        self._desk = self._open_desk()
-        if self._world.tracing:
-            self._world.say(f"{self.voter} starts life {self.life} with {_contents(found)}")
-        self.facts.configurations = self.configurations
-        self._invariants.started(self.facts, self._replica)
-        self._network.join(self.voter.node)
-        self._plan_wake(self._replica.next_deadline())
 
     def _replay(self, found: Found) -> Recovered:
         records = found.records
@@ -419,6 +435,8 @@ class SimNode(Machine):
 
     def _react(self, event: Event, now: Instant) -> list[Effect]:
         """Report an event to the checkers and pass it to the replica."""
+        if self._is_halted:
+            return []
         replica, facts = self.replica, self.facts
         self._event, facts.now = event, now.monotonic
         self._invariants.before(facts, event, replica)
@@ -427,20 +445,32 @@ class SimNode(Machine):
         return self._watched(partial(replica.take, event, now), str(event))
 
     def _execute(self, now: Instant, early: bool) -> list[Effect]:
+        if self._is_halted:
+            return []
         return self._watched(partial(self.replica.execute, now, early), "executing")
 
     def _watched(self, verb: Callable[[], list[Effect]], what: str) -> list[Effect]:
         try:
             effects = verb()
         except Exception as error:
-            raise Violation(0, f"{self.voter} raised {error!r} at {what}") from error
+            if not isinstance(error, MachineIncompatible) or self.on_incompatible is None:
+                raise Violation(0, f"{self.voter} raised {error!r} at {what}") from error
+            self._is_halted = True
+            self._world.after(0.0, self._stop, error, self.life)
+            return []
         self.facts.learned_through = self.replica.learner.decided_through
         return effects
+
+    def _stop(self, error: MachineIncompatible, life: int) -> None:
+        if self.up and life == self.life and self.on_incompatible is not None:
+            self.crash(power_cut=False)
+            self.on_incompatible(error)
 
     def _carry_out(self, effects: Iterable[Effect]) -> None:
         event = self._event
         super()._carry_out(effects)
-        self._invariants.handled(self.facts, event, self.replica)
+        if not self._is_halted:
+            self._invariants.handled(self.facts, event, self.replica)
 
     def _stage(self, persist: Persist) -> None:
         if self._world.tracing:

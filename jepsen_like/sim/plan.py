@@ -28,11 +28,12 @@ CHURN = (
 )
 """Administrative tasks. They are scheduled like faults, but each one succeeds or is refused."""
 
-PROFILES = ("swarm", "churn", "tasks", "locks", "rights")
+PROFILES = ("swarm", "churn", "tasks", "locks", "rights", "versions")
 """Simulation profiles.
 
 "swarm" is the general mix and "churn" changes membership constantly. "tasks", "locks" and "rights"
-replace the register workload with the task log, a leased lock, or ACL checks.
+replace the register workload with the task log, a leased lock, or ACL checks. "versions" deploys
+and rolls back the releases of a typed state machine.
 """
 
 CHURN_SHARE = 0.3
@@ -161,6 +162,7 @@ class Plan:
         locks: Whether clients run only the lock workload.
         reader: Whether an extra read-only client reads from any replica.
         rights: Whether clients authenticate and run only the ACL workload.
+        versions: Whether nodes run a typed state machine whose code changes during the run.
     """
 
     nodes: int
@@ -208,6 +210,7 @@ class Plan:
     locks: bool = False
     reader: bool = False
     rights: bool = False
+    versions: bool = False
 
 
 def draw_plan_of(profile: str, seed: int) -> Plan:
@@ -239,6 +242,19 @@ def draw_plan_of(profile: str, seed: int) -> Plan:
             churn=(),
             watchers=0,
             reader=False,
+        )
+    if profile == "versions":
+        plan = _churning(seed, plan) if seed % 3 == 0 else plan
+        return replace(
+            plan,
+            versions=True,
+            feature=FEATURE,
+            beyond=False,
+            edge_config=False,
+            watchers=0,
+            reader=False,
+            recorded=False,
+            think_s=2 * plan.think_s / (1 + plan.burst),
         )
     return _churning(seed, plan) if profile == "churn" else plan
 

@@ -32,8 +32,10 @@ from jepsen_like.sim.reader import Reader
 from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rights_client import RightsClient
 from jepsen_like.sim.rng import stream
+from jepsen_like.sim.rollout import Rollout, machines_of
 from jepsen_like.sim.schedule import Episode, Schedule, draw_schedule
 from jepsen_like.sim.setup import ReplicaFactory
+from jepsen_like.sim.stock_client import StockClient
 from jepsen_like.sim.task_client import TaskBoard, TaskClient
 from jepsen_like.sim.world import Sink, World
 from jepsen_like.workload.registers import make_machines
@@ -156,7 +158,10 @@ class Simulation:
         self._plan = plan
         numbered = plan.locks or plan.rights  # both use a store with numbered commands
         machines = partial(make_machines, plan.edge_config, plan.task_log, numbered)
-        self._cluster = Cluster(world, factory, machines)
+        self._cluster = Cluster(
+            world, factory, partial(machines_of, 1) if plan.versions else machines
+        )
+        self._rollout = Rollout(self._cluster) if plan.versions else None
         self._invariants = self._cluster.invariants
         self._nodes = self._cluster.nodes
         callers = [
@@ -182,6 +187,8 @@ class Simulation:
         histories = self._invariants.histories
         if caller.number > self._plan.clients:
             return Reader(self.world, caller, schedule, self._invariants)
+        if self._rollout is not None:
+            return StockClient(self.world, caller, schedule, histories, self._rollout.model)
         if self._plan.locks:
             return LockClient(self.world, caller, schedule, self._invariants, self._fence)
         if self._plan.rights:
@@ -279,6 +286,8 @@ class Simulation:
         for client in self._clients:
             client.start()
         self._nemesis.start()
+        if self._rollout is not None:
+            self._rollout.start()
 
     def _run_faults(self) -> None:
         world = self.world
@@ -310,6 +319,8 @@ class Simulation:
         if self.world.tracing:
             self.world.say(f"nemesis: healed are {' '.join(str(n.voter) for n in self._healed)}")
         self.healed_s = self.world.now
+        if self._rollout is not None:
+            self._rollout.finish()
         self._nemesis.heal(self._healed)
         self._nemesis.condemn(outside, rng)
         if outside:
@@ -368,7 +379,10 @@ class Simulation:
             return f"clients {waiting} wait"
         if self._admin.busy:
             return "the administrator waits"
-        return self._cluster.lacking([node for node in self._healed if not node.retired])
+        healed = [node for node in self._healed if not node.retired]
+        if self._rollout is not None and (waiting_for := self._rollout.lacking(healed)):
+            return waiting_for
+        return self._cluster.lacking(healed)
 
     def _run_hopeless(self) -> None:
         """Check that every client operation ends in time although no quorum remains."""

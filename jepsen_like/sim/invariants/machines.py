@@ -8,7 +8,7 @@ results.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from jepsen_like.sim.invariants.facts import NodeFacts
@@ -50,6 +50,9 @@ class StateMachines:
     Args:
         ledger: The chosen values.
         models: Reference state machines, by name, to compare with the cluster's.
+
+    Attributes:
+        canonical: If set, maps the wordings of an error text in different releases to one.
     """
 
     def __init__(self, ledger: Ledger, models: Mapping[str, StateMachine]) -> None:
@@ -57,6 +60,7 @@ class StateMachines:
         self.where: dict[bytes, int] = {}  # index in ``ran``; commands are unique
         self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
+        self.canonical: Callable[[bytes], bytes] | None = None
         self._ledger = ledger
         self._slots: list[Slot] = []  # the slot of each entry in ``ran``
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query
@@ -71,6 +75,8 @@ class StateMachines:
         failed: bool,
     ) -> None:
         """Check a command that a node applied."""
+        if failed and self.canonical is not None:
+            result = self.canonical(result)
         index = facts.applied
         facts.applied += 1
         if index == len(self.ran):

@@ -34,12 +34,18 @@ class Snapshots:
         timeline: The membership configurations.
         facts: The observed state of each node.
         marks: The coverage counters.
+
+    Attributes:
+        canonical: If set, maps the wordings of an error text in different releases to one.
+            Snapshots are then compared by their mapped contents.
     """
 
     def __init__(self, timeline: Timeline, facts: Mapping[int, NodeFacts], marks: Marks) -> None:
         self._timeline = timeline
         self._facts = facts
         self._marks = marks
+        self.canonical: Callable[[bytes], bytes] | None = None
+        self._contents: dict[SnapshotName, object] = {}  # only with ``canonical``
         self._names: dict[tuple[Slot, bool], SnapshotName] = {}  # first per (slot, has state)
         self._kept: dict[SnapshotName, list[Recall]] = {}  # readers for each snapshot
         # The slot through which each witness may compact. The permission never lapses, because the
@@ -79,7 +85,13 @@ class Snapshots:
         first = self._names.setdefault((name.through, has_state), name)
         if recall is not None:
             self._kept.setdefault(name, []).append(recall)
-        if first != name:
+        if recall is not None and self.canonical is not None and name not in self._contents:
+            snapshot = recall()
+            parts = [(section, self.canonical(chunk)) for section, chunk in snapshot.parts()]
+            self._contents[name] = (snapshot.head, parts)
+        if first != name and self._contents.get(name, name) == self._contents.get(first):
+            self._marks.hit("snapshots differed only in an error text")
+        elif first != name:
             text = "{} has the snapshot {}, but another node had {}: {}"
             why = self._difference(name, first)
             require(False, 6, text, facts.voter, name, first, why)

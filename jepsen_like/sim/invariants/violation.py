@@ -25,6 +25,7 @@ NAMES = {
     17: "elapsed time and the calendar follow the clocks",
     18: "no response is older than its reported age",
     19: "requests are authorized according to the ACL",
+    20: "a state machine version takes effect at one slot, once every member supports it",
 }
 
 

@@ -1,0 +1,121 @@
+"""Invariant 20: a version or a new command takes effect at one slot, and loses no data.
+
+``StockModel`` predicts every result of ``jepsen_like.workload.releases`` from the chosen log alone.
+It shares no logic with the state machine or with ``paxos.core.versions``.
+"""
+
+from __future__ import annotations
+
+import json
+from bisect import bisect_right
+from typing import Any
+
+import msgpack
+
+from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.violation import require
+from jepsen_like.workload.releases import MODULUS, WORDINGS
+from paxos.codec import unpack_batch
+from paxos.core.ids import Slot
+from paxos.core.messages import Activate, Submit
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.typed import NOT_KNOWN
+
+
+class StockModel:
+    """The reference for the versioned workload.
+
+    Args:
+        ledger: The chosen values.
+        marks: The coverage counters.
+
+    Attributes:
+        switched_at: The slot of the migration to version 2, or 0.
+        used_addition: Whether a command was accepted that release 1 cannot decode.
+    """
+
+    def __init__(self, ledger: Ledger, marks: Marks) -> None:
+        self.switched_at: Slot = 0
+        self.used_addition = False
+        self._ledger = ledger
+        self._marks = marks
+        self._through: Slot = 0
+        self._active: Activate | None = None
+        self._changed_at: list[Slot] = []
+        self._accepted: list[tuple[int, dict[str, set[str]]]] = []  # version, fields by command
+        self._history: dict[str, tuple[list[Slot], list[int]]] = {}
+
+    def follow(self) -> int:
+        """Read the newly chosen slots, and return the latest version."""
+        while self._through < self._ledger.chosen_through:
+            slot = self._through = self._through + 1
+            value = self._ledger.chosen[slot]
+            if value.stamp is None:
+                continue
+            for entry in unpack_batch(value.commands):
+                if isinstance(entry, Activate):
+                    self._activate(entry, slot)
+                text = "the first batch, in slot {}, does not set the version"
+                require(self._active is not None, 20, text, slot)
+                if isinstance(entry, Submit) and not self.used_addition:
+                    self.used_addition = any(map(self._is_addition, entry.commands))
+        return 1 if self._active is None else self._active.version
+
+    def _activate(self, entry: Activate, slot: Slot) -> None:
+        before = self._active
+        if entry.epoch != (0 if before is None else before.epoch + 1):
+            if before is not None and entry[2:] != before[2:]:
+                self._marks.hit("outdated activation was ignored")
+            return
+        if before is not None and entry.version != before.version:
+            text = "slot {} lowers the version from {} to {}"
+            require(entry.version > before.version, 20, text, slot, before.version, entry.version)
+            self.switched_at = slot
+        self._active = entry
+        commands = json.loads(entry.schema)["commands"]
+        fields = {name: set(each["fields"]["fields"]) for name, each in commands.items()}
+        self._changed_at.append(slot)
+        self._accepted.append((entry.version, fields))
+
+    def _is_addition(self, command: bytes) -> bool:
+        name, fields = msgpack.unpackb(command)
+        is_accepted = fields.keys() <= self._accepted[-1][1].get(name, set())
+        return is_accepted and (name == "Double" or "bonus" in fields)
+
+    def apply(self, command: bytes, at: Stamp) -> bytes:
+        """Return the result that a command must have at its slot."""
+        self.follow()
+        version, accepted = self._accepted[bisect_right(self._changed_at, at.slot) - 1]
+        text = "slot {} is applied at version {}, but the log has activated version {}"
+        require(at.version == version, 20, text, at.slot, at.version, version)
+        name, fields = msgpack.unpackb(command)
+        if not fields.keys() <= accepted.get(name, set()):
+            self._marks.hit("command was refused until every member knew it")
+            detail = f": {name} has no field 'bonus'" if name in accepted else ""
+            raise CommandFailed(NOT_KNOWN + detail)
+        slots, counts = self._history.setdefault(fields["key"], ([0], [0]))
+        counts.append(_next_count(counts[-1], name, fields, version))
+        slots.append(at.slot)
+        result: bytes = msgpack.packb(counts[-1])
+        return result
+
+    def count_at(self, key: str, slot: Slot) -> int:
+        """Return a counter as of a slot."""
+        slots, counts = self._history.get(key, ([0], [0]))
+        return counts[bisect_right(slots, slot) - 1]
+
+
+def _next_count(count: int, name: str, fields: dict[str, Any], version: int) -> int:
+    if name == "Double":
+        return 2 * count % MODULUS
+    if name == "Add":
+        return count + 1 + version + int(fields.get("bonus", 0))
+    if count < fields["count"]:
+        raise CommandFailed(WORDINGS[1])
+    return count - int(fields["count"])
+
+
+def one_wording(data: bytes) -> bytes:
+    """Replace the error text of release 1 with that of later releases, which is equally long."""
+    return data.replace(WORDINGS[0].encode(), WORDINGS[1].encode())

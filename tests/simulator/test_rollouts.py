@@ -1,0 +1,31 @@
+"""The profile "versions": deployments and rollbacks of a typed state machine, under faults."""
+
+from __future__ import annotations
+
+import pytest
+
+from jepsen_like.sim.coverage import MARKS
+from jepsen_like.sim.plan import draw_plan_of
+from jepsen_like.sim.simulation import simulate
+
+SEEDS = (1, 3, 5, 7, 9, 15, 17, 20, 31, 38, 42, 143)
+
+
+def rollouts(seeds):
+    for seed in seeds:
+        outcome = simulate(seed, plan=draw_plan_of("versions", seed))
+        assert outcome.number is None, f"seed {seed}: I{outcome.number}: {outcome.text}"
+        yield outcome
+
+
+@pytest.mark.slow
+def test_rollouts_reach_every_situation_around_a_version_change(request):
+    wanted = {mark.name for mark in MARKS if mark.example == request.node.name}
+    reached = {name for each in rollouts(SEEDS) for name, count in each.marks.items() if count}
+    assert len(wanted) == 7
+    assert wanted <= reached
+
+
+@pytest.mark.slow
+def test_rollouts_violate_no_invariant():
+    assert sum(outcome.commands for outcome in rollouts(range(100, 130))) > 5000
