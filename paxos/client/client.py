@@ -31,6 +31,7 @@ from paxos.client.freshness import LEVELS as LEVELS
 from paxos.client.freshness import Answer as Answer
 from paxos.client.freshness import Freshness, freshness
 from paxos.client.freshness import LevelName as LevelName
+from paxos.client.grant_advice import with_valid_advice
 from paxos.client.pending_call import AwaitedCall, Threads, Waiting, collector
 from paxos.client.pending_call import Callback as Callback
 from paxos.client.recipes import OffersRecipes
@@ -709,7 +710,7 @@ class Client(OffersRecipes, Administers):
         """Return the exception that ``submit`` raises for ``outcome``."""
         if not isinstance(outcome, Unknown) and outcome.reason.startswith(NOT_ALLOWED):
             slot = outcome.slot if isinstance(outcome, Failed) else 0
-            return RequestForbidden(outcome.reason, slot)
+            return RequestForbidden(with_valid_advice(outcome.reason), slot)
         if isinstance(outcome, Failed):
             return decode_failed(outcome.reason, outcome.slot)
         if self._closed and self._node_failure is not None:

@@ -20,12 +20,14 @@ from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, print_table, warn
 from paxos.client.access import Access
+from paxos.client.grant_advice import grant_command
 from paxos.core.acl import (
     ACCESS,
     ADMINISTER,
     BEARER,
     EVERYONE,
     GROUP,
+    MEMBER,
     PLAIN_RIGHTS,
     Grant,
     grant_fault,
@@ -67,8 +69,11 @@ machine_option = click.option(
 
 def _meant(who: str, rights: str, path: str, machine: str) -> list[Grant]:
     """Parse and validate the arguments into one grant per permission."""
-    path = path.removeprefix(GROUP).removesuffix("/")
-    grants = [Grant(who, right.strip(), machine, path) for right in rights.split(",")]
+    path = path.removesuffix("/")
+    grants = [
+        Grant(who, right, machine, path.removeprefix(GROUP) if right == MEMBER else path)
+        for right in map(str.strip, rights.split(","))
+    ]
     for grant in grants:
         if fault := grant_fault(grant):
             raise click.UsageError(fault)
@@ -300,7 +305,7 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
     elif allowed:
         print_line("yes: the ACL is empty, so every client has full access")
     else:
-        print_line(f"no: paxos access grant {asked} would allow it")
+        print_line(f"no: {grant_command(asked)} would allow it")
     if not allowed:
         sys.exit(Exit.REFUSED)
 

@@ -1,0 +1,64 @@
+"""Correction of the ``paxos access grant`` command that a permission error advises.
+
+The text of such an error is replicated state, so replicas cannot change it. It names the permission
+that was missing, which is not always one that can be granted.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from itertools import takewhile
+
+from paxos.core.acl import ADMINISTER, Grant, grant_fault
+
+_ADVICE = re.compile(r"(.*?; an administrator can )(allow it|grant some): paxos access grant (.+)")
+
+
+def with_valid_advice(reason: str) -> str:
+    """Return a permission error with advice that the command line accepts."""
+    found = _ADVICE.fullmatch(reason)
+    missing = _parsed(found[3]) if found else None
+    if found is None or missing is None:
+        return reason
+    grant, action = _grantable(missing), found[2]
+    if grant.right != ADMINISTER and grant.path != missing.path.removesuffix("/"):
+        action = "allow a parent path"
+    return f"{found[1]}{action}: {grant_command(grant)}"
+
+
+def grant_command(grant: Grant) -> str:
+    """Return the command that creates ``grant``."""
+    if not (grant.who.startswith("-") or grant.path.startswith("-")):
+        return f"paxos access grant {grant}"
+    machine = f"--machine {shlex.quote(grant.machine)} " if grant.machine else ""
+    return f"paxos access grant {machine}-- {grant._replace(machine='')}"
+
+
+def _parsed(arguments: str) -> Grant | None:
+    """Invert ``str(grant)``. Return None for any other text, such as corrected advice."""
+    try:
+        words = shlex.split(arguments)
+    except ValueError:
+        return None
+    if "--" in words[:3:2]:
+        return None
+    match words:
+        case [who, right]:
+            return Grant(who, right)
+        case [who, right, path]:
+            return Grant(who, right, "", path)
+        case [who, right, "--machine", machine]:
+            return Grant(who, right, machine)
+    return None
+
+
+def _grantable(missing: Grant) -> Grant:
+    """Return the narrowest valid grant that covers ``missing``."""
+    if missing.right == ADMINISTER:
+        return Grant(missing.who, ADMINISTER)
+    # The command line rejects a * segment, because it looks like a wildcard.
+    segments = list(takewhile(lambda each: each not in ("", "*"), missing.path.split("/")))
+    while segments and grant_fault(missing._replace(path="/".join(segments))):
+        segments.pop()
+    return missing._replace(path="/".join(segments))

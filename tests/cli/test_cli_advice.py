@@ -1,0 +1,156 @@
+"""Every `paxos` command that a message advises is accepted by the real command line parser."""
+
+from __future__ import annotations
+
+import ast
+import re
+import shlex
+
+import click
+import pytest
+
+from paxos.cli import main
+from paxos.cli.access import command as access
+from paxos.cli.options import ENVIRONMENT
+from paxos.client.grant_advice import with_valid_advice
+from paxos.core.acl import AccessControlList, Grant, Need, no_rights, refusal
+from tests.cli.replicas import objects, paxos
+from tests.docs.pages import ROOT
+
+VALUE = "VALUE"
+PLACEHOLDER = re.compile(r"[A-Z_]+").fullmatch
+GRANT = re.compile(r"(?<=access grant )VALUE(?! read)")  # a formatted Grant: a name and a right
+ADVICE = re.compile(
+    r"`paxos ([^`]+)`|'paxos ([^']+)'|\(paxos ([^)]+)\)|(?:^ *|: )paxos (.+?)(?: would .*)?$", re.M
+)
+
+
+def texts(tree):
+    """Yield each string, except docstrings, with VALUE for what an f-string inserts."""
+    skipped = set()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Expr):
+            skipped.add(node.value)
+        elif isinstance(node, ast.keyword) and node.arg == "examples":
+            skipped.update(ast.walk(node))  # test_cli_examples.py runs these
+        elif isinstance(node, ast.Assign) and "EXAMPLE" in ast.unparse(node.targets[0]):
+            skipped.update(ast.walk(node))
+        elif isinstance(node, ast.Call) and ast.unparse(node.func) == "re.compile":
+            skipped.update(node.args)
+        elif node in skipped:
+            continue
+        elif isinstance(node, ast.JoinedStr):
+            skipped.update(node.values)
+            yield "".join(p.value if isinstance(p, ast.Constant) else VALUE for p in node.values)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            yield node.value
+
+
+def advised_commands():
+    found = set()
+    for package in ("paxos", "statemachines", "transports"):
+        for path in (ROOT / package).rglob("*.py"):
+            source = path.read_text()
+            for text in texts(ast.parse(source)) if "paxos " in source else ():
+                for match in ADVICE.finditer(text):
+                    command = match[match.lastindex]
+                    # Unquoted text such as "paxos backup format 1" or "paxos client" is a label.
+                    is_label = match.start() == 0 and match.lastindex == 4 and "--" not in command
+                    if not is_label:
+                        found.add(GRANT.sub("VALUE VALUE", command))
+    return sorted(found)
+
+
+def parse(text):
+    """Parse a command without running it. Upper-case words stand for any value."""
+    words, command = shlex.split(text), main
+    while words and isinstance(command, click.Group):
+        name = words.pop(0)
+        command = command.get_command(click.Context(command), name)
+        if command is None:
+            raise click.UsageError(f"no command {name}")
+    context = click.Context(command)
+    parameters = command.get_params(context)
+    if not words or any(words == [name] for each in parameters for name in each.opts):
+        return  # only the name of a command or of an option
+    values, rest, _ = command.make_parser(context).parse_args(words)
+    if rest:
+        raise click.UsageError(f"unexpected {rest}")
+    for each in parameters:
+        value = values.get(each.name)
+        given = [value] if isinstance(value, str) else value
+        given = given if isinstance(given, list | tuple) else []
+        has_arguments = any(not word.startswith("-") for word in words)
+        if isinstance(each, click.Argument) and each.required and has_arguments and not given:
+            raise click.MissingParameter(param=each)
+        for word in given:
+            if not PLACEHOLDER(word) and not isinstance(each.type, click.Path | click.File):
+                each.type.convert(word, each, context)
+
+
+def test_every_advised_command_parses():
+    commands, rejected = advised_commands(), {}
+    assert "member replace VALUE --url URL NEW_DIR" in commands
+    assert len(commands) > 40
+    for command in commands:
+        try:
+            parse(command)
+        except click.UsageError as error:
+            rejected[command] = error.format_message()
+    assert rejected == {}
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["member swap", "status --all", "status VALUE", "init DIR --replicas 0", "cert issue node"],
+)
+def test_wrong_advice_would_be_found(text):
+    with pytest.raises(click.UsageError):
+        parse(text)
+
+
+@pytest.fixture
+def follow(tmp_path, monkeypatch):
+    """Run advice up to the point where it would contact the cluster, and return its grants."""
+    assert paxos("init", str(tmp_path / "c"), "--replicas", "1").exit_code == 0
+    monkeypatch.setattr(access, "_ask", lambda _target, _change: [])
+
+    def run(message):
+        advice = with_valid_advice(str(message))
+        assert with_valid_advice(advice) == advice  # an edge passes its text on to a client
+        words = shlex.split(advice.partition(": paxos access grant ")[2])
+        environment = {ENVIRONMENT: str(tmp_path / "c" / "cluster.toml")}
+        done = paxos("access", "grant", "--json", *words, env=environment)
+        assert done.exit_code == 0, done.output
+        (row,) = objects(done)
+        return Grant(row["who"], row["right"], row["machine"], row["path"])
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("name", "right", "path", "granted"),
+    [
+        ("alice", "administer", "", ""),
+        ("alice", "administer", "a", ""),
+        ("alice", "lease", "", ""),
+        ("Doe, Jane", "write", "it's a/b", "it's a/b"),
+        ("-alice", "write", "a", "a"),
+        ("alice", "write", "--help", "--help"),
+        ("alice", "write", "group:a/b", "group:a/b"),
+        ("alice", "write", ".schemas/*/fps", ".schemas"),
+        ("alice", "read", "a/b/", "a/b"),
+        ("alice", "write", "a/" + "b" * 5000, "a"),
+    ],
+    ids=lambda value: value[:20],
+)
+def test_advised_grant_is_accepted_and_allows_the_request(follow, name, right, path, granted):
+    grant = follow(refusal(name, Grant(name, right, "config", path)))
+    assert (grant.who, grant.right, grant.path) == (name, right, granted)
+    rights = AccessControlList()
+    rights._take({grant: None})
+    assert rights.why(name, "config", Need(right, path))
+
+
+def test_advice_for_a_name_without_rights_is_accepted(follow):
+    assert follow(no_rights("-alice")) == Grant("-alice", "read")
