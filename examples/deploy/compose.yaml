@@ -7,7 +7,7 @@ name: paxos
 
 x-replica: &replica
   image: multipaxos
-  restart: on-failure
+  restart: unless-stopped # on-failure would leave the replicas down after a reboot
   stop_grace_period: 10s
   depends_on:
     found:

@@ -63,7 +63,8 @@ spec:
                 matchLabels: {app: paxos}
       containers:
         - name: paxos
-          image: multipaxos
+          # Add your registry. Without a fixed tag, any pod restart could change the release.
+          image: multipaxos:0.5.0
           command: [start.sh, /founding/$(POD), --url, "tcp://0.0.0.0:7001"]
           env:
             - name: POD

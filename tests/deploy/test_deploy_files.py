@@ -112,3 +112,16 @@ def test_kubernetes_manifest_fits_the_schemas_of_its_api() -> None:
 def test_prometheus_understands_the_rules_and_what_it_is_to_scrape() -> None:
     checked = run("promtool", "check", "config", DEPLOY / "prometheus.yaml")
     assert checked.returncode == 0, checked.stdout + checked.stderr
+
+
+def test_replicas_in_compose_start_again_after_a_reboot() -> None:
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
+    policies = {each.get("restart") for name, each in services.items() if name.startswith("node-")}
+    assert policies == {"unless-stopped"}
+
+
+def test_kubernetes_pins_the_image_to_this_release() -> None:
+    version = re.search(r'(?m)^version = "(.+)"', (ROOT / "pyproject.toml").read_text())[1]
+    images = re.findall(r"image: (\S+)", (DEPLOY / "kubernetes.yaml").read_text())
+    assert images == [f"multipaxos:{version}"]
+    assert f"docker build -t {images[0]} " in (DEPLOY / "Dockerfile").read_text()
