@@ -26,7 +26,7 @@ from paxos.errors import (
     RequestForbidden,
     RequestRefused,
 )
-from paxos.operations.live import LiveCluster
+from paxos.operations.live import STATUS_TIMEOUT_S, LiveCluster
 from paxos.operations.status import NodeAnswer, answers_of
 from paxos.transport import TransportError
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
@@ -121,7 +121,20 @@ def silence_option(command: Callable[..., Any]) -> Callable[..., Any]:
     )(command)
 
 
-async def ask_statuses(target: Target) -> list[NodeAnswer]:
+def status_client(target: Target, *, patient: bool = False) -> LiveCluster:
+    """Return a client for status requests.
+
+    A report gives up on a silent node early, unless ``patient`` is set or --timeout was given.
+    """
+    context = click.get_current_context(silent=True)
+    source = context.get_parameter_source("timeout_s") if context else None
+    patient = patient or source is click.core.ParameterSource.COMMANDLINE
+    wait_s = target.timeout_s if patient else STATUS_TIMEOUT_S
+    return LiveCluster(
+        target.endpoints, target.cluster or "", target.timeout_s, status_timeout_s=wait_s
+    )
+
+
+async def ask_statuses(target: Target, *, patient: bool = False) -> list[NodeAnswer]:
     """Fetch each replica's status: the target's endpoints in order, then any newer members."""
-    live = LiveCluster(target.endpoints, target.cluster or "", target.timeout_s)
-    return answers_of(await live.ask_members(), target.urls)
+    return answers_of(await status_client(target, patient=patient).ask_members(), target.urls)

@@ -22,7 +22,7 @@ from paxos.errors import NoReplicaReachable
 from transports import transport_for
 
 STATUS_TIMEOUT_S = 2.0
-"""The timeout of a status request. Short, so that one hung node does not delay the report."""
+"""The default timeout of a status request. Short, so that a hung node does not delay a report."""
 
 BARRIER_TIMEOUT_S = 10.0
 """The timeout of a read barrier. A healthy cluster elects a leader much sooner."""
@@ -36,6 +36,7 @@ class LiveCluster:
         cluster: The expected cluster ID, or empty to accept any.
         timeout_s: The timeout of each request.
         transport_for: Returns the transport for a URL.
+        status_timeout_s: The timeout of a status request, if ``timeout_s`` is not shorter.
     """
 
     def __init__(
@@ -44,10 +45,13 @@ class LiveCluster:
         cluster: str,
         timeout_s: float,
         transport_for: connect.TransportFor = transport_for,
+        *,
+        status_timeout_s: float = STATUS_TIMEOUT_S,
     ) -> None:
         self._endpoints = tuple(endpoints)
         self._cluster = cluster
         self._timeout_s = timeout_s
+        self._status_timeout_s = min(timeout_s, status_timeout_s)
         self._transport_for = connect.transports_for(self._endpoints, transport_for)
 
     async def survey(self) -> Survey:
@@ -81,7 +85,7 @@ class LiveCluster:
             node_status,
             transport_for=self._transport_for,
             cluster=self._cluster,
-            timeout_s=min(self._timeout_s, STATUS_TIMEOUT_S),
+            timeout_s=self._status_timeout_s,
             request=request,
         )
         told = await ask_members(ask, self._endpoints)
@@ -97,9 +101,11 @@ class LiveCluster:
             return error.reason
 
     async def _ask(self, url: str) -> Mapping[str, Any]:
-        timeout = min(self._timeout_s, STATUS_TIMEOUT_S)
         return await connect.node_status(
-            url, cluster=self._cluster, timeout=timeout, transport_for=self._transport_for
+            url,
+            cluster=self._cluster,
+            timeout=self._status_timeout_s,
+            transport_for=self._transport_for,
         )
 
     async def reconfigure(self, configuration: Configuration) -> AdminDone:

@@ -210,10 +210,13 @@ def pythons(documents: Sequence[Mapping[str, Any]]) -> Check:
     return Check("Python", told, (finding,) * (len(kinds) > 1))
 
 
+RENEW = "run `paxos cert renew` on the host with the CA key"
+
+
 def certificate(own: Identity, now: float) -> Check:
-    """Check whether a certificate expires soon."""
-    told = warning(own, now)
-    finding = Diagnostic(told, "run `paxos cert renew` on the host with the CA key")
+    """Check whether a certificate is invalid or expires soon."""
+    told = own.fault or warning(own, now)
+    finding = Diagnostic(told, RENEW)
     return Check(f"certificate of {own}", f"until {day(own.ends)}", (finding,) * bool(told))
 
 

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from paxos import connect
+from paxos.errors import NoReplicaReachable
 from tests.cli.replicas import objects, paxos, replicas
 
 
@@ -28,3 +30,51 @@ def test_doctor_of_a_cluster_without_a_voter_names_it_and_ends_with_1(tmp_path: 
         assert "replicas: voter 3 is unreachable" in seen.stderr
         assert "2 of 3 responded" in seen.stdout
         assert "2 within 0.0 s of this one" in seen.stdout
+
+
+@pytest.fixture
+def secure_file(tmp_path):
+    assert paxos("init", str(tmp_path / "c"), "--replicas", "3", "--secure").exit_code == 0
+    return str(tmp_path / "c" / "cluster.toml")
+
+
+@pytest.mark.parametrize(
+    ("command", "timeout_s"),
+    [("doctor --timeout 30", 30), ("doctor", 10), ("status --timeout 30", 30), ("status", 2)],
+)
+def test_status_requests_wait_as_long_as_asked(secure_file, monkeypatch, command, timeout_s):
+    timeouts = set()
+
+    async def no_answer(_url, *, timeout, **_):  # noqa: ASYNC109 - the signature that it replaces
+        timeouts.add(timeout)
+        raise NoReplicaReachable("no answer")
+
+    monkeypatch.setattr(connect, "node_status", no_answer)
+    paxos(*command.split(), "--config", secure_file)
+    assert timeouts == {timeout_s}
+
+
+def test_doctor_reports_a_local_certificate_that_is_unusable(secure_file, monkeypatch):
+    async def no_answer(*_, **__):
+        raise NoReplicaReachable("no answer")
+
+    monkeypatch.setattr(connect, "node_status", no_answer)
+    tls = Path(secure_file).with_name("tls")
+    (tls / "node-1.pem").unlink()  # as on another node's machine
+    (tls / "node-2.pem").write_text("truncated")
+    assert paxos("cert", "revoke", "node", "3", "--config", secure_file).exit_code == 0
+    seen = paxos("doctor", "--config", secure_file)
+    assert "certificate of node 1" not in seen.output
+    assert "node-2.pem: does not contain" in seen.stderr
+    assert "node 3: its certificate was revoked" in seen.stderr
+
+
+@pytest.mark.processes
+def test_doctor_ignores_the_files_of_a_node_that_left(tmp_path: Path) -> None:
+    with replicas(tmp_path / "c", "tcp", 3, "segments", "--secure") as cluster:
+        cluster.start(1, 2)
+        cluster.leader()
+        assert cluster("member", "remove", "3").exit_code == 0
+        checks = [check["what"] for check in objects(cluster("doctor", "--json"))[0]["checks"]]
+    assert "certificate of node 2" in checks
+    assert [each for each in checks if "node 3" in each] == []

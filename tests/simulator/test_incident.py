@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -127,9 +128,10 @@ def test_replay_command_tells_the_incident_and_saves_its_run(tmp_path: Path) -> 
     told = paxos("replay", *directories, "--save", str(tmp_path / "case.json"))
     assert told.exit_code == 0, told.output
     assert "leaders: node 6, then 1" in told.stdout
-    assert "node 6 was paused for 4.0 s" in told.stdout
+    assert re.search(r"(?m)^\d{4}-\S+T\S+Z node 6 was paused for 4.0 s$", told.stdout)
     assert replay.load(tmp_path / "case.json").schedule.spells
     (document,) = objects(paxos("replay", *directories, "--json"))
+    assert f"{document['fault_times'][0]} {document['faults'][0]}" in told.stdout
     assert (document["leaders"], document["found"], document["needed"]) == ([6, 1], True, 1)
 
 

@@ -5,22 +5,25 @@ The checks are implemented in ``paxos.operations.preflight`` and ``paxos.operati
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import click
 
-from paxos.cli.connect import ask_statuses, run
+from paxos.cli.connect import ask_statuses, run, status_client
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import TROUBLE, Marked, print_json, print_table, warn
+from paxos.client.admin.discovery import latest_configuration
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
+from paxos.core.ids import NodeId
 from paxos.operations import preflight
-from paxos.operations.diagnostics import different_states, findings
-from paxos.operations.live import LiveCluster
+from paxos.operations.diagnostics import Diagnostic, different_states, findings
 from paxos.operations.preflight import Check
 from paxos.operations.status import NodeAnswer, cluster_document
 from paxos.security.settings import CredentialsInvalid
@@ -41,8 +44,9 @@ def doctor(target: Target) -> None:
 
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
     """
-    checks = [] if target.file is None else _of_this_machine(target.file)
-    checks += run(_of_the_cluster, target)
+    answers = run(partial(ask_statuses, target, patient=True))
+    checks = [] if target.file is None else _of_this_machine(target.file, answers)
+    checks += run(_of_the_cluster, target, answers)
     found = [finding for check in checks for finding in check.findings]
     if target.json:
         print_json({"checks": [_fields(check) for check in checks]})
@@ -66,31 +70,39 @@ def _fields(check: Check) -> dict[str, Any]:
     return {"what": check.what, "found": check.found, "findings": told}
 
 
-def _of_this_machine(cluster: ClusterFile) -> list[Check]:
+def _of_this_machine(cluster: ClusterFile, answers: Sequence[NodeAnswer]) -> list[Check]:
     checks = [preflight.addresses(cluster), preflight.open_files(cluster.serving.clients_max)]
-    for entry in cluster.entries:
-        directory = cluster.data_directory(entry.id)
+    nodes = [entry.id for entry in cluster.entries]
+    latest = latest_configuration(each.document for each in answers if each.document)
+    if latest is not None:
+        # The cluster file still lists nodes that have left. A node that has yet to join counts.
+        now = latest.configuration
+        nodes = [node for node in nodes if now.member(node) or node >= now.next_node]
+    for node in nodes:
+        directory = cluster.data_directory(node)
         if directory.is_dir():
-            checks.append(preflight.disk(f"disk of node {entry.id}", directory))
-    if cluster.tls is not None:
-        checks += _certificates(cluster)
-    return checks
+            checks.append(preflight.disk(f"disk of node {node}", directory))
+    return [*checks, *_certificates(cluster, nodes)]
 
 
-def _certificates(cluster: ClusterFile) -> Iterator[Check]:
+def _certificates(cluster: ClusterFile, nodes: Sequence[NodeId]) -> Iterator[Check]:
     """Check the certificates stored on this machine."""
-    for node in (None, *(entry.id for entry in cluster.entries)):
+    if cluster.tls is None:
+        return
+    yield preflight.certificate(credentials_of(cluster)().own, time.time())
+    for node in nodes if cluster.tls.node_certificate else ():
+        # A node's certificate is usually on its own machine, and readable only by its own user.
+        files = cluster.tls.files(cluster.path, cluster.cluster, node)
+        if not all(os.access(path, os.R_OK) for path in (files.certificate, files.key) if path):
+            continue
         try:
-            own = credentials_of(cluster, node)().own
-        except CredentialsInvalid:
-            if node is None:
-                raise
-            continue  # stored on that node's machine
-        yield preflight.certificate(own, time.time())
+            yield preflight.certificate(credentials_of(cluster, node)().own, time.time())
+        except CredentialsInvalid as error:
+            finding = Diagnostic(str(error), preflight.RENEW)
+            yield Check(f"certificate of node {node}", "unusable", (finding,))
 
 
-async def _of_the_cluster(target: Target) -> list[Check]:
-    answers = await ask_statuses(target)
+async def _of_the_cluster(target: Target, answers: list[NodeAnswer]) -> list[Check]:
     documents = [answer.document for answer in answers if answer.document is not None]
     if not documents:
         warn("no replica responded, so only this machine was checked")
@@ -110,7 +122,7 @@ async def _of_the_cluster(target: Target) -> list[Check]:
 
 async def _offsets(target: Target, answers: Sequence[NodeAnswer]) -> dict[int, float]:
     """Return a lower bound on each node's clock offset from this machine, in seconds."""
-    live = LiveCluster(target.endpoints, target.cluster or "", target.timeout_s)
+    live = status_client(target, patient=True)
     offsets = {}
     for answer in answers:
         if answer.document is None:

@@ -7,7 +7,7 @@ from dataclasses import asdict
 
 import click
 
-from paxos.cli.connect import ask_statuses, run
+from paxos.cli.connect import ask_statuses, run, status_client
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
@@ -15,7 +15,6 @@ from paxos.cli.output import print_json, print_line
 from paxos.client.admin.explain import Explanation, waiting_lines
 from paxos.core.ids import RequestName
 from paxos.operations.diagnostics import findings
-from paxos.operations.live import LiveCluster
 from paxos.operations.status import cluster_document
 
 EXAMPLES = [
@@ -69,7 +68,7 @@ def _explain_one(target: Target, request: str) -> None:
         name = RequestName.read(request)
     except ValueError as error:
         raise CommandError(Exit.USAGE, str(error)) from error
-    live = LiveCluster(target.endpoints, target.cluster or "", target.timeout_s)
+    live = status_client(target)
     found: Explanation = run(live.explain, name)
     if target.json:
         fields = asdict(found)

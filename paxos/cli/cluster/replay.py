@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -26,6 +27,14 @@ EXAMPLES = [
         "paxos replay ./cluster/node-1 ./cluster/node-2 --last 1h --save incident.json",
     ),
 ]
+
+
+def _utc(moment: float) -> str:
+    return (
+        datetime.fromtimestamp(moment, UTC)
+        .isoformat(timespec="milliseconds")
+        .replace("+00:00", "Z")
+    )
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
@@ -69,7 +78,7 @@ def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_j
         ) from error
     if not as_json:
         for fault in happened.faults:
-            print_line(str(fault))
+            print_line(f"{_utc(fault.began)} {fault}")
         print_line(f"leaders: node {', then '.join(map(str, happened.leaders))}")
     with bar("simulating", as_json) as progress:
         found = incident.find(happened, progress)
@@ -79,6 +88,7 @@ def replay(directories: tuple[Path, ...], last_s: float, save: Path | None, as_j
         print_json(
             {
                 "faults": [str(fault) for fault in happened.faults],
+                "fault_times": [_utc(fault.began) for fault in happened.faults],
                 "leaders": list(happened.leaders),
                 "found": found is not None,
                 "seed": None if found is None else found.case.seed,
