@@ -156,7 +156,6 @@ storage_option = click.option(
     show_default=True,
     help="Storage backend for the write-ahead log (WAL).",
 )
-"""Shared by the commands that bootstrap a cluster: ``init``, ``restore`` and ``recover``."""
 
 
 def json_option(command: F) -> F:

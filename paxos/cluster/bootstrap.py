@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import transports
+from paxos.cluster.http_addresses import with_consecutive_ports
 from paxos.cluster.model import (
     FILE_NAME,
     FOUNDERS_MAX,
@@ -115,9 +116,7 @@ def found(
 
 
 def _with_http_ports(cluster: ClusterFile) -> ClusterFile:
-    host, _, first = cluster.serving.http.rpartition(":")
-    ports = enumerate(cluster.nodes, int(first))
-    nodes = tuple(replace(entry, http=f"{host}:{port}") for port, entry in ports)
+    nodes = with_consecutive_ports(cluster.nodes, cluster.serving.http)
     return replace(cluster, nodes=nodes, serving=replace(cluster.serving, http=""))
 
 

@@ -26,6 +26,7 @@ from pathlib import Path
 
 from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, StorageKind
+from paxos.cluster.http_addresses import with_consecutive_ports, with_http
 from paxos.cluster.machines import load_machines
 from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
@@ -62,6 +63,7 @@ class BootstrapPlan:
             start empty.
         storage: The storage back end.
         rights: Receives the old cluster's ACL.
+        http: ``host:port`` of the monitoring endpoints, empty for none, or None to inherit them.
     """
 
     directory: Path
@@ -69,6 +71,7 @@ class BootstrapPlan:
     like: ClusterFile
     storage: StorageKind
     rights: AccessControlList = field(default_factory=AccessControlList)
+    http: str | None = None
 
 
 def bootstrap_from(
@@ -110,7 +113,10 @@ def bootstrap_from(
         # Certificates are specific to a cluster, so a secure cluster gets a new CA.
         tls=None if founding.like.tls is None else FIRST_SETTINGS,
     )
-    text = cluster_file.dump(wanted)
+    if founding.http is not None:
+        wanted = replace(wanted, serving=replace(wanted.serving, http=founding.http))
+    cluster_file.parse(cluster_file.dump(wanted), wanted.path)  # validates the addresses
+    text = cluster_file.dump(replace(wanted, nodes=_monitored(nodes, founding)))
     made = cluster_file.parse(text, wanted.path)
     directory.mkdir(parents=True, exist_ok=True)
     held = directory / STATE_NAME
@@ -133,6 +139,19 @@ def bootstrap_from(
         made.path.unlink(missing_ok=True)
         raise
     return made
+
+
+def _monitored(nodes: Sequence[NodeEntry], founding: BootstrapPlan) -> tuple[NodeEntry, ...]:
+    """Return the nodes with monitoring addresses that do not collide."""
+    like = founding.like
+    if founding.http is not None:
+        return with_consecutive_ports(nodes, founding.http)
+    if not any(entry.http for entry in like.entries):
+        return with_consecutive_ports(nodes, like.serving.http)
+    made = list(nodes)
+    for index, entry in enumerate(nodes):
+        made[index] = with_http(entry, like, made[:index] + made[index + 1 :], entry.id)
+    return tuple(made)
 
 
 def _write_state(

@@ -237,7 +237,12 @@ class Changes:
         if node is None:
             _refuse_used_url(latest, joining.url, instead_of)
             return make_directory(
-                file, latest, joining.directory, joining.url, is_witness=is_witness
+                file,
+                latest,
+                joining.directory,
+                joining.url,
+                is_witness=is_witness,
+                instead_of=instead_of,
             )
         if (node.member().part is Part.WITNESS) != is_witness:
             article = "not a" if is_witness else "a"

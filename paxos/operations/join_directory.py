@@ -13,6 +13,7 @@ from pathlib import Path
 
 from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, PartName
+from paxos.cluster.http_addresses import with_http
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.ids import NodeId
 from paxos.net.peer_identity import Role
@@ -46,6 +47,7 @@ def make_directory(
     url: str,
     *,
     is_witness: bool = False,
+    instead_of: NodeId | None = None,
 ) -> NewNode:
     """Create the directory of the next node. On failure, the new files are deleted.
 
@@ -55,6 +57,7 @@ def make_directory(
         directory: Must be empty or absent.
         url: The URL on which the node will listen.
         is_witness: Whether the node votes without storing application state.
+        instead_of: The node that it replaces, whose monitoring address it inherits.
 
     Raises:
         DirectoryTaken: The directory is not empty.
@@ -70,7 +73,10 @@ def make_directory(
     part: PartName = "witness" if is_witness else "voter"
     incarnation = secrets.randbelow(2**62) + 1
     entry = NodeEntry(node, url, f"node-{node}", incarnation, part)
-    text = cluster_file.dump(_file_for(file, configuration, directory / FILE_NAME, entry))
+    members = _entries_of(file, configuration)
+    # A node that reuses a URL also takes over the ports of the node that had it.
+    entry = with_http(entry, file, [each for each in members if each.url != url], instead_of)
+    text = cluster_file.dump(_file_for(file, members, directory / FILE_NAME, entry))
     made = cluster_file.parse(text, directory / FILE_NAME)
     directory.mkdir(parents=True, exist_ok=True)
     try:
@@ -87,16 +93,22 @@ def make_directory(
     return NewNode(made, made.node(node))
 
 
+def _entries_of(file: ClusterFile, configuration: Configuration) -> list[NodeEntry]:
+    """Return an entry for each member that has a URL."""
+    http = {each.id: each.http for each in file.entries}
+    return [
+        NodeEntry(m.node, m.url, f"node-{m.node}", m.incarnation, http=http.get(m.node, ""))
+        for m in configuration.members
+        if m.url
+    ]
+
+
 def _file_for(
-    file: ClusterFile, configuration: Configuration, path: Path, entry: NodeEntry
+    file: ClusterFile, members: list[NodeEntry], path: Path, entry: NodeEntry
 ) -> ClusterFile:
     """Return the joining node's cluster file: the initial nodes, plus later members."""
     founders = {each.id for each in file.nodes}
-    others = tuple(
-        NodeEntry(member.node, member.url, f"node-{member.node}", member.incarnation)
-        for member in configuration.members
-        if member.node not in founders and member.url
-    )
+    others = [each for each in members if each.id not in founders]
     tls = None if file.tls is None else joining(file.tls, entry.id)
     return replace(file, path=path, joined=(*others, entry), tls=tls)
 

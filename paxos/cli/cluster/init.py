@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import click
 
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
+from paxos.cli.hosts import hosts_option
 from paxos.cli.options import base_port_option, json_option, storage_option, transport_option
 from paxos.cli.output import print_json, print_line, serve_line
 
@@ -48,15 +48,7 @@ EXAMPLES = [
     metavar="N",
     help="Number of replicas, all on this machine. 3 tolerate one failure; 5 tolerate two.",
 )
-@click.option(
-    "--host",
-    "hosts",
-    multiple=True,
-    metavar="NAME",
-    help="Instead of --replicas: a replica's host name or address, as the other replicas reach "
-    "it. Repeat for each replica. All listen on --base-port. DIR gets one subdirectory per "
-    "host.",
-)
+@hosts_option
 @transport_option
 @base_port_option
 @storage_option
@@ -109,7 +101,6 @@ def init(
 
     if (replicas is None) is not bool(hosts):
         raise click.UsageError("give --replicas for this machine, or --host for each of several")
-    hosts = tuple(_host(each.strip()) for given in hosts for each in given.split(","))
     try:
         made = cluster.found(
             directory,
@@ -146,18 +137,6 @@ def init(
         print_line(
             f"connections are encrypted; anyone with {key} can join, so keep it off the nodes"
         )
-
-
-def _host(text: str) -> str:
-    """Return a host name or address in URL form, with brackets around an IPv6 address."""
-    if re.fullmatch(r"[\w.-]+|\[[^]]+\]", text):
-        return text
-    if text.count(":") > 1 and "/" not in text and "[" not in text:
-        return f"[{text}]"
-    raise click.UsageError(
-        f"--host {text!r} is not a host name or address such as a.example or 10.0.0.7; set "
-        "the port with --base-port and the scheme with --transport"
-    )
 
 
 def _named_machine(text: str) -> tuple[str, str]:

@@ -160,7 +160,6 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
     unknown outcome.
     """
     from paxos import cluster as cluster_file
-    from paxos.operations.bootstrap import bootstrap_from
 
     with damaged(file), operator_errors():
         found, _ = verify_backup(file)
@@ -176,6 +175,5 @@ def restore(wanted: Wanted, *, file: Path, like: Path | None, as_json: bool) -> 
         else:
             model = cluster_file.parse(text or "", file)
         with bar("restoring", as_json) as progress:
-            founding = wanted.founding(model)
-            made = bootstrap_from(found.snapshot, founding, progress)
-    print_new_cluster(made, found.head.through, as_json, founding.rights)
+            made = wanted.create(found.snapshot, model, progress)
+    print_new_cluster(made, found.head.through, as_json)

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 import click
 
-from paxos.cli.options import base_port_option, storage_option, transport_option
+from paxos.cli.hosts import hosts_option
+from paxos.cli.options import base_port_option
 from paxos.cli.output import print_json, print_line, serve_line
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile, StorageKind
     from paxos.core.acl import AccessControlList
-    from paxos.operations.bootstrap import BootstrapPlan
+    from paxos.core.ids import NodeId
+    from paxos.core.snapshot import Snapshot
+    from paxos.operations.bootstrap import BootstrapPlan, Progress
 
 REPLICAS_MAX = 9
 
@@ -27,24 +31,49 @@ class Wanted:
 
     Attributes:
         directory: Where to create the cluster.
-        urls: The listen address of each node.
-        storage: The storage backend for the logs.
+        urls: The listen address of each node. One without a scheme gets the old cluster's.
+        storage: The storage backend for the logs, or None for the old cluster's.
+        http: The monitoring address, empty for none, or None for the old cluster's.
+        by_host: Whether to create one subdirectory per host.
     """
 
     directory: Path
     urls: tuple[str, ...]
-    storage: str
+    storage: StorageKind | None
+    http: str | None = None
+    by_host: bool = False
 
     def founding(self, like: ClusterFile) -> BootstrapPlan:
         """Return a ``BootstrapPlan`` with the settings of the cluster file ``like``."""
         from paxos.operations.bootstrap import BootstrapPlan
         from transports.tls_only import encrypted
 
-        storage: StorageKind = "sqlite" if self.storage == "sqlite" else "segments"
-        urls = self.urls
+        scheme = "ws" if urlsplit(like.entries[-1].url).scheme in ("ws", "wss") else "tcp"
+        urls = tuple(scheme + url if url.startswith("://") else url for url in self.urls)
         if like.tls is not None:
             urls = tuple(encrypted(url) for url in urls)
-        return BootstrapPlan(self.directory, urls, like, storage)
+        storage: StorageKind = (
+            "sqlite" if (self.storage or like.storage) == "sqlite" else "segments"
+        )
+        return BootstrapPlan(self.directory, urls, like, storage, http=self.http)
+
+    def create(self, state: Snapshot, like: ClusterFile, progress: Progress) -> NewCluster:
+        """Bootstrap the cluster. It raises the errors of ``bootstrap_from``."""
+        from paxos.operations.bootstrap import bootstrap_from
+        from paxos.operations.host_bundles import part_by_machine
+
+        plan = self.founding(like)
+        made = bootstrap_from(state, plan, progress)
+        return NewCluster(made, plan.rights, part_by_machine(made) if self.by_host else {})
+
+
+@dataclass(frozen=True, slots=True)
+class NewCluster:
+    """A cluster that was just created, its restored ACL, and each node's directory for its host."""
+
+    file: ClusterFile
+    rights: AccessControlList
+    bundles: Mapping[NodeId, Path]
 
 
 def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -57,7 +86,12 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         metavar="N",
         help="Number of replicas, all on this machine.",
     )
-    @transport_option
+    @hosts_option
+    @click.option(
+        "--transport",
+        type=click.Choice(["tcp", "ws"]),
+        help="Transport for replicas and clients. Default: that of the old cluster.",
+    )
     @base_port_option
     @click.option(
         "--url",
@@ -66,41 +100,65 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         metavar="URL",
         help="Instead of --replicas: a node's listen address. Repeat for each node.",
     )
-    @storage_option
+    @click.option(
+        "--storage",
+        type=click.Choice(["segments", "sqlite"]),
+        help="Storage backend for the write-ahead log (WAL). Default: that of the old cluster.",
+    )
+    @click.option(
+        "--http",
+        metavar="HOST:PORT",
+        help="Address of the HTTP monitoring endpoints, or '' for none. Replicas on the same "
+        "machine use consecutive ports. Default: as in the old cluster.",
+    )
     @wraps(command)
     def with_wanted(
         *args: Any,
         directory: Path,
         replicas: int | None,
-        transport: str,
+        hosts: tuple[str, ...],
+        transport: str | None,
         base_port: int,
         urls: tuple[str, ...],
-        storage: str,
+        storage: StorageKind | None,
+        http: str | None,
         **kwargs: Any,
     ) -> Any:
         from paxos.operations.bootstrap import urls_from
 
-        if (replicas is None) == (not urls):
-            raise click.UsageError("give --replicas N, or one --url for each node")
-        given = urls or tuple(urls_from(transport, base_port, replicas or 0))
-        return command(Wanted(directory, given, storage), *args, **kwargs)
+        if sum(map(bool, (replicas, hosts, urls))) != 1:
+            raise click.UsageError("give --replicas N, or one --url or --host for each node")
+        scheme = transport or ""
+        given = urls or tuple(f"{scheme}://{host}:{base_port}" for host in hosts)
+        given = given or tuple(urls_from(scheme, base_port, replicas or 0))
+        return command(Wanted(directory, given, storage, http, bool(hosts)), *args, **kwargs)
 
     return with_wanted
 
 
-def print_new_cluster(
-    made: ClusterFile, through: int, as_json: bool, rights: AccessControlList
-) -> None:
+def print_new_cluster(new: NewCluster, through: int, as_json: bool) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
+    made, rights = new.file, new.rights
     if as_json:
-        nodes = [{"node": entry.id, "url": entry.url, "data": entry.data} for entry in made.nodes]
+        nodes = [
+            {"node": entry.id, "url": entry.url, "data": entry.data}
+            | ({"machine": str(new.bundles[entry.id])} if new.bundles else {})
+            for entry in made.nodes
+        ]
         fields = {"cluster_id": made.cluster, "config": str(made.path), "through": through}
         kept = [str(each) for each in sorted(rights.grants)] if made.tls is not None else []
         print_json(fields | {"nodes": nodes} | ({"rights": kept} if rights.grants else {}))
         return
     print_line(f"created cluster {made.cluster} in {made.path}; it continues after slot {through}")
     for entry in made.nodes:
-        print_line(f"  {serve_line(made.path, entry.id)}    # {entry.url}")
+        start = serve_line(made.path, entry.id)
+        if new.bundles:
+            start = (
+                f"{new.bundles[entry.id]}: move it to {urlsplit(entry.url).hostname}; in it:"
+                f" {serve_line('cluster.toml', entry.id)}"
+            )
+        http = f", monitoring at http://{made.http(entry.id)}" if made.http(entry.id) else ""
+        print_line(f"  {start}    # {entry.url}{http}")
     if rights.grants and made.tls is None:
         print_line(
             "  the ACL was not restored: this cluster has no TLS, so every client has full access"

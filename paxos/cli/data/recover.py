@@ -24,7 +24,6 @@ from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import ClusterFile
 from paxos.codec.snapshot import SnapshotInvalid
-from paxos.operations.bootstrap import bootstrap_from
 from paxos.operations.disaster_recovery import (
     RecoveredState,
     read_survivors,
@@ -92,9 +91,8 @@ def recover(
     _confirm(file, confirmed)
     with operator_errors(), _damaged(), bar("recovering", as_json) as progress:
         state = recovered_state(file, remains)
-        founding = wanted.founding(file)
-        made = bootstrap_from(state, founding, progress)
-    print_new_cluster(made, remains.through, as_json, founding.rights)
+        made = wanted.create(state, file, progress)
+    print_new_cluster(made, remains.through, as_json)
 
 
 def _confirm(file: ClusterFile, confirmed: str | None) -> None:

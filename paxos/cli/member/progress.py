@@ -59,6 +59,8 @@ class ProgressReporter:
             what = "joins as a witness once it runs, in"
         print_line(f"node {entry.id} {what} {node.file.path.parent}")
         print_line(f"  {line}    # run this on its machine: {entry.url}")
+        if http := node.file.http(entry.id):
+            print_line(f"  its monitoring endpoints are at http://{http}")
 
     def waiting(self, member: Member, reason: str) -> None:
         """Report that a node is not reachable yet, once per distinct reason."""

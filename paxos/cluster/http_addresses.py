@@ -1,0 +1,61 @@
+"""Monitoring addresses for nodes that join a cluster, or that are restored from its backup.
+
+A new node's HTTP port is as far from its own port as that of an existing node. A replacement at the
+same URL therefore keeps the address, and a node on another port does not collide with the old one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import chain
+from urllib.parse import urlsplit
+
+from paxos.cluster.model import ClusterFile, NodeEntry
+
+_PORTS = range(1024, 65536)
+_ON_EVERY_HOST = ("0.0.0.0", "::", "127.0.0.1", "::1", "localhost")  # noqa: S104 - only compared
+
+
+def with_http(
+    entry: NodeEntry, like: ClusterFile, others: Sequence[NodeEntry], replaced: int | None = None
+) -> NodeEntry:
+    """Return a new node's entry, with its own ``http`` unless ``serving.http`` is enough.
+
+    Args:
+        entry: The new node.
+        like: The cluster file to inherit from.
+        others: The nodes whose ports are in use.
+        replaced: The ID of the node that it replaces.
+    """
+    monitored = [each for each in like.entries if like.http(each.id)]
+    if not monitored:
+        return entry
+    model = next((each for each in monitored if each.id == replaced), monitored[0])
+    url, model_url = urlsplit(entry.url), urlsplit(model.url)
+    neighbors = [each for each in others if urlsplit(each.url).hostname == url.hostname]
+    if not model.http and not neighbors:
+        return entry
+    host, _, port = like.http(model.id).rpartition(":")
+    if url.hostname != model_url.hostname and host.strip("[]") not in _ON_EVERY_HOST:
+        # The endpoints have no authentication, so never guess another network to serve them on.
+        is_own = host.strip("[]") == model_url.hostname and url.hostname
+        host = url.netloc.rpartition(":")[0] if is_own and url.port else "127.0.0.1"
+    taken = {url.port, *(urlsplit(each.url).port for each in neighbors)}
+    taken |= {urlsplit(f"//{each.http or like.serving.http}").port for each in neighbors}
+    wanted = int(port) + (url.port - model_url.port if url.port and model_url.port else 0)
+    first = wanted if wanted in _PORTS else int(port)
+    free = next(each for each in chain(range(first, _PORTS.stop), _PORTS) if each not in taken)
+    return replace(entry, http=f"{host}:{free}")
+
+
+def with_consecutive_ports(nodes: Sequence[NodeEntry], http: str) -> tuple[NodeEntry, ...]:
+    """Give the nodes that share a host consecutive ports, starting at the address ``http``."""
+    host, _, first = http.rpartition(":")
+    hosts = [urlsplit(each.url).hostname for each in nodes]
+    return tuple(
+        replace(entry, http=f"{host}:{int(first) + hosts[:index].count(hosts[index])}")
+        if http and hosts.count(hosts[index]) > 1
+        else entry
+        for index, entry in enumerate(nodes)
+    )
