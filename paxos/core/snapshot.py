@@ -1,7 +1,8 @@
 """Snapshot types: the replicated state at one slot, and the configurations of later slots.
 
 ``paxos.codec.snapshot`` defines the encoding. Equal states at equal slots encode to identical bytes
-on every replica, so a download can resume from another peer, and digests can be compared.
+on every replica, so a download can resume from another peer. The one exception is the text of
+cached errors; see ``paxos.core.divergence.snapshot_digests``.
 """
 
 from __future__ import annotations
