@@ -16,6 +16,7 @@ from typing import NoReturn
 import trio
 
 from transports.address import remote_of
+from transports.forks import owned_listener
 
 
 @contextmanager
@@ -42,4 +43,5 @@ async def serve_isolated(
             await handle(stream)
 
     async with trio.SocketListener(trio.socket.from_stdlib_socket(sock)) as listener:
-        await trio.serve_listeners(serve, [listener])
+        with owned_listener(sock):
+            await trio.serve_listeners(serve, [listener])

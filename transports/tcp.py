@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed, FrameInvalid
 from transports import address
+from transports.forks import drop_in_children, owned_listener
 from transports.framing import READ_BYTES, SPEAKS_TLS, FrameCutter, wrap
 from transports.rejection_log import note_refusal
 
@@ -55,7 +56,7 @@ class TcpChannel:
     ) -> None:
         sock.setblocking(False)
         address.tune(sock)
-        self._sock = sock
+        self._sock = drop_in_children(sock)
         self._poller = doorbell
         self._buffer = memoryview(buffer)
         self._frame_bytes_max = frame_bytes_max
@@ -246,7 +247,8 @@ class Accepting:
     def __init__(self, listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
         self._listener = listener
         self._take = take
-        self._spare = listener.dup()
+        self._spare = drop_in_children(listener.dup())
+        self._exit = contextlib.ExitStack()
 
     def take_all(self) -> None:
         """Accept the pending connections. Call this when the listening socket is readable."""
@@ -261,7 +263,7 @@ class Accepting:
                     continue
                 self._turn_away()
                 return
-            self._take(sock)
+            self._take(drop_in_children(sock))
 
     def _turn_away(self) -> None:
         self._spare.close()
@@ -269,13 +271,15 @@ class Accepting:
             self._listener.accept()[0].close()
         with contextlib.suppress(OSError):
             # If another thread took the descriptor, there is no spare until the next attempt.
-            self._spare = self._listener.dup()
+            self._spare = drop_in_children(self._listener.dup())
 
     def __enter__(self) -> Accepting:
+        self._exit.enter_context(owned_listener(self._listener))
         return self
 
     def __exit__(self, *_: object) -> None:
         self._spare.close()
+        self._exit.close()
 
 
 def _text(error: OSError) -> str:

@@ -34,6 +34,7 @@ from paxos.client.freshness import LevelName as LevelName
 from paxos.client.grant_advice import with_valid_advice
 from paxos.client.pending_call import AwaitedCall, Threads, Waiting, collector
 from paxos.client.pending_call import Callback as Callback
+from paxos.client.platforms import check_platform
 from paxos.client.recipes import OffersRecipes
 from paxos.client.undoable import execute_or_undo
 from paxos.clocks import read_slept_us
@@ -93,7 +94,7 @@ if TYPE_CHECKING:
 
 DEFAULT_OPTIONS = ClientOptions()
 
-_making_leases = threading.Lock()
+_making_leases = threading.RLock()  # reentrant, because a signal handler may use the client
 
 SOCKET_WAIT_S = 0.005
 """How long the client blocks on its socket for a response before it yields to the event loop.
@@ -131,6 +132,7 @@ async def running(
         timeout_s: The default request timeout, in seconds.
         options: The client's limits and timeouts.
     """
+    check_platform()
     with plain_errors(), Poller() as poller:
         endpoints = distinct(endpoints)
         core = pure.Client(endpoints, rng, options)

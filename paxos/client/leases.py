@@ -81,7 +81,8 @@ class KeptLease:
         self._renewed = renewed
         self._soon = soon
         self._process = os.getpid()
-        self._lock = threading.Lock()  # protects the next three attributes
+        # Protects the next three attributes. It is reentrant for the sake of signal handlers.
+        self._lock = threading.RLock()
         self._late = False  # a caller has observed the expiry
         self._lost = False
         self._tell: list[Callable[[], object]] = []

@@ -126,6 +126,7 @@ class _NodeFacade:
     def _read(self, function: Callable[[], R]) -> R:
         """Call a function in the node's thread, between two event loop iterations."""
         self._thread.check_process()
+        self._thread.check_waiting()
         try:
             return trio.from_thread.run_sync(function, trio_token=self._token)
         except trio.RunFinishedError:
@@ -326,7 +327,7 @@ class BlockingNode(_NodeFacade):
                 self._thread.give_up(call)  # the wait was interrupted
 
     def close(self) -> None:
-        """Stop the node. This is idempotent.
+        """Stop the node. This is idempotent. In a callback, it does not wait for the node.
 
         Raises:
             PaxosError: The node had already stopped with this error.
@@ -334,7 +335,8 @@ class BlockingNode(_NodeFacade):
         """
         self._thread.check_process()
         self._thread.stop()
-        self._wait_for_end()
+        if self._thread.can_wait:
+            self._wait_for_end()
 
     if not TYPE_CHECKING:
         __aenter__ = __aexit__ = refuse_async_with

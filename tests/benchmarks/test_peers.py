@@ -95,4 +95,5 @@ def test_floor_is_written_to_and_read_from_by_one_load_after_another(tmp_path: P
         for operation in ("write", "read"):
             found = run.put_load(servers, operation, 16, 0.2)
             assert found[rate(operation, 16)] > 0
-        assert all(b"v" * 64 in path.read_bytes() for path in owned.directory.glob("floor-*.data"))
+        logs = [path.read_bytes() for path in owned.directory.glob("floor-*.data")]
+        assert [b"v" * 64 in log for log in logs] == [True] * 3

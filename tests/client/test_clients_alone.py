@@ -7,6 +7,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -146,10 +147,13 @@ def test_closing_wakes_the_threads_that_still_stand_in_line(
     assert not any(each.lock.locked() for each in rest)
 
 
-def test_new_thread_is_not_taken_for_that_of_a_client_that_is_closed(served: Path) -> None:
+def test_thread_that_reuses_the_id_of_a_closed_client_thread_is_not_taken_for_a_callback(
+    served: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with paxos.blocking.open_client(served) as client:
         thread = client._client_thread()
     thread.join(30)
-    time.sleep(0.05)  # the system frees its number a little later, and gives it to the next
-    with ThreadPoolExecutor(1) as pool:
-        assert isinstance(pool.submit(client.config.get, "k").exception(), paxos.RequestRefused)
+    reused = SimpleNamespace(get_ident=lambda: thread._thread.ident)
+    monkeypatch.setattr("paxos.client.bridge.thread.threading", reused)
+    with pytest.raises(paxos.RequestRefused, match="closed"):
+        client.config.get("k")

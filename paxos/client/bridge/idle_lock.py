@@ -16,12 +16,14 @@ class IdleLock(trio.abc.Instrument):
 
     Attributes:
         lock: Must be held while reading the run's state.
+        readers: The IDs of the threads that hold ``lock``, or are about to.
         is_idle: Whether the run is waiting for I/O. If a reader sees True while holding ``lock``,
             the run stays paused until the reader releases the lock.
     """
 
     def __init__(self) -> None:
         self.lock = threading.RLock()  # reentrant, because a signal handler may also read
+        self.readers: list[int] = []
         self.is_idle = False
 
     def before_io_wait(self, timeout: float) -> None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 import time
 from collections import deque
@@ -39,6 +40,7 @@ from paxos.client.bridge.requests import (
 )
 from paxos.client.bridge.waiters import Waiter, WaitQueue
 from paxos.client.client import Answer, Client
+from paxos.client.platforms import check_platform
 from paxos.core.errors import PaxosError
 from paxos.errors import RequestRefused
 from paxos.exception_groups import plain_errors
@@ -70,6 +72,7 @@ class ClientThread:
     """
 
     def __init__(self, opening: Opening, *, alone: bool = False) -> None:
+        check_platform()
         self._alone = alone
         self._calls: set[Call] = set()  # those that are running
         self._later: list[Callable[[], object]] = []  # to run at the end of this iteration
@@ -122,7 +125,7 @@ class ClientThread:
         Raises:
             RuntimeError: The caller is a callback in the client thread.
         """
-        if threading.get_ident() == self._ident:
+        if threading.get_ident() == self._ident or self._idleness.readers:
             self.check_waiting()
         wait_queue, asked = self._wait_queue, self._asked
         waiter = Waiter(to, item, wait_queue)
@@ -150,9 +153,15 @@ class ClientThread:
         """Read from the embedded node in the calling thread. Return None if the node is busy."""
         if self._idleness.is_idle:
             self.check_process()  # after a fork, the lock may never be released
-            with self._idleness.lock:
-                if self._idleness.is_idle:
-                    return self.client._read_here(machine, query, max_age)
+            # Recorded outside the lock, because a signal handler can run between any two lines.
+            readers, me = self._idleness.readers, threading.get_ident()
+            readers.append(me)
+            try:
+                with self._idleness.lock:
+                    if self._idleness.is_idle:
+                        return self.client._read_here(machine, query, max_age)
+            finally:
+                readers.remove(me)
         return None
 
     def check_process(self) -> None:
@@ -167,15 +176,26 @@ class ClientThread:
                 f" {os.getpid()}, forked from it: open a client here"
             )
 
+    @property
+    def can_wait(self) -> bool:
+        """Whether the caller can wait for the client thread without a deadlock."""
+        me = threading.get_ident()
+        return me != self._ident and me not in self._idleness.readers
+
     def check_waiting(self) -> None:
-        """Check that the caller is not the client thread, where waiting would deadlock.
+        """Check that the caller can wait for the client thread.
 
         Raises:
-            RuntimeError: The caller is a callback in the client thread.
+            RuntimeError: The caller is in the client thread, or has paused it.
         """
         if threading.get_ident() == self._ident:
             raise RuntimeError(
                 "a callback cannot wait for the client, because it runs in the client thread"
+            )
+        if not self.can_wait:
+            raise RuntimeError(
+                "cannot wait for the client during a max_age read of the embedded node, which"
+                " pauses the node. In a signal handler, set a flag and make the call later"
             )
 
     def give_up(self, request: Request) -> None:
@@ -360,4 +380,17 @@ def _stop_all() -> None:
         thread.join(EXIT_S)
 
 
-atexit.register(_stop_all)
+class _AfterExitHandlers:
+    """Closes the clients after the program's exit handlers, which may still use them.
+
+    Exit handlers run in reverse order of registration, so a plain handler would run before those
+    that were registered earlier, including ``logging.shutdown``. ``atexit`` releases the arguments
+    of its handlers only after it has called them all, while other threads still run.
+    """
+
+    def __del__(self) -> None:
+        if not sys.is_finalizing():  # otherwise the client threads can no longer run
+            _stop_all()
+
+
+atexit.register(lambda _: None, _AfterExitHandlers())

@@ -89,6 +89,8 @@ class Client(ClientFacade):
     def close(self) -> None:
         """Close the connection and end the pending calls of other threads. This is idempotent.
 
+        In a callback, this returns at once, and the client closes after the callback.
+
         Raises:
             PaxosError: The client had already stopped with this error.
         """
@@ -96,7 +98,8 @@ class Client(ClientFacade):
         thread = self._threads.get(os.getpid())
         if thread is not None:
             thread.stop()
-            thread.ended.result()
+            if thread.can_wait:
+                thread.ended.result()
 
     def __enter__(self) -> Self:
         return self
