@@ -12,7 +12,7 @@ import logging
 import math
 import os
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from types import TracebackType
 
@@ -38,7 +38,10 @@ RETRY_S = 0.2
 """The delay before a failed request is retried."""
 
 SLEEP_MAX_S = 1.0
-"""The longest sleep. Timers stop during suspend, so this limits the delay in detecting expiry."""
+"""The interval between checks for a system suspend, during which timers stop but leases expire."""
+
+SUSPEND_S_MIN = 0.01
+"""How far timers must lag behind elapsed time before they are set again."""
 
 CLOSE_TIMEOUT_S = 1.0
 """How long a closing client waits to revoke its leases. Any that remain expire on their own."""
@@ -54,7 +57,7 @@ UNDO_PAUSE_S_MAX = 2.0
 
 
 class KeptLease:
-    """A lease that is kept alive. All public methods except ``run`` are thread-safe.
+    """A lease that is kept alive. Public methods except ``run`` and ``wake`` are thread-safe.
 
     Args:
         store: A client of the state machine that granted the lease.
@@ -88,7 +91,7 @@ class KeptLease:
         self._tell: list[Callable[[], object]] = []
         self._released = False  # the holder no longer needs the lease
         self._ended = 0  # the ID of a lease that the holder has already revoked
-        self._woken = trio.Event()
+        self._asleep = trio.CancelScope()
         self._finished = trio.Event()
 
     @property
@@ -125,7 +128,7 @@ class KeptLease:
     def _release(self, ended: int) -> None:
         if self._process == os.getpid():
             self._released, self._ended = True, ended
-            self._soon(self._woken.set)
+            self._soon(self.wake)
 
     def _is_late(self) -> bool:
         return self._late or read_elapsed_s() >= self._trusted_until()
@@ -137,6 +140,10 @@ class KeptLease:
 
     # --- in the client's event loop -----------------------------------------------------------
 
+    def wake(self) -> None:
+        """Make ``run`` check the lease now."""
+        self._asleep.cancel()
+
     async def run(self) -> None:
         """Renew the lease until it is lost or released, and then revoke it."""
         try:
@@ -144,8 +151,8 @@ class KeptLease:
                 if self._is_late():
                     self._lose()
                 elif (early := self._sent + self._seconds / RENEWALS - read_elapsed_s()) > 0:
-                    with trio.move_on_after(min(early, SLEEP_MAX_S)):
-                        await self._woken.wait()
+                    with trio.move_on_after(early) as self._asleep:
+                        await trio.sleep_forever()
                 else:
                     await self._renew()
             if self._ended != self.lease:  # the lease may have been replaced in the meantime
@@ -198,6 +205,20 @@ class KeptLease:
             tell()
 
 
+async def wake_after_suspend(leases: Collection[KeptLease]) -> None:
+    """Wake all ``leases`` whenever the machine was suspended. Return once there are none.
+
+    One task checks for all, so that thousands of lock waiters do not each wake up every second.
+    """
+    lag = read_elapsed_s() - trio.current_time()
+    while leases:
+        await trio.sleep(SLEEP_MAX_S)
+        if (present := read_elapsed_s() - trio.current_time()) > lag + SUSPEND_S_MIN:
+            lag = present
+            for kept in leases:
+                kept.wake()
+
+
 class Leases:
     """The lease keeper of one client. ``now``, ``keep`` and ``undo`` are thread-safe.
 
@@ -217,6 +238,7 @@ class Leases:
         self._soon = soon
         self._begin = begin
         self._kept: set[KeptLease] = set()
+        self._checks_suspend = False
         self._undoing: set[trio.Event] = set()
         self._none_left = trio.Event()
 
@@ -241,6 +263,13 @@ class Leases:
     def _start(self, kept: KeptLease) -> None:
         self._kept.add(kept)
         self._begin(partial(self._run, kept))
+        if not self._checks_suspend:
+            self._checks_suspend = True
+            self._begin(self._check_suspend)
+
+    async def _check_suspend(self) -> None:
+        await wake_after_suspend(self._kept)
+        self._checks_suspend = False
 
     async def _run(self, kept: KeptLease) -> None:
         try:

@@ -67,6 +67,7 @@ def tell(story: Story, **named: Any) -> Cluster:
         with trio.fail_after(1000):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(kept.run)
+                nursery.start_soon(leases.wake_after_suspend, [kept])
                 await story(cluster, kept)
                 nursery.cancel_scope.cancel()
 

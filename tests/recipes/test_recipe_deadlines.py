@@ -150,6 +150,24 @@ def test_stalled_waiter_does_not_hide_what_is_available(simulate: Any, wait: int
     simulate(scenario)
 
 
+def test_suspend_cancels_a_holder_also_after_a_time_without_leases(
+    simulate: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(client: Any, start: Any) -> None:
+        await start()
+        for slept in (100, 200):
+            with trio.fail_after(1.5), pytest.raises(paxos.LeaseLost):
+                async with client.lock("it", seconds=60):
+                    await pass_time(0.1)
+                    monkeypatch.setattr(
+                        leases, "read_elapsed_s", lambda slept=slept: trio.current_time() + slept
+                    )
+                    await trio.sleep_forever()
+            await pass_time(3)
+
+    simulate(scenario)
+
+
 class Paused:
     """A client that stalls in its first watch until ``resumed`` is set."""
 
