@@ -3,6 +3,9 @@
 The twin knows nothing of versions, indexes or waiting watches. Whatever commands come, the machine
 must give its answers, refuse what it refuses, and tell every watcher what the twin's log holds:
 each event once, in order, over restores and compactions, or say that it cannot.
+
+Commands go through a replica's executor, alone or in batches. A batch may repeat requests of
+earlier batches, as a client's retry does, and those must not be applied again.
 """
 
 from __future__ import annotations
@@ -12,22 +15,38 @@ from dataclasses import dataclass, field
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
+from paxos.core.config import FEATURE
+from paxos.core.executor import Executor
+from paxos.core.messages import OpenSession, Result, Status, Submit
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines.edge_config import client
+from paxos.core.value import Value
+from statemachines.edge_config import client, lease_requests
 from statemachines.edge_config.client import Condition, Delete, Event, Get, KeyValue, Put
 from statemachines.edge_config.format import BYTES, EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
 
-KEYS = ("a", "a/1", "a/2", "ab", "b/1", "b/2/x")
+KEYS = ("a", "a/1", "a/2", "ab", "b/1", "b/2/x", "b/@/2", "b/@/1", "b/@/shared-1", "b/@/shared-2")
 PATTERNS = ("", "a", "a/", "ab", "b/", "b/2/", "c")
 LIMITS = EdgeConfigLimits(keep_revisions=8, answer_items_max=4, answer_bytes_max=24, scan_max=12)
 
 keys = st.sampled_from(KEYS)
-values = st.binary(max_size=6)
+values = st.sampled_from([b"on", b"off"]) | st.binary(max_size=6)
+leases = st.integers(1, 4)
 operations = st.lists(
-    st.one_of(st.builds(Put, keys, values), st.builds(Delete, keys), st.builds(Get, keys)),
+    st.one_of(
+        st.builds(Put, keys, values, lease=st.just(0) | leases),
+        st.builds(Delete, keys),
+        st.builds(Get, keys),
+    ),
     max_size=5,
     unique_by=lambda operation: operation.key,
 )
@@ -57,6 +76,9 @@ class Twin:
     oldest: int = 0
     states: list[dict[str, KeyValue]] = field(default_factory=lambda: [{}])
     events: list[list[Event]] = field(default_factory=lambda: [[]])
+    granted: int = 0
+    leases: dict[int, tuple[int, int]] = field(default_factory=dict)  # expiry time and length
+    lease_of: dict[str, int] = field(default_factory=dict)
 
     @property
     def revision(self) -> int:
@@ -74,6 +96,8 @@ class Twin:
         for operation in operations:
             key = operation.key
             old = state.get(key)
+            if not isinstance(operation, Get):
+                self.lease_of[key] = operation.lease if isinstance(operation, Put) else 0
             if isinstance(operation, Get):
                 results.append(old)
             elif isinstance(operation, Put):
@@ -94,6 +118,18 @@ class Twin:
             self.events.append(events)
             self.oldest = max(self.oldest, self.revision - self.keep)
         return results
+
+    def attached(self, lease: int) -> tuple[str, ...]:
+        return tuple(sorted(key for key, each in self.lease_of.items() if each == lease))
+
+    def end(self, lease: int, time: int) -> int:
+        self.leases.pop(lease, None)
+        return len(self.change([Delete(key) for key in self.attached(lease)], time))
+
+    def expire(self, time: int) -> None:
+        for ends, lease in sorted((ends, lease) for lease, (ends, _) in self.leases.items()):
+            if ends <= time:
+                self.end(lease, time)
 
     def holds(self, condition: Condition) -> bool:
         item = self.present.get(condition.key)
@@ -132,6 +168,7 @@ class Watcher:
     pattern: str
     exact: bool
     after: int
+    is_waiting: bool = False
 
 
 class EdgeConfigAgainstTwin(RuleBasedStateMachine):
@@ -142,20 +179,66 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
         self.machine = EdgeConfig(LIMITS)
         self.twin = Twin()
         self.watchers: list[Watcher] = []
-        self.slot = 0
+        self.submission: object = OpenSession(1)
+        self.executor = Executor({"config": self.machine}, lambda _: [self.submission], 10, 10_000)
+        self.slot = 1
+        self.session = self.executor.apply(1, Value(10, b"x", calendar=10), FEATURE).opened[0][1]
+        self.sent: list[tuple[bytes, Result]] = []
+
+    def submit(self, commands: list[bytes], repeated: int = 0) -> list[Result]:
+        """Apply a batch that starts with a retry of the last ``repeated`` requests."""
+        retried = self.sent[len(self.sent) - min(repeated, len(self.sent)) :]
+        batch = (*(command for command, _ in retried), *commands)
+        first = len(self.sent) - len(retried) + 1
+        self.submission = Submit(self.session, first, 0, "config", batch)
+        time = self.tick()
+        applied = self.executor.apply(self.slot, Value(time, b"x", calendar=time), FEATURE)
+        results = applied.results[self.session]
+        assert results[: len(retried)] == [result for _, result in retried]
+        self.sent += zip(commands, results[len(retried) :], strict=True)
+        return results[len(retried) :]
 
     def apply(self, command: bytes) -> bytes:
-        at = Stamp(self.slot, 0, self.tick())
-        if self.slot % 2:
-            return self.machine.apply(command, at)
-        (given,) = self.machine.apply_all([command], at)
-        if isinstance(given, Exception):
-            raise given
-        return given
+        """Apply a command. In every other slot, a no-op follows it, which makes it a batch."""
+        result = self.submit([command] + [client.delete_command("absent")] * (self.slot % 2))[0]
+        if result.status is not Status.DONE:
+            raise CommandFailed(result.data.decode())
+        return result.data
 
     def tick(self) -> int:
         self.slot += 1
+        self.twin.expire(self.slot * 10)
         return self.slot * 10
+
+    @initialize()
+    def start_with_leases(self) -> None:
+        self.grant(400)
+        self.grant(400)
+
+    @rule(length=st.sampled_from([10, 40, 400]))
+    def grant(self, length: int) -> None:
+        answer = self.apply(lease_requests.grant_command(length / 1e6))
+        self.twin.granted += 1
+        self.twin.leases[self.twin.granted] = self.slot * 10 + length, length
+        assert lease_requests.decode_granted(answer).lease == self.twin.granted
+
+    @rule(lease=leases)
+    def renew(self, lease: int) -> None:
+        (result,) = self.submit([lease_requests.renew_command(lease)])
+        assert (result.status is Status.DONE) == (lease in self.twin.leases)
+        if lease in self.twin.leases:
+            _, length = self.twin.leases[lease]
+            self.twin.leases[lease] = self.slot * 10 + length, length
+
+    @rule(lease=leases)
+    def end(self, lease: int) -> None:
+        ended = lease_requests.decode_given_up(self.apply(lease_requests.end_command(lease)))
+        assert ended.deleted == self.twin.end(lease, self.slot * 10)
+
+    @precondition(lambda self: self.twin.leases)
+    @rule(attached=st.sets(keys, min_size=1), lease=leases)
+    def attach(self, attached: set[str], lease: int) -> None:
+        self.transaction([], [Put(key, b"", lease=lease) for key in sorted(attached)], [])
 
     @rule(key=keys, value=values)
     def put(self, key: str, value: bytes) -> None:
@@ -163,18 +246,19 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
         self.twin.change([Put(key, value)], self.slot * 10)
         assert result.revision == self.twin.revision
 
-    @rule(writes=st.lists(st.tuples(keys, st.none() | values), max_size=12))
-    def write_together(self, writes: list[tuple[str, bytes | None]]) -> None:
-        at = Stamp(self.slot, 0, self.tick())
+    @rule(
+        writes=st.lists(st.tuples(keys, st.none() | values), min_size=1, max_size=12),
+        repeated=st.integers(0, 3),
+    )
+    def write_together(self, writes: list[tuple[str, bytes | None]], repeated: int) -> None:
         commands = [
             client.delete_command(key) if value is None else client.put_command(key, value)
             for key, value in writes
         ]
-        answers = self.machine.apply_all(commands, at)
+        answers = [result.data for result in self.submit(commands, repeated)]
         for (key, value), answer in zip(writes, answers, strict=True):
             self.twin.change([Delete(key) if value is None else Put(key, value)], self.slot * 10)
             decode = client.decode_delete if value is None else client.decode_put
-            assert isinstance(answer, bytes)
             assert decode(answer).revision == self.twin.revision
 
     @rule(key=keys)
@@ -202,16 +286,18 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
         otherwise: list[Put | Delete | Get],
     ) -> None:
         command = client.transaction_command(conditions, then, otherwise)
+        (answer,) = self.submit([command])
         succeeds = all(map(self.twin.holds, conditions))
         branch = then if succeeds else otherwise
         reads = [self.twin.present.get(o.key) for o in branch if isinstance(o, Get)]
+        # After a failure, the invariants show that nothing has changed.
         if sum(len(item.value) for item in reads if item) > LIMITS.answer_bytes_max:
-            before = list(self.machine.snapshot())
-            with pytest.raises(CommandFailed, match="reads too much"):
-                self.apply(command)
-            assert list(self.machine.snapshot()) == before
+            assert b"reads too much" in answer.data
             return
-        result = client.decode_transaction(self.apply(command))
+        if {o.lease for o in branch if isinstance(o, Put)} - {0, *self.twin.leases}:
+            assert answer.data.endswith(b"has ended")
+            return
+        result = client.decode_transaction(answer.data)
         results = self.twin.change(branch, self.slot * 10)
         assert result == client.TransactionResult(
             succeeds,
@@ -223,24 +309,24 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
     def compact(self, back: int) -> None:
         revision = max(0, self.twin.revision - back)
         command = client.compact_command(revision)
+        (result,) = self.submit([command])
         if revision > self.twin.revision:
-            with pytest.raises(CommandFailed, match="future revision"):
-                self.apply(command)
+            assert b"future revision" in result.data
             return
         self.twin.oldest = max(self.twin.oldest, revision)
-        assert client.decode_retention(self.apply(command)).oldest_revision == self.twin.oldest
+        assert client.decode_retention(result.data).oldest_revision == self.twin.oldest
 
     @rule(keep=st.integers(1, 12))
     def retain(self, keep: int) -> None:
+        answer = self.apply(client.retain_command(keep))
         self.twin.keep = keep
         self.twin.oldest = max(self.twin.oldest, self.twin.revision - keep)
-        command = client.retain_command(keep)
-        assert client.decode_retention(self.apply(command)).oldest_revision == self.twin.oldest
+        assert client.decode_retention(answer).oldest_revision == self.twin.oldest
 
     @rule()
     def restore(self) -> None:
         chunks = list(self.machine.snapshot())
-        self.machine = EdgeConfig(LIMITS)
+        self.machine.restore(EdgeConfig(LIMITS).snapshot())
         self.machine.restore(chunks)
         assert list(self.machine.snapshot()) == chunks
 
@@ -279,12 +365,8 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
             exact = exact and pattern in KEYS
             self.watchers.append(Watcher(pattern, exact, after))
 
-    @rule(number=st.integers(0, 5))
-    def follow_watch(self, number: int) -> None:
-        if number >= len(self.watchers):
-            return
-        watcher = self.watchers[number]
-        matching = [
+    def matching(self, watcher: Watcher) -> list[Event]:
+        return [
             event
             for events in self.twin.events[watcher.after + 1 :]
             for event in events
@@ -294,6 +376,13 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
                 else event.key.startswith(watcher.pattern)
             )
         ]
+
+    @rule(number=st.integers(0, 5))
+    def follow_watch(self, number: int) -> None:
+        if number >= len(self.watchers):
+            return
+        watcher = self.watchers[number]
+        matching = self.matching(watcher)
         query = client.watch_query(watcher.pattern, watcher.after, watcher.exact)
         answer = None
         failure: CommandFailed | None = None
@@ -307,6 +396,7 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
             assert watcher.after < self.twin.oldest == failure.oldest
             self.watchers.remove(watcher)
             return
+        watcher.is_waiting = answer is None
         if answer is None:
             assert matching == []
             return
@@ -315,6 +405,47 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
         expected = [event for event in matching if event.revision <= batch.revision]
         assert list(batch.events) == expected
         watcher.after = batch.revision
+
+    @rule()
+    def poll_stirred_watches(self) -> None:
+        """Poll as a replica with many watches does: a watch that is left out has no event."""
+        stirred = self.machine.stirred_queries()
+        for number, watcher in reversed(list(enumerate(self.watchers))):
+            query = client.watch_query(watcher.pattern, watcher.after, watcher.exact)
+            if watcher.is_waiting and stirred is not None and query not in stirred:
+                assert self.matching(watcher) == []
+            else:
+                self.follow_watch(number)
+
+    @invariant()
+    def leases_are_right(self) -> None:
+        for lease in range(1, self.twin.granted + 1):
+            found = lease_requests.decode_lease(
+                self.machine.query(lease_requests.lease_query(lease))
+            )
+            assert (bool(found), found.keys) == (
+                lease in self.twin.leases,
+                self.twin.attached(lease),
+            )
+        assert self.machine.due() == min(
+            (end for end, _ in self.twin.leases.values()), default=None
+        )
+
+    @invariant()
+    def wait_queue_is_right(self) -> None:
+        queued = sorted(
+            (item.create_revision, key) for key, item in self.twin.present.items() if "@" in key
+        )
+        for created, key in queued:
+            query = lease_requests.position_query(key, "b/@/")
+            ahead = [
+                k for at, k in queued if at < created and not ("shared" in k and "shared" in key)
+            ]
+            assert lease_requests.decode_position(
+                self.machine.query(query)
+            ) == lease_requests.Position(
+                self.twin.revision, len(ahead), ahead[-1] if ahead else None, len(queued)
+            )
 
     @invariant()
     def counts_are_right(self) -> None:
@@ -331,8 +462,8 @@ class EdgeConfigAgainstTwin(RuleBasedStateMachine):
             assert found.item == self.twin.present.get(key)
 
 
-TestEdgeConfigAgainstTwin = EdgeConfigAgainstTwin.TestCase
-TestEdgeConfigAgainstTwin.settings = settings(stateful_step_count=60)
+def test_store_agrees_with_its_model() -> None:
+    run_state_machine_as_test(EdgeConfigAgainstTwin, settings=settings(stateful_step_count=60))
 
 
 @given(

@@ -106,3 +106,10 @@ def test_key_index_with_many_keys_in_random_order_stays_sorted() -> None:
     for key in keys[:15_000]:
         index.remove(key)
     assert list(index.scan()) == sorted(keys[15_000:])
+
+
+def test_key_index_counts_the_smaller_keys_across_blocks() -> None:
+    index = KeyIndex(list(range(0, 3000, 2)))
+    for key in range(3002):
+        count = min((key + 1) // 2, 1500)
+        assert index.below(key) == (count, 2 * count - 2 if count else None)
