@@ -384,6 +384,14 @@ def refusal(name: str, missing: Grant) -> NotAllowed:
     )
 
 
+def hidden_refusal(name: str, right: str, machine: str) -> NotAllowed:
+    """Return the error for a missing permission on a path that the client may not read."""
+    return NotAllowed(
+        f"{NOT_ALLOWED}{plain(name)} lacks the {right} permission for what this request refers to"
+        f" in {machine}; ask an administrator"
+    )
+
+
 def not_owner(name: str, ownership: Ownership) -> NotAllowed:
     """Return the error for an unmet ``Ownership``. It reveals neither the owner nor any path."""
     who = "its owner or an administrator" if ownership.owner else "an administrator"

@@ -10,11 +10,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from paxos.core.acl import ACCESS, AccessControlList, Grant, not_owner, plain, refusal
-from paxos.core.config import FEATURE_OWNERS
+from paxos.core.acl import (
+    ACCESS,
+    AccessControlList,
+    Grant,
+    hidden_refusal,
+    not_owner,
+    plain,
+    refusal,
+)
+from paxos.core.config import FEATURE_HIDDEN_PATHS, FEATURE_OWNERS, FEATURE_SHARED_USE
 from paxos.core.ids import SessionId
 from paxos.core.sessions import Session, SessionTable
-from paxos.core.state_machine import Guarded, Need, Ownership, StateMachine
+from paxos.core.state_machine import Guarded, Need, Ownership, SharedUse, StateMachine, StoredNeed
 
 _WHOLE_COMMAND = (Need("write"),)
 _WHOLE_QUERY = (Need("read"),)
@@ -58,7 +66,8 @@ class Authorizer:
         """
         guarded = self._guarded.get(machine)
         needs = _WHOLE_COMMAND if guarded is None else guarded.command_needs(command)
-        self._check(name, machine, needs)
+        # A command's refusal is replicated state, so its text depends on the feature level.
+        self._check(name, machine, needs, hides=self.rights.feature >= FEATURE_HIDDEN_PATHS)
 
     def check_query(self, name: str, machine: str, query: bytes) -> None:
         """Check that ``name`` may read everything that a query or watch could return.
@@ -69,9 +78,11 @@ class Authorizer:
         """
         guarded = self._guarded.get(machine)
         needs = _WHOLE_QUERY if guarded is None else guarded.query_needs(query)
-        self._check(name, machine, needs)
+        self._check(name, machine, needs, hides=True)
 
-    def _check(self, name: str, machine: str, needs: Iterable[Need | Ownership]) -> None:
+    def _check(
+        self, name: str, machine: str, needs: Iterable[Need | Ownership], *, hides: bool
+    ) -> None:
         if machine == ACCESS:
             return  # the ACL checks its own commands and queries
         for need in needs:
@@ -79,12 +90,18 @@ class Authorizer:
                 if not self._owns(name, machine, need):
                     raise not_owner(name, need)
             elif self.rights.why(name, machine, need) is None:
+                stored = hides and isinstance(need, StoredNeed)
+                if stored and self.rights.why(name, machine, Need("read", need.path)) is None:
+                    raise hidden_refusal(name, need.right, machine)
                 raise refusal(name, Grant(name, need.right, machine, need.path or ""))
 
     def _owns(self, name: str, machine: str, ownership: Ownership) -> bool:
         rights = self.rights
         if ownership.owner:
-            return ownership.owner == plain(name) or rights.administers(name)
+            if ownership.owner == plain(name) or rights.administers(name):
+                return True
+            if not isinstance(ownership, SharedUse) or rights.feature < FEATURE_SHARED_USE:
+                return False
         return rights.feature < FEATURE_OWNERS or all(
             rights.why(name, machine, need) is not None for need in ownership.fallback
         )

@@ -65,6 +65,10 @@ FEATURE_VERSIONS = 6
 From this level on, replicas do not compare the text of a ``CommandFailed``, and the result of any
 other exception starts with ``CRASHED``.
 """
+FEATURE_HIDDEN_PATHS = 6
+"""The feature level at which a command's refusal omits paths that the caller may not read."""
+FEATURE_SHARED_USE = 6
+"""The feature level at which ``SharedUse`` admits callers other than the owner."""
 FEATURE = FEATURE_VERSIONS
 """The highest feature level that this release supports."""
 

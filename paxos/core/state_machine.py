@@ -213,6 +213,15 @@ class Need(NamedTuple):
     path: str | None = ""
 
 
+class StoredNeed(Need):
+    """A ``Need`` whose path comes from the state, not from the request.
+
+    A refusal names the path only if the caller may read it.
+    """
+
+    __slots__ = ()
+
+
 class Ownership(NamedTuple):
     """A requirement that the caller is ``owner`` or an administrator, from feature level 5 on.
 
@@ -225,6 +234,12 @@ class Ownership(NamedTuple):
     owner: str
     resource: str
     fallback: tuple[Need, ...] = ()
+
+
+class SharedUse(Ownership):
+    """An ``Ownership`` that ``fallback`` also meets if there is an owner, from feature level 6."""
+
+    __slots__ = ()
 
 
 @runtime_checkable

@@ -50,7 +50,7 @@ class Leases:
         self.lease_of: dict[str, int] = {}
         self._leases: dict[int, Lease] = {}
         self._keys: dict[int, set[str]] = {}
-        self._guests: set[str] = set()  # keys an administrator attached to another user's lease
+        self._guests: set[str] = set()  # keys last written by a user who does not own their lease
         self.ends: list[tuple[int, int]] = []
 
     def __len__(self) -> int:
@@ -73,7 +73,7 @@ class Leases:
         return sorted(self._keys.get(lease, ()))
 
     def own_keys(self, lease: int) -> list[str]:
-        """Return a lease's keys, except those attached by an administrator who does not own it."""
+        """Return a lease's keys, except those that a user other than its owner wrote last."""
         return [key for key in self.keys(lease) if key not in self._guests]
 
     def count(self, lease: int) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import CommandFailed, Need, Ownership
+from paxos.core.state_machine import CommandFailed, Need, Ownership, SharedUse, StoredNeed
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
 from statemachines.edge_config import format as form
@@ -40,7 +40,8 @@ def command_needs(
             if owner := leases.owner(lease):
                 yield Ownership(owner, f"lease {lease}")
             right = "lease" if kind == form.RENEW else "write"
-            yield from (Need(right, key) for key in leases.own_keys(lease))
+            need = Need if owner else StoredNeed  # an owner has sent those keys itself
+            yield from (need(right, key) for key in leases.own_keys(lease))
     elif kind == QUOTA:
         yield MAY_SET_QUOTA
     else:
@@ -59,8 +60,16 @@ def _transaction_needs(
         yield Need("read" if operation[0] == form.GET else "write", operation[1])
         if len(operation) == 5:
             yield Need("lease", operation[1])
-    for lease in dict.fromkeys(each[4] for each in (*then, *otherwise) if len(each) == 5):
+    attached: dict[int, list[str]] = {}
+    for operation in (*then, *otherwise):
+        if len(operation) == 5:
+            attached.setdefault(operation[4], []).append(operation[1])
+    for lease, keys in attached.items():
         owner = leases.owner(lease)
+        if owner and all(leases.lease_of.get(key) == lease for key in keys):
+            # This leaves the lease as it is. A barrier releases other users' waiters in this way.
+            yield SharedUse(owner, f"lease {lease}", tuple(Need("read", key) for key in keys))
+            continue
         # A lease without an owner may be used by every client that is allowed to renew it.
         renewal = () if owner else tuple(Need("lease", key) for key in leases.keys(lease))
         yield Ownership(owner, f"lease {lease}", renewal)
@@ -76,7 +85,7 @@ def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Itera
         yield Need("read", None)
     elif kind == form.LEASE:
         yield Need("lease", None)
-        yield from (Need("read", key) for key in leases.keys(_lease(fields)))
+        yield from (StoredNeed("read", key) for key in leases.keys(_lease(fields)))
     elif kind == form.SINCE:
         expect_fields(fields, 4)
         form.check_prefixes(fields[2], limits)

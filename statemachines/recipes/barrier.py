@@ -8,7 +8,6 @@ from contextlib import suppress
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import (
     Condition,
-    Delete,
     EdgeConfigClient,
     KeySummary,
     LeaseEnded,
@@ -78,9 +77,9 @@ class Barrier(Held):
         except Unanswered:
             raise
         except TimeoutError:
-            # Leave atomically, so that the others cannot pass with a caller that has given up.
-            left = await store.transaction([Condition(key, "version", "==", 1)], [Delete(key)])
-            if left.succeeded or not await self._was_counted(store, key):
+            # Leave first, so that the others cannot pass with a caller that has given up.
+            await store.end(lease)
+            if not await self._was_counted(store, key):
                 raise
 
     async def _gather(self, store: EdgeConfigClient, key: str) -> None:

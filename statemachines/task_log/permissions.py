@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import Need, Ownership
+from paxos.core.state_machine import Need, Ownership, StoredNeed
 from statemachines.common.fields import Fields, fail_malformed, unpack_fields
 from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
 from statemachines.task_log import format as form
 from statemachines.task_log import validation
-from statemachines.task_log.format import TaskLogLimits
+from statemachines.task_log.format import TaskChange, TaskLogLimits
 from statemachines.task_log.store import TaskStore
 
 _WORK = (
@@ -41,9 +41,9 @@ def command_needs(
         for spec in specs:
             yield Need("submit", spec.kind)
             for other in (spec.id, *spec.depends_on):
-                yield from (Need("read", known) for known in _kind(store, other))
+                yield from (StoredNeed("read", known) for known in _kind(store, other))
     elif kind in (form.CANCEL, form.RETRY):
-        yield Need("submit", next(_kind(store, _id(fields)), None))
+        yield _on_task("submit", store, _id(fields))
     elif kind in _WORK:
         yield Need("claim")
     elif kind == form.TICK:
@@ -61,7 +61,7 @@ def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
     fields = unpack_fields(query, form.FORMAT)
     kind = fields[1]
     if kind in (form.GET, form.EXPLAIN):
-        yield Need("read", next(_kind(store, _id(fields)), None))
+        yield _on_task("read", store, _id(fields))
     elif kind == form.LIST:
         yield Need("read", fields[3] if len(fields) > 3 and type(fields[3]) is str else "")
     elif kind in (form.NODES, form.STATS, QUOTA):
@@ -69,7 +69,9 @@ def query_needs(query: bytes, store: TaskStore) -> Iterator[Need]:
     elif kind == form.WATCH:
         scope, name = fields[2:4] if len(fields) > 3 else (None, None)
         if scope == form.ONE_TASK and type(name) is str:
-            yield Need("read", next(_kind(store, name), None))
+            yield _on_task("read", store, name)
+            if len(fields) > 4 and type(fields[4]) is int:
+                yield from (StoredNeed("read", k) for k in _former_kinds(store, name, fields[4]))
         else:
             yield Need("claim") if scope == form.WORK else Need("read")
     else:
@@ -81,6 +83,20 @@ def _id(fields: Fields) -> str:
     validation.check_id(task_id)
     assert isinstance(task_id, str)
     return task_id
+
+
+def _on_task(right: str, store: TaskStore, task_id: str) -> Need:
+    """Return the need for a permission on a task's kind, or on any kind if it does not exist."""
+    task = store.find(task_id)
+    return Need(right, None) if task is None else StoredNeed(right, task.spec.kind)
+
+
+def _former_kinds(store: TaskStore, task_id: str, after: int) -> list[str]:
+    """Return the kinds of discarded tasks with this ID, whose changes a watch would still get."""
+    task = store.find(task_id)
+    end = store.revision + 1 if task is None else task.created
+    changes = (store.changes[revision] for revision in range(max(after, store.oldest) + 1, end))
+    return sorted({c.kind for c in changes if isinstance(c, TaskChange) and c.id == task_id})
 
 
 def _kind(store: TaskStore, task_id: str) -> Iterator[str]:

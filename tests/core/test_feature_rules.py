@@ -7,7 +7,7 @@ import pytest
 from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.executor import Executor
 from paxos.core.messages import OpenSession, Proved, Status, Submit
-from paxos.core.state_machine import Need, Ownership
+from paxos.core.state_machine import Need, Ownership, SharedUse, StoredNeed
 from paxos.core.value import Value
 
 
@@ -21,7 +21,10 @@ class Lockers:
         return [self.apply(command, at) for command in commands]
 
     def command_needs(self, command):
-        yield Ownership(command.decode(), "the locker", (Need("write", "lockers"),))
+        if command == b"?":
+            yield StoredNeed("write", "payroll")
+        kind = SharedUse if command.startswith(b"+") else Ownership
+        yield kind(command.decode().removeprefix("+"), "the locker", (Need("write", "lockers"),))
 
     def query_needs(self, query):
         yield Need("read")
@@ -71,6 +74,10 @@ def test_stamp_has_the_caller_with_acls_from_feature_level_5(feature, grants, sh
         (5, "carol", b"", True),
         (5, "bob", b"", False),
         (4, "bob", b"", True),
+        (5, "carol", b"+bob", False),
+        (6, "carol", b"+bob", True),
+        (6, "carol", b"bob", False),
+        (6, "bob", b"+anna", False),
     ],
 )
 def test_ownership_admits_the_owner_administrators_or_the_fallback(
@@ -80,3 +87,14 @@ def test_ownership_admits_the_owner_administrators_or_the_fallback(
     (result,) = results(feature, name, [owner], *grants)
     assert result.status is (Status.DONE if is_allowed else Status.FAILED)
     assert is_allowed or b"may not change the locker" in result.data
+
+
+@pytest.mark.parametrize(
+    ("feature", "readable", "is_named"), [(5, "x", True), (6, "x", False), (6, "payroll", True)]
+)
+def test_refusal_names_a_stored_path_only_to_its_readers_from_feature_level_6(
+    feature, readable, is_named
+):
+    (result,) = results(feature, "bob", [b"?"], Grant("bob", "read", "", readable))
+    assert result.data.startswith(b"not allowed: ")
+    assert (b"payroll" in result.data) == is_named

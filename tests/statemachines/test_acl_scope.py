@@ -90,6 +90,29 @@ def test_key_that_an_administrator_attaches_does_not_lock_the_owner_out():
     cluster.run("bob", "config", END)
 
 
+def test_barrier_can_release_the_waiter_of_another_user_from_feature_level_6():
+    cluster = with_lease_of_bob()
+    cluster.run("bob", "config", attach("lock/waiter"))
+    cluster.feature = 6
+    assert "lease 1" in cluster.refusal("carol", "config", attach("lock/waiter"))  # cannot read it
+    cluster.run("admin", ACCESS, change("grant", [Grant("carol", "read", "", "lock")]))
+    both = [config.Put(key, b"", lease=1) for key in ("lock/waiter", "lock/new")]
+    assert "lease 1" in cluster.refusal("carol", "config", config.transaction_command([], both))
+    cluster.run("carol", "config", attach("lock/waiter"))
+    assert leases.decode_given_up(cluster.run("bob", "config", END)).deleted == 1
+
+
+def test_log_below_feature_level_6_replays_with_the_old_refusals():
+    cluster = with_lease_of_bob()
+    cluster.run("admin", ACCESS, change("grant", [Grant("carol", "read", "", "lock")]))
+    cluster.run("bob", "config", attach("lock/waiter"))
+    assert "lease 1" in cluster.refusal("carol", "config", attach("lock/waiter"))
+    cluster.run("admin", "jobs", tasks.submit_command([tasks.task_spec("t", "payroll")]))
+    assert "payroll" in cluster.refusal("carol", "jobs", tasks.cancel_command("t"))
+    cluster.feature = 6
+    assert "payroll" not in cluster.refusal("carol", "jobs", tasks.cancel_command("t"))
+
+
 def test_administrator_can_end_any_lease():
     cluster = with_lease_of_bob()
     cluster.run("admin", "config", END)
