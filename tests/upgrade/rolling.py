@@ -311,6 +311,7 @@ def found_by_release_before(
     feature: int = 2,
     entries: int = FEW_ENTRIES,
     secure: bool = False,
+    machines: Sequence[str] = (),
 ) -> Rolling:
     """Have the release before found a cluster of three.
 
@@ -321,10 +322,12 @@ def found_by_release_before(
         feature: That of the cluster; the first is that of a file that names none.
         entries: How often a snapshot is taken.
         secure: Whether it uses mutual TLS.
+        machines: Additional state machines, each as ``NAME=module:factory``.
     """
     directory = tmp_path / "cluster"
     arguments = ["init", str(directory), "--replicas", "3", "--storage", storage]
     arguments += ["--secure"] if secure else []
+    arguments += [f"--machine={each}" for each in machines]
     made = release.run(old, [*arguments, "--base-port", str(free_base_port(3))])
     assert made.returncode == 0, made.stderr.decode()
     rolling = Rolling(old, directory / "cluster.toml", tmp_path)

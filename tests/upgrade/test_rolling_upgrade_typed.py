@@ -1,0 +1,110 @@
+"""A typed state machine through a rolling upgrade, a new feature level and a new version."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import trio
+
+from paxos import typed
+from paxos.testing.replay import check_replay
+from tests.golden import inventory, release
+from tests.upgrade import inventory_v2
+from tests.upgrade.rolling import NODES, PAUSE_S, WAIT_S, found_by_release_before, pause, running
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
+
+FIRST, SECOND = f"{inventory.__name__}:stock_machine", f"{inventory_v2.__name__}:machine"
+
+
+class Deliveries:
+    """One writer, whose results show whether any delivery was lost or repeated."""
+
+    def __init__(self, client):
+        self.stock = typed.Client(client, "stock")
+        self.count = 0
+        self.is_wanted = True
+        self.ended = trio.Event()
+
+    async def run(self):
+        while self.is_wanted:
+            assert await self.stock.submit(inventory.Deliver("bolt", 1)) == self.count + 1
+            self.count += 1
+            await pause(PAUSE_S)
+        self.ended.set()
+
+
+@pytest.mark.parametrize(
+    ("recorded", "storage"), [(release.V0_3, "sqlite"), (release.V0_4, "segments")], ids=["3", "4"]
+)
+def test_typed_machine_keeps_every_write_through_both_upgrades(
+    tmp_path, unpacked, recorded, storage
+):
+    rolling = found_by_release_before(
+        tmp_path,
+        unpacked(recorded),
+        storage,
+        feature=recorded.features[-1],
+        entries=500,
+        machines=[f"stock={FIRST}"],
+    )
+
+    async def step(deliveries):
+        wanted = deliveries.count + 5
+        with trio.fail_after(WAIT_S):
+            while deliveries.count < wanted:
+                await rolling.step(10)
+
+    async def wait_version(version):
+        def holds(seen):
+            machines = [each["machines"]["stock"] for each in seen.values()]
+            return [m["version"] for m in machines if m["activated_at"]] == [version] * len(NODES)
+
+        await rolling.wait_statuses(holds, f"version {version} is active on all nodes")
+
+    async def upgrade_the_library(deliveries):
+        await rolling.upgrade(3)
+        await rolling.make_leader_new()
+        await step(deliveries)
+        await rolling.go_back(3)  # to a release that does not know the results record
+        for node in NODES:
+            await step(deliveries)
+            await rolling.upgrade(node)
+        await rolling.leader()
+        await trio.run_process(release.command("upgrade", "--config", str(rolling.config)))
+        await rolling.wait_raised()
+
+    async def upgrade_the_machine(deliveries):
+        rolling.config.write_text(rolling.config.read_text().replace(FIRST, SECOND))
+        for node in NODES:
+            await step(deliveries)
+            await wait_version(1)
+            await rolling.upgrade(node)
+        await wait_version(2)
+
+    async def run():
+        async with running(rolling, NODES), trio.open_nursery() as nursery:
+            await rolling.leader()
+            deliveries = Deliveries(rolling.client)
+            nursery.start_soon(deliveries.run)
+            await step(deliveries)
+            await upgrade_the_library(deliveries)
+            await upgrade_the_machine(deliveries)
+            await step(deliveries)
+            deliveries.is_wanted = False
+            await deliveries.ended.wait()
+            report = json.loads(await deliveries.stock.read(inventory.Report()))
+            assert report == [[["bolt", deliveries.count]], deliveries.count]
+            await rolling.end_load()
+            # A snapshot may fall on one of these, but not on both, so the logs keep a command.
+            await deliveries.stock.submit(inventory.Deliver("bolt", 1))
+            await deliveries.stock.submit(inventory.Deliver("bolt", 1))
+            await rolling.end_load()
+            for node in NODES:
+                assert await rolling.processes.stop(node) == 0
+
+    trio.run(run)
+    for node in NODES:
+        directory = rolling.config.parent / f"node-{node}"
+        assert check_replay(directory, {"stock": inventory_v2.machine}).commands > 0
