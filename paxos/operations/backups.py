@@ -31,7 +31,7 @@ from paxos.core.snapshot import Snapshot, SnapshotHead
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.operations import membership_plans as plans
 from paxos.operations.membership_plans import DirectoryTaken
-from paxos.storage.disk import rename_durably, sync_written
+from paxos.storage.disk import create_private, rename_durably, sync_written
 
 BACKUP_FORMAT = 1
 DIGEST_BYTES = 16
@@ -205,7 +205,7 @@ class _Writer:
         self._written = 0
         self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
         self._temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
-        self._file: BinaryIO = self._temporary.open("xb")
+        self._file: BinaryIO = create_private(self._temporary)
         self._put(_MAGIC + json.dumps(asdict(head), separators=(",", ":")).encode() + b"\n")
 
     def _put(self, data: bytes) -> None:

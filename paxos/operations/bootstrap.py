@@ -40,6 +40,7 @@ from paxos.core.state_machine import Numbered, StateMachine
 from paxos.core.versions import VERSIONS, Versions
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import ADMINISTRATOR, DIRECTORY, FIRST_SETTINGS, Authority
+from paxos.storage.disk import create_private
 
 SESSION_IDS_SKIPPED = 2**32
 """The number of session IDs that the new cluster skips.
@@ -164,7 +165,7 @@ def _write_state(
     founding = Governing(1, cluster.configurations().latest)
     head = state.head._replace(governing=(founding,))
     size = 0
-    with path.open("xb") as file:
+    with create_private(path) as file:
         for piece in encode(Snapshot(head, lambda: _initial_parts(cluster, state, rights))):
             size += file.write(piece)
     return size

@@ -13,8 +13,9 @@ import shutil
 import struct
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
-from typing import IO, Any, Protocol
+from typing import IO, Any, BinaryIO, Protocol
 
 from paxos.storage.base import StorageError
 from paxos.storage.lock import LOCK_NAME, Lock, hold, holder
@@ -150,10 +151,10 @@ class RealDisk:
         return os.urandom(size)
 
     def make_directory(self, path: Path) -> None:
-        """Create ``path``, then fsync every directory that gained an entry."""
+        """Create ``path`` for its owner only, then fsync every directory that gained an entry."""
         missing = [path, *path.parents]
         missing = missing[: next(i for i, each in enumerate(missing) if each.is_dir())]
-        path.mkdir(parents=True, exist_ok=True)
+        path.mkdir(0o700, parents=True, exist_ok=True)
         for each in reversed(missing):
             self.sync_directory(each.parent)
 
@@ -289,6 +290,11 @@ def sync_names(directory: Path) -> None:
         sync_whole(descriptor)
     finally:
         os.close(descriptor)
+
+
+def create_private(path: Path) -> BinaryIO:
+    """Create a file for stored state, which only its owner may read. It must not exist."""
+    return open(path, "xb", opener=partial(os.open, mode=0o600))
 
 
 def sync_written(file: IO[Any]) -> None:

@@ -128,6 +128,7 @@ def create(directory: Path, identity: Identity, *, feature: int = FEATURE_FIRST)
     lock = start_directory(disk, directory)
     log = SqliteStorage(directory, identity, lock)
     try:
+        (directory / DATABASE_NAME).touch(0o600)  # SQLite gives its other files the same mode
         log.begin(feature)
         disk.sync_directory(directory)
         write_identity(disk, directory, identity)
