@@ -36,11 +36,12 @@ cd "$(cat '{state}/directory')"
 (exit "$(cat '{state}/status')")
 {command}
 status=$?
-declare -px > '{state}/variables'
+{{ declare -px; declare -f; }} > '{state}/variables'
 pwd > '{state}/directory'
 echo $status > '{state}/status'
 exit $status
 """
+_KILL_AND_WAIT = re.compile(r"(?P<kill>kill .+); wait %(?P<job>\d)")
 READY = '{"event":"ready"...'
 
 
@@ -91,6 +92,9 @@ class Console:
                 check_goals(command)
             elif command.in_background:
                 self._start(command)
+            elif waits := _KILL_AND_WAIT.fullmatch(command.text):
+                self._run(Command(command.line, waits["kill"], ()), may_fail=False)
+                self._background[int(waits["job"]) - 1].wait(COMMAND_TIMEOUT_S)
             else:
                 may_fail = following is not None and following.text.startswith("echo $?")
                 self._run(command, may_fail=may_fail)
@@ -139,7 +143,7 @@ class Console:
     def _start(self, command: Command) -> None:
         text = command.text.removesuffix("&").rstrip()
         with (self._state / "background.log").open("ab") as log:
-            process = self._bash(f"exec {text}", stderr=log)
+            process = self._bash(f"exec env {text}", stderr=log)
         self._background.append(process)
         if text.startswith("paxos serve"):
             ready = command.output or (READY,)

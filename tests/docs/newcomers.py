@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.docs.pages import ROOT, Command
 
-FROM_NOTHING = ("README.md", "docs/quickstart.md")
+FROM_NOTHING = ("README.md", "docs/quickstart.md", "docs/tutorial.md")
 PACKAGE = "multipaxos"
 
 _REACHES_THE_INDEX = ("PIP_", "SSL_", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY")
