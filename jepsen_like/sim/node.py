@@ -110,7 +110,7 @@ class SimNode(Machine):
         self._setup = setup
         self.machines = setup.machines
         self.on_incompatible: Callable[[MachineIncompatible], None] | None = None
-        self._is_halted = False  # the replica has raised, and the process is about to end
+        self.is_halted = False  # the replica has raised, and the process is about to end
         self.witness = witness
         self.configurations = setup.configurations()  # membership history; rebuilt at each start
         self._replica: Replica | None = None
@@ -168,7 +168,7 @@ class SimNode(Machine):
             self.disk.crash(self._disk_rng, False)
             self.on_incompatible(error)
             return
-        self._is_halted = False
+        self.is_halted = False
         self.up = True
         self._wake_at = float("inf")
         self._desk = self._open_desk()
@@ -435,7 +435,7 @@ class SimNode(Machine):
 
     def _react(self, event: Event, now: Instant) -> list[Effect]:
         """Report an event to the checkers and pass it to the replica."""
-        if self._is_halted:
+        if self.is_halted:
             return []
         replica, facts = self.replica, self.facts
         self._event, facts.now = event, now.monotonic
@@ -445,7 +445,7 @@ class SimNode(Machine):
         return self._watched(partial(replica.take, event, now), str(event))
 
     def _execute(self, now: Instant, early: bool) -> list[Effect]:
-        if self._is_halted:
+        if self.is_halted:
             return []
         return self._watched(partial(self.replica.execute, now, early), "executing")
 
@@ -455,7 +455,7 @@ class SimNode(Machine):
         except Exception as error:
             if not isinstance(error, MachineIncompatible) or self.on_incompatible is None:
                 raise Violation(0, f"{self.voter} raised {error!r} at {what}") from error
-            self._is_halted = True
+            self.is_halted = True
             self._world.after(0.0, self._stop, error, self.life)
             return []
         self.facts.learned_through = self.replica.learner.decided_through
@@ -469,7 +469,7 @@ class SimNode(Machine):
     def _carry_out(self, effects: Iterable[Effect]) -> None:
         event = self._event
         super()._carry_out(effects)
-        if not self._is_halted:
+        if not self.is_halted:
             self._invariants.handled(self.facts, event, self.replica)
 
     def _stage(self, persist: Persist) -> None:

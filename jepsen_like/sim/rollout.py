@@ -24,6 +24,9 @@ from paxos.core.state_machine import StateMachine
 BOTH = 3
 """The release that can run every log."""
 
+DIVERGED = "another state at an equal slot"
+"""The reason under which a replica counts heartbeats whose digests differ from its own."""
+
 ROLLBACK_SHARE = 0.15
 """Fraction of deployments that install an older release."""
 
@@ -74,11 +77,27 @@ class Rollout:
 
     def lacking(self, healed: Sequence[SimNode]) -> str:
         """Return a complaint if every member is healthy and version 2 is not in force."""
+        self._check_nodes()
         members = self._invariants.timeline.latest.members
         asked = {member.voter for member in members if member.part is not Part.WITNESS}
         version = self.model.follow()
         is_stuck = version < 2 and asked <= {node.voter for node in healed}
         return "every member supports version 2, but it is not in force" if is_stuck else ""
+
+    def _check_nodes(self) -> None:
+        """Check each running node's activation, and that none takes a peer for diverged."""
+        for node in self._cluster.nodes:
+            if not node.up or node.witness or node.is_halted:
+                continue
+            executor = node.replica.executor
+            active, slot = executor.versions.active.get(STOCK), executor.applied_through
+            found, expected = active and active.entry, self.model.entry_at(slot)
+            text = "{} has {} in force at slot {}, but the log has {}"
+            require(found == expected, 20, text, node.voter, found, slot, expected)
+            is_suspicious = (
+                DIVERGED in node.replica.status(node.clock.read(self._world.now)).dropped
+            )
+            require(not is_suspicious, 6, "{} takes a peer's state for diverged", node.voter)
 
     def _switched(self) -> int:
         self.model.follow()
@@ -99,6 +118,7 @@ class Rollout:
     def _deploy_next(self) -> None:
         if not self._is_active:
             return
+        self._check_nodes()
         rng, nodes = self._rng, [node for node in self._cluster.nodes if not node.witness]
         behind = [node for node in nodes if self._release[node] < self._target]
         if rng.random() < ROLLBACK_SHARE:

@@ -151,7 +151,14 @@ def _look(tree: Path, result: Result, order: Order) -> None:
         result.state, result.trouble = "found", ""
     if result.findings and result.findings[0].seconds is not None and order.shrink:
         seed = result.findings[0].seed
-        told = simulate(tree, range(seed, seed + 1), "--shrink", str(order.shrink))
+        told = simulate(
+            tree,
+            range(seed, seed + 1),
+            "--profile",
+            patch.simulation,
+            "--shrink",
+            str(order.shrink),
+        )
         result.shrunk = told[0]["shrunk"]
 
 
@@ -163,7 +170,7 @@ def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Finding]]:
         try:
             found = [
                 Finding(each["seed"], f"I{each['invariant']}", each["text"], each["seconds"])
-                for each in simulate(tree, seeds, "--no-shrink")
+                for each in simulate(tree, seeds, "--profile", patch.simulation, "--no-shrink")
             ]
         except Hangs as hangs:
             found = [Finding(seeds.start, "hang", str(hangs))]
@@ -240,15 +247,17 @@ def control(results: Sequence[Result]) -> tuple[dict[str, int], list[Finding]]:
     Returns:
         How many tests and seeds, and what was found: nothing, or no finding means anything.
     """
-    most: dict[int | str, int] = {}
+    tests = sorted({each for result in results for each in result.ran if isinstance(each, str)})
+    bases: dict[tuple[str, int], int] = {}
     for result in results:
         for base, count in result.ran.items():
-            most[base] = max(most.get(base, 0), count)
-    tests = sorted(each for each in most if isinstance(each, str))
-    bases = {base: count for base, count in most.items() if isinstance(base, int)}
+            if isinstance(base, int):
+                key = (result.patch.simulation, base)
+                bases[key] = max(bases.get(key, 0), count)
     with patched_copy(None) as tree:
         findings = run_tests(tree, tests) if tests else []
-        for base, count in bases.items():
-            for each in simulate(tree, range(base, base + count), "--no-shrink"):
+        for (profile, base), count in bases.items():
+            seeds = range(base, base + count)
+            for each in simulate(tree, seeds, "--profile", profile, "--no-shrink"):
                 findings.append(Finding(each["seed"], f"I{each['invariant']}", each["text"]))
     return {"tests": len(tests), "cluster": sum(bases.values())}, findings

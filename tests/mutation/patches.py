@@ -7,6 +7,7 @@ Owns the two formats that a directory may hold. ``*.toml``, one bug each:
     breaks = "what that does to the protocol, in a sentence or two"
     expected = ["I2"]                  # the invariant that finds it in a simulation, or any
     seeds = 20                         # within so many seeds
+    simulation = "versions"            # the simulator's profile, if not the default
     tests = ["tests/core/test_a.py"]   # instead of a simulation: the tests that find it
 
     [[edit]]                           # one or more
@@ -82,6 +83,7 @@ class Patch:
         diff: The same as a unified diff.
         state: "" if it can be run; otherwise one of those in ``REASONS``.
         reason: Why it is not run.
+        simulation: The simulator's profile.
     """
 
     id: str
@@ -94,6 +96,7 @@ class Patch:
     diff: str = ""
     state: str = ""
     reason: str = ""
+    simulation: str = "swarm"
 
 
 def read_patches(directory: Path, ids: Sequence[str] = ()) -> list[Patch]:
@@ -145,7 +148,7 @@ def _from_table(table: dict[str, Any]) -> Patch:
     strange = [key for edit in table.pop("edit", []) for key in edit]
     area = AREAS.get(table.pop("profile", ""), ())
     tests, expected = tuple(table.pop("tests", area)), tuple(table.pop("expected", ()))
-    seeds = table.pop("seeds", SEEDS)
+    seeds, simulation = table.pop("seeds", SEEDS), table.pop("simulation", "swarm")
     why = [(state, table.pop(key)) for key, state in REASONS.items() if key in table]
     if table or strange:
         raise ValueError(f"unknown key {', '.join([*table, *strange])}")
@@ -155,7 +158,7 @@ def _from_table(table: dict[str, Any]) -> Patch:
         raise ValueError("seeds is a number from 1 on")
     state, reason = why[0] if why else ("", "")
     seeds = 0 if tests else seeds
-    return Patch(id_, title, breaks, expected, seeds, tests, edits, state=state, reason=reason)
+    return Patch(id_, title, breaks, expected, seeds, tests, edits, "", state, reason, simulation)
 
 
 # --- the copy ------------------------------------------------------------------------------------

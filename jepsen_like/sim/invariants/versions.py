@@ -43,6 +43,7 @@ class StockModel:
         self._through: Slot = 0
         self._active: Activate | None = None
         self._changed_at: list[Slot] = []
+        self._entries: list[Activate] = []
         self._accepted: list[tuple[int, dict[str, set[str]]]] = []  # version, fields by command
         self._history: dict[str, tuple[list[Slot], list[int]]] = {}
 
@@ -76,7 +77,14 @@ class StockModel:
         commands = json.loads(entry.schema)["commands"]
         fields = {name: set(each["fields"]["fields"]) for name, each in commands.items()}
         self._changed_at.append(slot)
+        self._entries.append(entry)
         self._accepted.append((entry.version, fields))
+
+    def entry_at(self, slot: Slot) -> Activate | None:
+        """Return the activation that is in force after a chosen slot."""
+        self.follow()
+        count = bisect_right(self._changed_at, slot)
+        return self._entries[count - 1] if count else None
 
     def _is_addition(self, command: bytes) -> bool:
         name, fields = msgpack.unpackb(command)
