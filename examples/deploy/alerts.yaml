@@ -8,6 +8,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is unreachable. Start it, or replace it if its data is lost."
+      # Without a reachable replica there are no metrics, so no other critical alert can fire.
+      - alert: PaxosClusterDown
+        expr: max by (job) (up{job="paxos"}) == 0 or absent(up{job="paxos"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No replica is reachable. Start the replicas, or check the network between them and Prometheus."
       - alert: PaxosNoLeader
         expr: max by (job) (paxos_has_leader) == 0
         for: 30s
@@ -37,6 +44,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Average fsync latency on {{ $labels.instance }} is {{ $value }} s. Its disk is too slow."
+      - alert: PaxosCommitsSlow
+        expr: histogram_quantile(0.99, sum by (job, le) (rate(paxos_commit_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1% of writes take over half a second. Check fsync latency, CPU and the time that commands take to apply."
       - alert: PaxosDiskFull
         expr: paxos_disk_full == 1
         labels: {severity: critical}

@@ -14,7 +14,7 @@ import re
 import time
 from base64 import b64encode
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from hashlib import sha256
 from importlib.resources import files
@@ -30,9 +30,10 @@ from paxos.fleet.sites import Sites, site_fields
 from paxos.monitoring.http import Page
 from paxos.operations.diagnostics import Diagnostic, different_states, findings
 from paxos.operations.live import LiveCluster
-from paxos.operations.status import answers_of, cluster_document
+from paxos.operations.status import NodeAnswer, answers_of, cluster_document
 from paxos.runtime.options import HttpValues
 from paxos.runtime.redaction import HIDDEN, redacted_status
+from paxos.runtime.request_stats import INTERVAL_S, INTERVALS_KEPT
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.client import TaskLogClient
@@ -132,6 +133,7 @@ class ClusterPage:
             "time": time.time(),
             "values_hidden": hides,
             "findings": [finding._asdict() for finding in found],
+            "writes": _writes(answers),
             **machines,
         }
 
@@ -187,6 +189,25 @@ class _Fleet:
             now = trio.current_time()
             self._until = now + max(SITES_EVERY_S, PAUSE * (now - began))
         return self._latest
+
+
+def _writes(answers: Iterable[NodeAnswer]) -> dict[str, Any]:
+    """Merge the nodes' recent commands into series for the plots, oldest first.
+
+    Each node counts what it answered as the leader. An interval without a timed command has no
+    latency.
+    """
+    ages: list[list[list[Any]]] = [[] for _ in range(INTERVALS_KEPT)]
+    for answer in answers:
+        for age, *figures in (answer.document or {}).get("writes", {}).get("intervals", ()):
+            ages[INTERVALS_KEPT - age].append(figures)
+    rates, means, maxima = [], [], []
+    for rows in ages:
+        timed = sum(row[1] for row in rows)
+        rates.append(sum(row[0] for row in rows) / INTERVAL_S)
+        means.append(sum(row[2] for row in rows) / timed if timed else None)
+        maxima.append(max(row[3] for row in rows) if timed else None)
+    return {"interval_s": INTERVAL_S, "per_s": rates, "mean_s": means, "max_s": maxima}
 
 
 def _redacted_site(site: Mapping[str, Any]) -> dict[str, Any]:

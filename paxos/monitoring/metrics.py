@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Iterable, Mapping
+from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,12 +19,15 @@ from prometheus_client import generate_latest as text_of
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
+    HistogramMetricFamily,
     InfoMetricFamily,
     Metric,
 )
 from prometheus_client.registry import Collector
 
 from paxos.core.config import Part
+from paxos.core.messages import Status
+from paxos.runtime.request_stats import LATENCY_BOUNDS_S, RequestTotals
 from paxos.runtime.status import version
 from paxos.security.credentials import listening
 
@@ -137,6 +141,49 @@ class StatusMetrics(Collector):
         for reason, count in (*replica.dropped.items(), *shell.dropped.items()):
             dropped.add_metric([reason], count)
         yield dropped
+        yield from _request_metrics(shell.requests)
+        versions = GaugeMetricFamily(
+            "paxos_machine_version",
+            "Version in force of a typed or versioned state machine.",
+            labels=["machine"],
+        )
+        for machine, status in replica.machines.items():
+            if status.version is not None:
+                versions.add_metric([machine], status.version)
+        yield versions
+
+
+def _request_metrics(totals: RequestTotals) -> Iterable[Metric]:
+    requests = CounterMetricFamily(
+        "paxos_requests_total", "Commands and reads (including watches) answered.", labels=["kind"]
+    )
+    errors = CounterMetricFamily(
+        "paxos_request_errors_total",
+        "Requests that a state machine or the ACL rejected (failed), that had no session (expired),"
+        " or that a limit turned away (refused, overloaded).",
+        labels=["kind", "reason"],
+    )
+    for kind, counts in (("command", totals.commands), ("read", totals.reads)):
+        requests.add_metric([kind], counts.total())
+        for status in (Status.FAILED, Status.EXPIRED, Status.REFUSED):
+            errors.add_metric([kind, status.name.lower()], counts[status])
+    errors.add_metric(["command", "overloaded"], totals.overloads)
+    yield from (requests, errors)
+    yield CounterMetricFamily(
+        "paxos_redirects_total", "Clients redirected to the leader.", totals.redirects
+    )
+    yield CounterMetricFamily(
+        "paxos_leader_changes_total",
+        "Changes of the leader seen by the node.",
+        totals.leader_changes,
+    )
+    bounds = [*(str(float(bound)) for bound in LATENCY_BOUNDS_S), "+Inf"]
+    yield HistogramMetricFamily(
+        "paxos_commit_duration_seconds",
+        "Time from a command's arrival to its response, for one command per connection at a time.",
+        buckets=list(zip(bounds, accumulate(totals.latencies), strict=True)),
+        sum_value=totals.latency_s,
+    )
 
 
 def _edge_gauges(edge: Mapping[str, Any] | None) -> dict[str, float]:

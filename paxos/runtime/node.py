@@ -10,6 +10,7 @@ write or the replica fails, the iteration stops there and nothing more is sent.
 
 from __future__ import annotations
 
+import copy
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -107,6 +108,7 @@ from paxos.runtime.recovery import Recovery, older_copy, recover
 from paxos.runtime.redaction import redacted_status
 from paxos.runtime.removal import Removal, RemovalWatcher
 from paxos.runtime.request_lookup import find_request
+from paxos.runtime.request_stats import RequestStats
 from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.runtime.status import RuntimeStatus, status_fields
 from paxos.security.credentials import listening
@@ -286,6 +288,8 @@ class Node(StepOrder):
         self._unheard: set[ClientId] = set()  # clients that have sent no request yet
         self._taken: Sequence[Taken] = ()  # frames received for the current iteration
         self._leader: NodeId = 0  # as last logged
+        self._last_leader: NodeId = 0  # the last one that was known
+        self._requests = RequestStats()
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
         self._forwarder: Forwarder | None = None
         self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
@@ -455,7 +459,10 @@ class Node(StepOrder):
         if 2 * age_s > max_age or replica.snapshots.must_stop:
             return None
         status, data = replica.executor.query(machine, query, self._name)
-        return Done(slot, data, age_s) if status is Status.DONE else None
+        if status is not Status.DONE:
+            return None
+        self._requests.totals.reads[status] += 1
+        return Done(slot, data, age_s)
 
     async def wait_applied(self, slot: Slot) -> None:
         """Wait until this node has applied ``slot``."""
@@ -675,6 +682,7 @@ class Node(StepOrder):
     def _answer(self, client: ClientId, message: Message) -> None:
         if client not in self._clients:
             return
+        self._requests.answered(client, message, self._now.monotonic)
         if client in self._large.queues or payload_bytes(message) > LARGE_BYTES:
             self._large.add(client, message)
         else:
@@ -717,6 +725,7 @@ class Node(StepOrder):
                     self._clients.discard(client)
                     self._unheard.discard(client)
                     self._large.forget(client)
+                    self._requests.forget(client)
                     self._snapshots.forget_client(client)
                     if self._forwarder is not None:
                         self._forwarder.forget(client)
@@ -781,7 +790,9 @@ class Node(StepOrder):
         removed = self._removal_watcher.removal is not None  # its state is never updated again
         for frame in frames:
             if frame[:1] in _SUBMISSIONS:
-                submissions.append(codec.read_submission(client, frame))
+                submission = codec.read_submission(client, frame)
+                submissions.append(submission)
+                self._requests.submitted(submission, self._now.monotonic)
                 continue
             message = codec.decode_client(frame)
             if removed and isinstance(message, Read | Watch) and _is_for_any_replica(message):
@@ -867,6 +878,9 @@ class Node(StepOrder):
         leader = self._replica.leader(self._now)
         if leader != self._leader:
             self._leader = leader
+            if leader and leader != self._last_leader:
+                self._requests.totals.leader_changes += bool(self._last_leader)
+                self._last_leader = leader
             ballot = self._status().ballot
             self._log.info("leader changed", leader=leader, ballot=str(ballot))
 
@@ -913,6 +927,8 @@ class Node(StepOrder):
                 for name, machine in self._with_quota.items()
                 if (usage := machine.quota_usage()) is not None
             },
+            requests=copy.deepcopy(self._requests.totals),
+            writes=self._requests.history(self._now.monotonic),
             is_edge=self._forwarder is not None,
             edge=self.edge_status(),
         )

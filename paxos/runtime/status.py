@@ -19,6 +19,7 @@ from paxos.core.config import FEATURE, Governing, Part
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
 from paxos.runtime.command_errors import difference_fields
+from paxos.runtime.request_stats import RequestTotals
 from paxos.security.credentials import day, listening, warning
 
 if TYPE_CHECKING:
@@ -67,6 +68,8 @@ class RuntimeStatus:
         troubles: For each node, why the last attempt to connect to it failed.
         removal: This node's removal, if it was removed.
         quotas: The usage and limits of each state machine that has a quota.
+        requests: The counters of responses, and the commit latency.
+        writes: The commands and their latency over the last minutes; see ``RequestStats.history``.
         is_edge: Whether the node is an edge, which follows another cluster.
         edge: For an edge, the state of its uplink, copy and pending writes.
     """
@@ -93,6 +96,8 @@ class RuntimeStatus:
     troubles: Mapping[NodeId, str]
     removal: Removal | None = None
     quotas: Mapping[str, Usage] = field(default_factory=dict)
+    requests: RequestTotals = field(default_factory=RequestTotals, kw_only=True)
+    writes: Mapping[str, Any] = field(default_factory=dict, kw_only=True)
     is_edge: bool = False
     edge: Mapping[str, Any] | None = None
 
@@ -129,6 +134,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, shell: RuntimeStatus) -
         **_snapshot_fields(replica, shell),
         "quotas": {name: usage._asdict() for name, usage in shell.quotas.items()},
         "machines": {name: each._asdict() for name, each in replica.machines.items()},
+        "writes": shell.writes,
         "is_edge": shell.is_edge,
         "edge": shell.edge,
         "certificate": _certificate_fields(shell.url),

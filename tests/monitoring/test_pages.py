@@ -136,7 +136,8 @@ async def test_metrics_are_named_as_prometheus_wants(
 ) -> None:
     names = await names_of_metrics(short_lived_path, monkeypatch)
     assert names > {f"paxos_{name}" for name in ("disk_free_bytes", "sync_seconds_total")}
-    for name in names:
+    # A histogram's samples have suffixes that Prometheus prescribes.
+    for name in names - {n.replace("_bucket", "_count") for n in names if n.endswith("_bucket")}:
         assert re.fullmatch(r"(paxos|process)_[a-z_]+", name)
         assert not re.search(r"_(ms|s|kb|mb|size|count)$", name)
 

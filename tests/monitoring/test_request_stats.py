@@ -1,0 +1,95 @@
+"""Request counters, commit latency and the dashboard's series."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import httpx
+import pytest
+import trio
+from prometheus_client.parser import text_string_to_metric_families
+
+import paxos
+from paxos import codec
+from paxos.core.messages import OpenSession, Overloaded, Redirect, Result, Results, Status, Submit
+from paxos.monitoring.dashboard import _writes
+from paxos.operations.status import NodeAnswer
+from paxos.runtime.request_stats import INTERVAL_S, INTERVALS_KEPT, RequestStats
+from tests.monitoring.test_cluster_page import cluster
+
+
+def submit(stats, request, now, client=7):
+    frame = codec.encode(Submit(1, request, 0, "m", (b"",)))
+    stats.submitted(codec.read_submission(client, frame), now)
+
+
+def answer(stats, request, now, client=7, status=Status.DONE):
+    stats.answered(client, Results(1, (Result(request, status, 1, b""),)), now)
+
+
+def test_latency_of_a_pipelined_command_ends_with_its_own_result():
+    stats = RequestStats()
+    stats.submitted(codec.read_submission(7, codec.encode(OpenSession(1))), 0.0)
+    submit(stats, 1, 1.0)
+    submit(stats, 2, 1.5)
+    answer(stats, 1, 2.0)
+    submit(stats, 3, 2.5)
+    answer(stats, 2, 2.6, status=Status.FAILED)
+    answer(stats, 3, 4.5)
+    assert stats.totals.latency_s == 3.0
+    assert stats.totals.commands == {Status.DONE: 2, Status.FAILED: 1}
+    assert stats.history(4.9)["intervals"] == []
+    assert stats.history(5.0)["intervals"] == [[1, 3, 2, 3.0, 2.0]]
+    assert stats.history(INTERVAL_S * (INTERVALS_KEPT + 1))["intervals"] == []
+
+
+@pytest.mark.parametrize("refusal", [Redirect(2), Overloaded(1, 1, 100, "full")], ids=str)
+def test_command_that_is_turned_away_is_timed_from_its_retry(refusal):
+    stats = RequestStats()
+    submit(stats, 1, 0.0)
+    stats.answered(7, refusal, 0.1)
+    submit(stats, 1, 60.0)
+    answer(stats, 1, 60.5)
+    assert (stats.totals.latency_s, stats.totals.overloads + stats.totals.redirects) == (0.5, 1)
+
+
+def test_series_combine_successive_leaders_and_skip_older_releases():
+    documents = [
+        {"writes": {"intervals": [[2, 10, 1, 0.5, 0.5], [1, 5, 1, 0.25, 0.25]]}},
+        {"writes": {"intervals": [[1, 15, 3, 0.75, 0.5]]}},
+        {},
+        None,
+    ]
+    series = _writes(NodeAnswer("", 1, each, "") for each in documents)
+    assert series["per_s"][-3:] == [0, 2, 4]
+    assert series["mean_s"][-3:] == [None, 0.5, 0.25]
+    assert series["max_s"][-3:] == [None, 0.5, 0.5]
+
+
+async def test_metrics_count_requests_errors_and_leader_changes(free_ports):
+    async with cluster(free_ports[0]) as nodes, httpx.AsyncClient() as http:
+
+        async def metrics():
+            text = (await http.get(f"http://127.0.0.1:{free_ports[0]}/metrics")).text
+            families = text_string_to_metric_families(text)
+            return {(s.name, *s.labels.values()): s.value for f in families for s in f.samples}
+
+        client = nodes[0].client
+        await client.config.put("first", 1)
+        with trio.fail_after(60):
+            # Node 1 must lead in the end, and must have seen another leader before.
+            while not (nodes[0].is_leader and (await metrics())["paxos_leader_changes_total",]):
+                with suppress(paxos.AdminRefused):  # the successor is still catching up
+                    await client.transfer_leader(2 if nodes[0].is_leader else 1)
+                await trio.sleep(0.2)
+        before = await metrics()
+        await client.config.put("a", 1)
+        with pytest.raises(paxos.RequestFailed):
+            await client.submit("config", b"junk")
+        await client.config.get("a")
+        grown = {key: value - before[key] for key, value in (await metrics()).items()}
+    assert grown["paxos_requests_total", "command"] == 2
+    assert grown["paxos_requests_total", "read"] == 1
+    assert grown["paxos_request_errors_total", "command", "failed"] == 1
+    assert grown["paxos_commit_duration_seconds_count",] == 2
+    assert grown["paxos_commit_duration_seconds_sum",] > 0
