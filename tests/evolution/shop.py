@@ -1,0 +1,40 @@
+"""The state machine that ``test_careless_edits.py`` edits, by replacing parts of this text."""
+
+from dataclasses import dataclass, field
+
+from paxos import CommandFailed, Stamp, typed
+
+
+@dataclass
+class Shop:
+    stock: dict[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Restock(typed.Command[Shop, int]):
+    sku: str
+    count: int = 1
+
+    def apply(self, shop: Shop, at: Stamp) -> int:
+        if self.count < 1:
+            raise CommandFailed("the count must be positive")
+        shop.stock[self.sku] = shop.stock.get(self.sku, 0) + self.count
+        return shop.stock[self.sku]
+
+
+@dataclass(frozen=True)
+class Discard(typed.Command[Shop, None]):
+    item: str
+
+    def apply(self, shop: Shop, at: Stamp) -> None:
+        del shop.stock[self.item]
+
+
+@dataclass(frozen=True)
+class Stock(typed.Query[Shop, dict[str, int]]):
+    def answer(self, shop: Shop) -> dict[str, int]:
+        return dict(shop.stock)
+
+
+def machine():
+    return typed.Machine(Shop, Restock, Discard, Stock)
