@@ -9,16 +9,45 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import BrokenExecutor, Executor, Future
+from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from typing import Any, Final, TypeVar
 
 import trio
+
+R = TypeVar("R")
+T = TypeVar("T")
 
 THREADS_MAX: Final = 64
 """The default thread limit of an ``in_thread`` handler.
 
 A thread that was abandoned after its claim was lost counts toward the limit until it finishes.
 """
+
+
+to_worker_loop: ContextVar[Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]] | None] = (
+    ContextVar("to_worker_loop", default=None)
+)
+"""In a handler that runs in asyncio, awaits a function in the worker's trio thread."""
+
+
+def in_trio() -> bool:
+    """Return whether the caller runs in a trio task."""
+    try:
+        trio.lowlevel.current_task()
+    except RuntimeError:
+        return False
+    return True
+
+
+async def _in_worker_loop(function: Callable[[T], Awaitable[R]], argument: T) -> R:
+    """Await a trio function, from trio or from an asyncio handler."""
+    forward = to_worker_loop.get()
+    if forward is None or in_trio():
+        return await function(argument)
+    result: R = await forward(partial(function, argument))
+    return result
 
 
 class TaskFailed(Exception):
@@ -88,7 +117,7 @@ class Work:
         Raises:
             TaskFailed: ``data`` exceeds the task log's size limit.
         """
-        return await self._tell(data)
+        return await _in_worker_loop(self._tell, data)
 
     def progress_from_thread(self, data: bytes) -> bool:
         """Like ``progress``, for a function that runs under ``in_thread``.
@@ -135,7 +164,7 @@ def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> 
     async def handle(work: Work) -> bytes:
         return await trio.to_thread.run_sync(call, work, abandon_on_cancel=True, limiter=limiter)
 
-    return handle
+    return partial(_in_worker_loop, handle)
 
 
 def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler:
@@ -159,7 +188,7 @@ def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler
             raise BrokenExecutor(f"{type(error).__name__}: {error}") from error
         return await _ended(future)
 
-    return handle
+    return partial(_in_worker_loop, handle)
 
 
 async def _ended(future: Future[bytes]) -> bytes:

@@ -33,7 +33,15 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec
 from statemachines.task_log.responses import Claim, RegistrationInvalid, TaskUnknown, TokenInvalid
 from statemachines.worker.events import RETRY_S, Contact, Notifier, Observer, WorkerEvent
-from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, Work, describe
+from statemachines.worker.handlers import (
+    Handler,
+    Job,
+    NodeUnable,
+    TaskFailed,
+    Work,
+    describe,
+    in_trio,
+)
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
 from statemachines.worker.reporter import GivenBack, Reports
 
@@ -156,7 +164,10 @@ class TaskWorker:
         self._tries = 0  # consecutive pauses after NodeUnable; while this is above 0,
         # the worker claims one task at a time
         self._failures = 0  # consecutive task failures
+        self._has_run = False
         self._nursery: trio.Nursery | None = None
+        self._outbox = outbox
+        self._stop_in_thread: Callable[[], None] = lambda: None  # see ``_run_beside_asyncio``
 
     def stop(self) -> None:
         """Stop claiming tasks.
@@ -164,6 +175,7 @@ class TaskWorker:
         ``run`` returns once running tasks have finished and are reported.
         """
         self._stopped = True
+        self._stop_in_thread()
         self._idle.cancel()
         self._slot_freed.notify()
 
@@ -174,13 +186,20 @@ class TaskWorker:
         reassigned when the leases expire. The next worker that opens the outbox reports the results
         left in it.
 
+        In asyncio, the handlers and ``observe`` run in the caller's loop. The worker itself runs in
+        a thread, where it calls ``load`` and the outbox.
+
         Raises:
             WorkerReplaced: Another worker registered the same node.
             WorkerBroken: An executor broke. All other tasks were finished and reported.
             OutboxFailed: The outbox's disk failed.
         """
-        if self._nursery is not None:
+        if self._has_run:
             raise RuntimeError("a worker can run only once; create a new one")
+        self._has_run = True
+        if not in_trio():
+            await self._run_beside_asyncio()
+            return
         with plain_errors():
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -198,6 +217,25 @@ class TaskWorker:
                 nursery.cancel_scope.cancel()
         if self._broken is not None:
             raise WorkerBroken(f"an executor is broken: {self._broken}") from self._broken
+
+    async def _run_beside_asyncio(self) -> None:
+        """Run a second worker in a trio thread, with this worker's log, handlers and observer."""
+        from statemachines.worker.asyncio_bridge import Bridge  # lazy: trio needs no asyncio
+
+        bridge = Bridge()
+        worker = TaskWorker(
+            bridge.proxy(self._log),
+            self._node,
+            {kind: partial(bridge.in_asyncio, each) for kind, each in self._handlers.items()},
+            outbox=self._outbox,
+            slots=self._slots,
+            load=self._load,
+            observe=partial(bridge.soon_in_asyncio, self._observe),
+        )
+        self._stop_in_thread = partial(bridge.soon_in_trio, worker.stop)
+        if self._stopped:
+            worker.stop()
+        await bridge.run(worker.run)
 
     def _note_change(self) -> None:
         """Wake the coroutines that wait for a free slot or for all work to end."""
