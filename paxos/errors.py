@@ -85,6 +85,18 @@ class NoReplicaReachable(RequestRefused):
     """The request was refused because no replica was reachable before the timeout."""
 
 
+class NoQuorum(NoReplicaReachable):
+    """Some replicas respond, but too few to elect a leader. ``reason`` lists both groups."""
+
+
+class ConnectionDenied(NoReplicaReachable):
+    """The client and the replicas do not accept each other: **a retry will fail too**.
+
+    A certificate or token is revoked, expired or untrusted, or the URLs lead to another cluster.
+    This also ends watches and waits that have no timeout. See ``reason``.
+    """
+
+
 class NodeFailed(RequestRefused):
     """The embedded node that this client belongs to has failed: **do not retry on this client**.
 

@@ -21,6 +21,8 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import (
     CommandCrashed,
+    ConnectionDenied,
+    NoQuorum,
     NoReplicaReachable,
     OutcomeUnknown,
     RequestForbidden,
@@ -57,6 +59,20 @@ def exit_statuses() -> Iterator[None]:
     """
     try:
         yield
+    except NoQuorum as error:
+        raise CommandError(
+            Exit.UNREACHABLE,
+            error.reason,
+            "Nothing was changed. Start the missing replicas with `paxos serve`, or restore the "
+            "network between them. `paxos status` shows each one.",
+        ) from error
+    except ConnectionDenied as error:
+        raise CommandError(
+            Exit.UNREACHABLE,
+            error.reason,
+            "Retrying will not help. Check the certificate or token, and that cluster.toml "
+            "belongs to this cluster.",
+        ) from error
     except NoReplicaReachable as error:
         raise CommandError(
             Exit.UNREACHABLE,

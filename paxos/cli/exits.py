@@ -26,7 +26,7 @@ class Exit(IntEnum):
     UNKNOWN = 3
     """The outcome is unknown. Check whether the change took effect before retrying."""
     UNREACHABLE = 4
-    """No replica responded."""
+    """No replica responded, there is no quorum, or the connection was denied."""
     DAMAGED = 5
     """Data on disk is corrupt."""
     UNHEARD = 6

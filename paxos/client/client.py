@@ -16,6 +16,7 @@ import math
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, assert_never, cast
 
@@ -35,6 +36,7 @@ from paxos.client.grant_advice import with_valid_advice
 from paxos.client.pending_call import AwaitedCall, Threads, Waiting, collector
 from paxos.client.pending_call import Callback as Callback
 from paxos.client.platforms import check_platform
+from paxos.client.reachability import Reachability
 from paxos.client.recipes import OffersRecipes
 from paxos.client.undoable import execute_or_undo
 from paxos.clocks import read_slept_us
@@ -64,13 +66,14 @@ from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import (
     ClientAnswer,
     Level,
+    Overloaded,
     ReadAnswer,
     Redirect,
+    Status,
     StatusAnswer,
 )
 from paxos.errors import (
     NodeFailed,
-    NoReplicaReachable,
     OutcomeUnknown,
     RequestFailed,
     RequestForbidden,
@@ -82,7 +85,7 @@ from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
 from paxos.net.status import NEWS, members_from
-from paxos.net.urls import distinct, plain, troubles_text, without_secrets
+from paxos.net.urls import distinct, plain, without_secrets
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 if TYPE_CHECKING:
@@ -204,7 +207,8 @@ class Client(OffersRecipes, Administers):
         self._learned: tuple[str, ...] = ()  # the most recently reported member URLs
         self._proxied: dict[NodeId, str] = {}
         """Proxy URLs by node ID: configured URLs that reach a node but are not advertised."""
-        self._errors: dict[str, str] = {}  # the last connection error, by endpoint
+        self._reachability = Reachability()
+        self._members = 0  # as last reported
         self._nursery: trio.Nursery | None = None
         self._background: trio.Nursery | None = None  # for background tasks, while ``run`` runs
         self._leases: Leases | None = None
@@ -353,7 +357,7 @@ class Client(OffersRecipes, Administers):
             reader.saw(self._core.seen_through)
         call = reader._call(machine, query, timeout, wanted)
         await wait_task_rescheduled(call)
-        return reader._answer(call)
+        return reader._answer(call.outcome)
 
     def _begin_reads(
         self, machine: str, queries: Sequence[bytes], wanted: Freshness, deadline: float
@@ -455,7 +459,7 @@ class Client(OffersRecipes, Administers):
         self._waiting[call.token] = call
         self._want_flush()
         await wait_task_rescheduled(call)
-        return self._answer(call)
+        return self._answer(call.outcome)
 
     # --- the interface used by clients of specific state machines ------------
 
@@ -484,6 +488,33 @@ class Client(OffersRecipes, Administers):
     ) -> tuple[Slot, bytes]:
         """Like ``read``, but typed as ``(slot, result)``. State machine clients call this."""
         return await self.read(machine, query, level=level, max_age=max_age)
+
+    def start_query(self, machine: str, query: bytes) -> Callable[[], Awaitable[Answer]]:
+        """Send a linearizable query now, and return a function that awaits its result.
+
+        Later commands of this client wait for the response, so the result does not reflect them.
+        """
+        check_one(machine, query, "query")
+        pure.check_name(machine)
+        if self._closed:
+            return partial(self.read, machine, query)  # raises the reason
+        self._owning_run.check()
+        self._begin_calls()
+        hold, ended = self._core.hold_commands(), trio.Event()
+        outcomes: list[Outcome] = []
+
+        def note(_position: int, outcome: Outcome) -> None:
+            self._core.release_commands(hold)
+            self._want_flush()
+            outcomes.append(outcome)
+            ended.set()
+
+        async def result() -> Answer:
+            await ended.wait()
+            return (self._reader or self)._answer(outcomes[0])
+
+        self._begin_queries(machine, [query], note, "linearizable", None)
+        return result
 
     # --- requests from other threads -----------------------------------------
 
@@ -695,14 +726,14 @@ class Client(OffersRecipes, Administers):
         if self._reader is not None:
             self._reader._give_up([~token for token in tokens if token < 0])
 
-    def _answer(self, call: AwaitedCall) -> Answer:
-        outcome = call.outcome
+    def _answer(self, outcome: Outcome | None) -> Answer:
+        assert outcome is not None
         if isinstance(outcome, Done):
             return Answer.of(outcome)
         if isinstance(outcome, Unknown):
             # A read has no side effects, so it is always safe to retry.
             raise self._closed_error() if self._closed else RequestRefused(outcome.reason)
-        raise self._error_of(call)
+        raise self.error(outcome)
 
     def _error_of(self, call: AwaitedCall) -> PaxosError:
         assert isinstance(call.outcome, Failed | Refused | Unknown)
@@ -718,16 +749,17 @@ class Client(OffersRecipes, Administers):
         if self._closed and self._node_failure is not None:
             return self._closed_error(in_flight=isinstance(outcome, Unknown))
         if isinstance(outcome, Unknown):
+            cause = self._reachability.no_quorum(self._members)
+            reason = f"{outcome.reason}: {cause}" if cause else outcome.reason
             if outcome.request is None:
-                return OutcomeUnknown(outcome.reason)
+                return OutcomeUnknown(reason)
             name = str(outcome.request)
-            return OutcomeUnknown(f"request {name}: {outcome.reason}", name)
-        if self._connection is not None and self._connection.greeted:
-            return RequestRefused(outcome.reason)
-        if self._reader is not None:
+            return OutcomeUnknown(f"request {name}: {reason}", name)
+        connection, reachability = self._connection, self._reachability
+        is_connected = connection is not None and connection.greeted
+        if self._reader is not None and not reachability.is_troubled and not is_connected:
             return self._reader.error(outcome)
-        troubles = troubles_text(self._errors)
-        return NoReplicaReachable(f"{outcome.reason} ({troubles})" if troubles else outcome.reason)
+        return reachability.refusal(outcome.reason, self._members, is_connected=is_connected)
 
     def _note_node_failure(self, node: NodeId, error: BaseException) -> None:
         """Record that the client is about to be closed because its embedded node failed."""
@@ -854,7 +886,8 @@ class Client(OffersRecipes, Administers):
     def _connect(self, endpoint: str) -> None:
         before = self._connection
         if before is not None and not before.greeted:
-            self._errors[before.endpoint] = "connection timed out"
+            why = "connection timed out"
+            self._reachability.note_lost(before.endpoint, why, trio.current_time())
         self._leave()
         assert self._nursery is not None
         self._connection = connection = _Connection(endpoint)
@@ -889,8 +922,11 @@ class Client(OffersRecipes, Administers):
     def _lose(self, connection: _Connection, why: str) -> None:
         if connection is not self._connection:
             return
-        self._errors[connection.endpoint] = why
+        now = trio.current_time()
+        self._reachability.note_lost(connection.endpoint, why, now)
         self._leave()
+        if denial := self._reachability.denial(self.endpoints, self.urls, now):
+            self._carry_out(self._core.abandon(denial))
         self._handle(Disconnected(connection.endpoint, why))
         self._poller.ring()
 
@@ -927,7 +963,7 @@ class Client(OffersRecipes, Administers):
         if connection.endpoint in self.endpoints and plain(own) != plain(connection.endpoint):
             self._proxied[welcome.node] = connection.endpoint
         self._learn(connection, welcome.members)
-        self._errors.pop(connection.endpoint, None)
+        self._reachability.note_connected(connection.endpoint)
         self._handle(Connected(connection.endpoint, welcome.feature))
 
     def _learn(self, connection: _Connection, members: Mapping[NodeId, str]) -> None:
@@ -936,6 +972,7 @@ class Client(OffersRecipes, Administers):
         Behind a proxy, the advertised URLs may be unreachable from this client. The configured URLs
         therefore take precedence until the client knows which node each one reaches.
         """
+        self._members = len(members)
         given = {plain(url): url for url in self.endpoints}
         members = {
             node: self._proxied.get(node) or given.get(plain(url), url)
@@ -954,6 +991,8 @@ class Client(OffersRecipes, Administers):
 
     def _answered(self, connection: _Connection, messages: Sequence[ClientAnswer]) -> None:
         """Handle consecutive responses. Either all of them are read responses, or none is."""
+        if connection is self._connection:
+            self._note_response(connection.endpoint, messages[-1])
         if _answers_read(messages[0]) and connection is self._connection:
             self._handle(ReadsAnswered(cast("Sequence[ReadAnswer]", messages)))
             return
@@ -969,6 +1008,14 @@ class Client(OffersRecipes, Administers):
             if isinstance(message, Redirect):
                 leader_url = connection.members.get(message.leader)
             self._handle(Answered(message, leader_url))
+
+    def _note_response(self, url: str, message: ClientAnswer) -> None:
+        if isinstance(message, Redirect) or (
+            isinstance(message, ReadAnswer) and message.status == Status.REFUSED
+        ):
+            self._reachability.note_declined(url)
+        elif self._reachability.is_troubled and not isinstance(message, StatusAnswer | Overloaded):
+            self._reachability.note_served()
 
     def _transmit(self) -> None:
         connection = self._connection

@@ -235,6 +235,7 @@ class Client:
         # Tokens below _flushed may be sent. The rest wait for flush().
         self._next_token = 1
         self._flushed = 1
+        self._holds: list[int] = []  # ascending; commands from the first token on are not sent
         self._open: dict[int, _Request | _Query] = {}  # every token that has not ended
         self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
         self._late: list[ClientEffect] = []  # effects for the next flush() or handle()
@@ -440,6 +441,25 @@ class Client:
         entry = self._open.get(token)
         if entry is not None:
             self._forget(entry)
+
+    def abandon(self, reason: str) -> list[ClientEffect]:
+        """End every operation now: as Unknown if it may have been applied, or else as Refused."""
+        out = self._taken_late()
+        for entry in list(self._open.values()):
+            if isinstance(entry, _Request) and (entry.frame or entry.doubtful):
+                self._end(entry, Unknown(f"it was sent, and then {reason}", entry.name), out)
+            else:
+                self._end(entry, Refused(reason), out)
+        return out
+
+    def hold_commands(self) -> int:
+        """Keep later commands unsent until the result is passed to ``release_commands``."""
+        self._holds.append(self._next_token)
+        return self._next_token
+
+    def release_commands(self, hold: int) -> None:
+        """End a hold. The next ``flush`` sends the commands that no other hold delays."""
+        self._holds.remove(hold)
 
     def flush(self, now: float, slept: float = 0.0) -> list[ClientEffect]:
         """Send the queued operations. Consecutive commands for one machine share a Submit.
@@ -884,23 +904,24 @@ class Client:
             for session in self._sessions.values():
                 unanswered = [r for r in session.sent.values() if not r.frame]
                 self._transmit(session, unanswered, out)
-        if next(iter(self._unsent), self._flushed) >= self._flushed:
+        below = min(self._flushed, self._holds[0]) if self._holds else self._flushed
+        if next(iter(self._unsent), below) >= below:
             return
         if self._session is not None:
-            self._transmit(self._session, self._number(self._session), out)
+            self._transmit(self._session, self._number(self._session, below), out)
         elif not self._opening:
             self._opening = True
             self._nonce = self._nonce or 1 + self._rng.getrandbits(62)
             out.append(Transmit(OpenSession(self._nonce)))
 
-    def _number(self, session: _Session) -> list[_Request]:
-        """Assign request numbers to flushed commands, as far as the window allows."""
-        unsent, flushed, sent = self._unsent, self._flushed, session.sent
+    def _number(self, session: _Session, below: int) -> list[_Request]:
+        """Assign request numbers to the commands below a token, as far as the window allows."""
+        unsent, sent = self._unsent, session.sent
         number = session.following
         room = self._options.window_max - (number - 1 - session.acked_through)
         taken: list[_Request] = []
         for token, request in islice(unsent.items(), max(room, 0)):
-            if token >= flushed:
+            if token >= below:
                 break
             request.session = session
             request.number = number

@@ -19,13 +19,12 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, NoReturn
 
-import trio
-
 import transports
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile
+from paxos.connect import in_trio
 from paxos.core.config import Part
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
@@ -96,7 +95,7 @@ async def open_node(
         wall_clock_us=wall_clock_us,
         url=url,
     )
-    if trio.lowlevel.in_trio_task():
+    if in_trio():
         async with opening() as running:
             yield running
     else:

@@ -6,7 +6,7 @@ the state machine, the event loop and the network.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Literal, Protocol
 
 Level = Literal["linearizable", "session", "local"]
@@ -43,6 +43,16 @@ class UndoingClient(MachineClient, Protocol):
 
         A cancelled call waits briefly for the response, passes it to ``undo``, and submits the
         commands that ``undo`` returns.
+        """
+
+
+class EagerClient(MachineClient, Protocol):
+    """A connection that can send a query outside a coroutine. All built-in connections can."""
+
+    def start_query(self, machine: str, query: bytes) -> Callable[[], Awaitable[tuple[int, bytes]]]:
+        """Send a linearizable query now, and return a function that awaits its result.
+
+        The result reflects no command that is submitted later on this connection.
         """
 
 

@@ -7,7 +7,7 @@ fields.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from numbers import Real
 from typing import Any, cast
 
@@ -16,7 +16,14 @@ from msgpack import UnpackException, unpackb
 from paxos.codec.packer import packer
 from paxos.core.errors import CopyableError
 from paxos.core.state_machine import CommandFailed
-from statemachines.common.client import AgedClient, Level, MachineClient, Undo, UndoingClient
+from statemachines.common.client import (
+    AgedClient,
+    EagerClient,
+    Level,
+    MachineClient,
+    Undo,
+    UndoingClient,
+)
 
 
 class RequestInvalid(CopyableError, ValueError):
@@ -138,6 +145,29 @@ class Calls:
             return await client.query(self._machine, query, level, max_age)
         except CommandFailed as failure:
             raise self._typed(failure) from None
+
+    def start_query(self, query: bytes) -> Callable[[], Awaitable[tuple[int, bytes]]]:
+        """Send a linearizable query now if the connection can, and return a function to await it.
+
+        After an error, the next call of that function sends the query again.
+        """
+        started = None
+        if hasattr(type(self._client), "start_query"):  # on the type, as in ``execute_or_undo``
+            started = cast(EagerClient, self._client).start_query(self._machine, query)
+
+        async def result() -> tuple[int, bytes]:
+            nonlocal started
+            if started is None:
+                return await self.query(query, "linearizable")
+            try:
+                return await started()
+            except Exception as error:
+                started = None
+                if isinstance(error, CommandFailed):
+                    raise self._typed(error) from None
+                raise
+
+        return result
 
     async def watch(self, query: bytes) -> tuple[int, bytes]:
         """Wait for the next watch event. Return the slot and the response."""

@@ -427,7 +427,7 @@ class EdgeConfigClient:
 
         Args:
             pattern: A prefix, or a key if ``exact`` is true.
-            after: The last revision already seen. None starts with the next change.
+            after: The last revision already seen. None starts at this call.
             exact: Whether to watch one key instead of a prefix.
         """
         return WatchBatches(self, pattern, after, exact)
@@ -547,13 +547,16 @@ class WatchBatches:
         self._pattern = pattern
         self._after = after
         self._exact = exact
+        if after is None:
+            self._start = config._calls.start_query(stats_query())
 
     def __aiter__(self) -> WatchBatches:
         return self
 
     async def __anext__(self) -> WatchBatch:
         if self._after is None:
-            self._after = (await self._config.stats()).revision
+            slot, data = await self._start()
+            self._after = decode_stats(data, slot).revision
         batch = await self._config.watch_once(self._pattern, self._after, self._exact)
         self._after = batch.revision
         return batch

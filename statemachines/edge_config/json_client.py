@@ -292,8 +292,9 @@ class ConfigStore:
 
         Args:
             prefix: The key prefix. End it with a slash to select a subtree.
-            after: Report changes after this revision, such as that of a listing. None starts with
-                the next change.
+            after: Report changes after this revision, such as that of a listing. None starts at
+                this call. An async client cannot wait here, so its watch starts one round trip
+                later, but before any write that the same client makes after the call.
         """
         return Changes(self._store.watch(prefix, after=after))
 

@@ -290,7 +290,7 @@ class TaskLogClient:
             scope: "everything", one "task", or one "node" with the tasks placed on or finished by
                 it.
             name: The task ID or node name.
-            after: The last revision already seen. None starts with the next change.
+            after: The last revision already seen. None starts at this call.
         """
         return Changes(self, scope, name, after)
 
@@ -339,13 +339,15 @@ class Changes:
         self._name = name
         self._after = after
         self._changes: deque[TaskChange | NodeChange] = deque()
+        if after is None:
+            self._start = log._calls.start_query(requests.stats_query())
 
     def __aiter__(self) -> Changes:
         return self
 
     async def __anext__(self) -> TaskChange | NodeChange:
         if self._after is None:
-            self._after = (await self._log.stats()).revision
+            self._after = responses.decode_stats((await self._start())[1]).revision
         while not self._changes:
             batch = await self._log.watch_once(self._scope, self._name, self._after)
             self._changes.extend(batch.changes)

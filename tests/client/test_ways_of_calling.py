@@ -24,6 +24,7 @@ from tests.client.ways import MACHINES, WAYS
 # The blocking client is a type of its own, and omits what only async code can use.
 ASYNC_ONLY = {
     *("cancelled_with", "end_leases", "error", "execute_or_undo", "move", "rest", "run", "saw"),
+    "start_query",
 }
 
 

@@ -111,6 +111,34 @@ def opened(session: int = 5, **options: int) -> Session:
 # --- requests -----------------------------------------------------------------------------------
 
 
+def test_abandon_ends_sent_commands_as_unknown_and_the_rest_as_refused() -> None:
+    s = opened()
+    (sent,) = s.submit(b"sent")
+    watch = s.client.watch("m", b"", FAR)
+    s.flush()
+    (unsent,) = s.submit(b"unsent")
+    assert s.client.abandon("it was denied") == [
+        Ended(sent, Unknown("it was sent, and then it was denied", RequestName(5, 2))),
+        Ended(watch, Refused("it was denied")),
+        Ended(unsent, Refused("it was denied")),
+    ]
+    assert s.client.abandon("again") == []
+
+
+def test_hold_delays_only_later_commands_until_it_is_released() -> None:
+    s = opened()
+    s.submit(b"before")
+    first = s.client.hold_commands()
+    s.submit(b"between")
+    second = s.client.hold_commands()
+    s.submit(b"after")
+    assert [each.message.commands for each in s.flush()] == [(b"before",)]
+    for hold, command in ((first, b"between"), (second, b"after")):
+        assert s.flush() == []
+        s.client.release_commands(hold)
+        assert [each.message.commands for each in s.flush()] == [(command,)]
+
+
 def test_client_without_endpoints_is_refused() -> None:
     with pytest.raises(ValueError, match="at least one endpoint"):
         Client((), Random(1))

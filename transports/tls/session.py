@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from paxos.net.peer_identity import Role
 from paxos.security import credentials as credentials_module
 from paxos.security.chain import peer_certificate
+from paxos.security.token_credentials import TokenCredentials
 from paxos.transport import Channel, ChannelClosed, Unproven
 from transports.rejection_log import note_refusal
 
@@ -32,6 +33,7 @@ FIRST_BYTE = b"\x16"
 NOT_TLS = "plaintext connection to a TLS-only port"
 WANTS_TLS = "this port requires TLS: connect with tls:// or wss:// and a certificate"
 
+_CERTIFICATE_REQUIRED = "TLSV13_ALERT_CERTIFICATE_REQUIRED"
 _NO_TLS_1_3 = "peer does not support TLS 1.3"
 _REASONS = {
     # Errors detected locally.
@@ -40,7 +42,7 @@ _REASONS = {
     "HTTP_REQUEST": "peer does not use TLS: it sent plain HTTP, as ws:// does",
     "UNSUPPORTED_PROTOCOL": _NO_TLS_1_3,
     # Alerts sent by the peer.
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "peer requires a certificate, but none was presented",
+    _CERTIFICATE_REQUIRED: "peer requires a certificate, but none was presented",
     "TLSV1_ALERT_UNKNOWN_CA": "peer rejected our certificate: it is signed by a CA that the peer"
     " does not trust",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "peer rejected our certificate: it has expired",
@@ -101,10 +103,19 @@ class Session:
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
-            raise Unproven(reason(error)) from error
+            raise Unproven(self.reason(error)) from error
         # Save the certificate, because it is unavailable after a later TLS error.
         self._certificate = peer_certificate(self.tls)
         return True
+
+    def reason(self, error: ssl.SSLError) -> str:
+        """Return a readable explanation of a TLS error on this connection."""
+        # A node requires certificates again once the cluster's last token has been revoked.
+        if error.reason == _CERTIFICATE_REQUIRED and isinstance(
+            self._credentials, TokenCredentials
+        ):
+            return "invalid token: it was revoked or never issued; the cluster has no tokens"
+        return reason(error)
 
     def watch(self, channel: Expelled) -> None:
         """Arrange for ``channel`` to be closed if the peer's credentials become invalid."""

@@ -17,7 +17,6 @@ from paxos.transport import TransportError, Unproven
 from transports.tls.session import (
     HANDSHAKE_TIMEOUT_S,
     Session,
-    reason,
 )
 
 READ_BYTES = 64 * 1024
@@ -101,7 +100,7 @@ class TlsStream(trio.abc.Stream):
         try:
             sealed = self._session.seal(data)
         except ssl.SSLError as error:
-            raise trio.BrokenResourceError(reason(error)) from error
+            raise trio.BrokenResourceError(self._session.reason(error)) from error
         await self._stream.send_all(sealed)
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -124,8 +123,8 @@ class TlsStream(trio.abc.Stream):
                 came = await self._stream.receive_some(READ_BYTES)
             except ssl.SSLError as error:
                 if self._heard:
-                    raise trio.BrokenResourceError(reason(error)) from error
-                raise Unproven(reason(error)) from error
+                    raise trio.BrokenResourceError(self._session.reason(error)) from error
+                raise Unproven(self._session.reason(error)) from error
             if not came:
                 return b""  # frames are length-prefixed, so truncation is detected anyway
             session.arrived.write(came)

@@ -23,7 +23,6 @@ from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import (
     WANTS_TLS,
     Session,
-    reason,
 )
 from transports.tls.stream import client_handshake, watch_certificates
 
@@ -119,7 +118,7 @@ class TlsChannel(TcpChannel):
         except ssl.SSLWantReadError:
             pass  # the TLS record is incomplete
         except ssl.SSLError as error:
-            self._ended = reason(error)
+            self._ended = self._session.reason(error)
         return length
 
     def close(self) -> None:
@@ -135,7 +134,7 @@ class TlsChannel(TcpChannel):
             return self._session.seal(data) if data else data
         except ssl.SSLError as error:
             self._stop_sending(error)
-            raise ChannelClosed(f"{self._remote}: {reason(error)}") from error
+            raise ChannelClosed(f"{self._remote}: {self._session.reason(error)}") from error
 
 
 class TlsTransport:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import operator
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
@@ -38,6 +38,7 @@ from paxos.client.client import Answer, Callback, Client, LevelName
 from paxos.client.freshness import freshness
 from paxos.client.recipes import OffersRecipes
 from paxos.client.undoable import execute_or_undo
+from paxos.core.client import check_name
 from paxos.core.client_events import Done, Failed, Outcome, Refused, Unknown
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
@@ -160,6 +161,15 @@ class AsyncioClient(ClientFacade, OffersRecipes):
     ) -> tuple[Slot, bytes]:
         """Like ``read``, but typed as ``(slot, result)``. State machine clients call this."""
         return await self.read(machine, query, level=level, max_age=max_age)
+
+    def start_query(self, machine: str, query: bytes) -> Callable[[], Awaitable[Answer]]:
+        """Send a linearizable query now; see ``Client.start_query``."""
+        check_one(machine, query, "query")
+        check_name(machine)  # an error in the client thread would stop the client
+        started: list[Callable[[], Awaitable[Answer]]] = []
+        self._begin(Immediate(lambda client: started.append(client.start_query(machine, query))))
+        self._thread.wake()  # now, because the caller may block the loop to make a write
+        return partial(self._outcome, NOWHERE, b"", partial(Call, lambda _: started[0]()))
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
         """Return a context manager that cancels its body when ``lease`` is lost."""

@@ -9,7 +9,7 @@ step.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Ty
 from paxos.client.bridge.requests import NOWHERE, Ask, Call
 from paxos.client.client import LevelName
 from paxos.client.undoable import execute_or_undo
+from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 
 if TYPE_CHECKING:
@@ -79,6 +80,23 @@ class AsyncAdapter:
     ) -> tuple[Slot, bytes]:
         """Call ``Client.query``."""
         return self._client.query(machine, query, level, max_age)
+
+    def start_query(
+        self, machine: str, query: bytes
+    ) -> Callable[[], Awaitable[tuple[Slot, bytes]]]:
+        """Run a query now. As in the async clients, an error is raised with the result."""
+        outcome: tuple[Slot, bytes] | PaxosError
+        try:
+            outcome = self._client.query(machine, query)
+        except PaxosError as error:
+            outcome = error
+
+        async def result() -> tuple[Slot, bytes]:
+            if isinstance(outcome, PaxosError):
+                raise outcome
+            return outcome
+
+        return result
 
     async def watch_once(
         self, machine: str, query: bytes, *, timeout: float | None = None

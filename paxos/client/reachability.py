@@ -1,0 +1,112 @@
+"""Connection results by replica URL, which explain why a request got no response.
+
+There is one rule for permanent errors. A connection is *denied* if authentication fails, or if the
+replica belongs to another cluster or speaks another protocol version. No retry can succeed until an
+operator acts. Every other connection error is transient, and is retried until the request's
+deadline.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Collection
+
+from paxos.errors import ConnectionDenied, NoQuorum, NoReplicaReachable, RequestRefused
+from paxos.net.urls import troubles_text
+
+DENIED_S = 5.0
+"""How long denials must last before they count as permanent.
+
+A replica that has just started denies valid tokens until it has applied its log, and new
+certificates do not reach every host at the same moment.
+"""
+
+# Replicas and TLS report their reasons only as text.
+_DENIAL = re.compile(
+    r"peer certificate|peer rejected our certificate|peer requires a certificate"
+    r"|presented no certificate|rejected the server|the server authenticated as|invalid token"
+    r"|\bits certificate\b|\bits CA\b|belongs to cluster|a node of cluster|speaks protocol version"
+)
+
+
+def is_denial(why: str) -> bool:
+    """Return whether a connection error is permanent."""
+    return _DENIAL.search(why) is not None
+
+
+class Reachability:
+    """What a client has learned about the replicas since one of them last served a request.
+
+    Attributes:
+        is_troubled: Whether anything is recorded. This is cheap enough to test for every response.
+    """
+
+    def __init__(self) -> None:
+        self.is_troubled = False
+        self._errors: dict[str, str] = {}  # the last connection error, by URL
+        self._declined: dict[str, None] = {}  # URLs that respond, but redirect or refuse
+        self._denied_since = math.inf
+
+    def note_connected(self, url: str) -> None:
+        """Record a completed handshake."""
+        self._errors.pop(url, None)
+        self._denied_since = math.inf
+
+    def note_lost(self, url: str, why: str, now: float) -> None:
+        """Record a connection that failed or ended."""
+        self.is_troubled = True
+        self._errors[url] = why
+        self._declined.pop(url, None)
+        if is_denial(why):
+            self._denied_since = min(self._denied_since, now)
+
+    def note_declined(self, url: str) -> None:
+        """Record a redirect or a refused read."""
+        self.is_troubled = True
+        self._declined[url] = None
+
+    def note_served(self) -> None:
+        """Record any other response. The earlier problems may have ended too."""
+        self.is_troubled, self._errors, self._declined = False, {}, {}
+
+    def denial(self, given: Collection[str], known: Collection[str], now: float) -> str:
+        """Return why retrying is pointless, or "" if a replica may still accept the client.
+
+        Args:
+            given: The configured URLs. At least half as many URLs must deny the client, so that one
+                outdated address does not turn an outage into a permanent error.
+            known: These and the URLs learned from the cluster. All of them must have failed.
+            now: The current time.
+        """
+        errors = self._errors
+        if now < self._denied_since + DENIED_S or not all(url in errors for url in known):
+            return ""
+        if 2 * sum(map(is_denial, errors.values())) < len(given):
+            return ""
+        return f"{_DENIED} ({troubles_text(errors)})"
+
+    def no_quorum(self, members: int) -> str:
+        """Say which replicas respond and which do not, if a majority is missing, or return ""."""
+        errors, declined = dict(self._errors), list(self._declined)  # other threads call this too
+        if not declined or 2 * len(errors) < max(members, 1):
+            return ""
+        return (
+            f"no quorum (responding: {', '.join(declined)}; not responding:"
+            f" {troubles_text(errors)})"
+        )
+
+    def refusal(self, reason: str, members: int, *, is_connected: bool) -> RequestRefused:
+        """Return the exception for a request that was refused for ``reason``."""
+        if reason.startswith(_DENIED):
+            return ConnectionDenied(reason)
+        if why := self.no_quorum(members):
+            return NoQuorum(f"{why}; {reason.removesuffix(': no replica answered')}")
+        if is_connected:
+            return RequestRefused(reason)
+        troubles = troubles_text(dict(self._errors))
+        text = f"{reason} ({troubles})" if troubles else reason
+        return RequestRefused(text) if self._declined else NoReplicaReachable(text)
+
+
+_DENIED = "the connection was denied"

@@ -1,0 +1,57 @@
+"""A watch without ``after`` starts when it is created, not at its first iteration."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+import paxos
+from statemachines.task_log import TaskLog
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.requests import task_spec
+from tests.client.ways import MACHINES, WAYS
+
+
+@pytest.mark.parametrize("run", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_watch_reports_a_write_just_after_the_call_and_none_before(run: Any, replicas: int) -> None:
+    async def scenario(client: Any) -> None:
+        for number in range(5):
+            await client.config.put("jobs/before", number)
+            changes = client.config.watch("jobs/")
+            await client.config.put("jobs/first", number)
+            await client.config.put("jobs/second", number)
+            assert (await anext(changes)).key == "jobs/first"
+
+    run(scenario, lambda module: module.open_local(MACHINES, replicas=replicas))
+
+
+@pytest.mark.parametrize("way", ["trio", "asyncio"])
+def test_task_watch_reports_a_submission_just_after_the_call(way: str) -> None:
+    async def scenario(client: Any) -> None:
+        log = TaskLogClient(client)
+        changes = log.watch()
+        for name in ("first", "second"):
+            await log.submit([task_spec(name, "kind")])
+        assert (await anext(changes)).revision == 1
+
+    WAYS[way](scenario, lambda module: module.open_local({"tasks": TaskLog}, replicas=1))
+
+
+def test_watch_whose_start_fails_raises_at_its_iteration_and_can_be_retried() -> None:
+    async def main() -> None:
+        cluster = paxos.memory_cluster(1)
+        async with paxos.open_client(cluster) as client:
+            changes = client.config.watch()
+            with pytest.raises(paxos.NoReplicaReachable):
+                await anext(changes)
+            async with paxos.open_node(cluster, 1, machines={"config": MACHINES["config"]()}):
+                with trio.move_on_after(60):
+                    await anext(changes)
+                await client.config.put("key", 1)
+                assert (await anext(changes)).key == "key"
+
+    trio.run(main, clock=MockClock(autojump_threshold=0.01))
