@@ -36,13 +36,17 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
 
     Raises:
         ConfigurationInvalid: The directory holds something other than an edge.
+        StorageError: The directory cannot be created.
     """
     if not (data / FILE_NAME).exists():
-        data.mkdir(parents=True, exist_ok=True)
-        with _exclusively(data):
-            if not (data / FILE_NAME).exists():
-                _remove_interrupted_bootstrap(data)
-                return cluster_file.found(data, replicas=1, machines={MACHINE: COPY})
+        try:
+            data.mkdir(parents=True, exist_ok=True)
+            with _exclusively(data):
+                if not (data / FILE_NAME).exists():
+                    _remove_interrupted_bootstrap(data)
+                    return cluster_file.found(data, replicas=1, machines={MACHINE: COPY})
+        except OSError as error:
+            raise StorageError(f"{data}: cannot be created: {error.strerror or error}") from error
     cluster = cluster_file.load(data / FILE_NAME)
     if cluster.machines.get(MACHINE) != COPY:
         raise ConfigurationInvalid(

@@ -18,6 +18,7 @@ from paxos.edge import follower
 from paxos.edge.site import open_edge
 from paxos.security.settings import CredentialsInvalid
 from paxos.storage import segment_file
+from paxos.storage.base import StorageError
 from paxos.testing.processes import free_base_port
 from tests.edge.sites import ANY_PORT, SCOPE, Cluster, edge_of, settled
 
@@ -66,6 +67,14 @@ async def test_log_that_was_used_is_never_mistaken_for_an_interrupted_start(lost
         async with open_edge([ANY_PORT], data, scope=SCOPE):
             pass
     assert sorted(data.rglob("*")) == before
+
+
+@trio_test
+async def test_directory_that_cannot_be_created_is_a_storage_error(tmp_path):
+    (tmp_path / "file").touch()
+    with pytest.raises(StorageError, match="cannot be created: Not a directory"):
+        async with open_edge([ANY_PORT], tmp_path / "file" / "edge", scope=SCOPE):
+            pass
 
 
 @trio_test
