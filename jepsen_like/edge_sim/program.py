@@ -1,0 +1,191 @@
+"""A program at a site, and the properties that its edge must have.
+
+Only this program writes the keys below ``SITE/cam/``. It writes equal values, often in one batch,
+so the cluster's history of those keys must equal the acknowledged writes. All sites and the cluster
+write the keys below ``shared/``, with distinct values of any size, which provokes conflicts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from types import SimpleNamespace
+from typing import Any, Final
+
+import trio
+
+from jepsen_like.edge_sim.world import COMMAND_BYTES_MAX, Edge, LocalClient
+from paxos.client.freshness import Answer
+from paxos.client.sync.wrappers import finished
+from paxos.core.state_machine import CommandFailed
+from paxos.edge.saved_conflicts import read_saved
+from paxos.fleet.key_layout import is_setting
+from statemachines.config_copy.requests import (
+    Copy,
+    about_query,
+    decode_about,
+    decode_names,
+    names_query,
+)
+from statemachines.edge_config import client
+from statemachines.edge_config.json_client import ConfigStore
+from statemachines.edge_config.mvcc import KEY, REVISION, VALUE
+
+OWN_KEYS: Final = 8
+OWN_VALUES: Final = (b"open", b"open", b"shut", None)
+SHARED_KEYS: Final = ("shared/a", "shared/b")
+
+
+class Violation(Exception):
+    """A property does not hold."""
+
+    def __init__(self, name: str, text: str) -> None:
+        super().__init__(f"{name}: {text}")
+        self.name, self.text = name, text
+
+
+class Program:
+    """Writes and reads at one edge, and checks the results."""
+
+    def __init__(self, edge: Edge) -> None:
+        self.edge = edge
+        self.is_writing = True
+        self._rng = edge.run.rng
+        self._device = f"{edge.site}/cam"
+        self._own: list[dict[str, bytes | None]] = []  # the acknowledged changes, in order
+        self._shown: dict[str, bytes] = {}  # their result
+        self._shared: dict[bytes, str] = {}  # the key of each acknowledged shared value
+        self._revision = 0
+        edge.check = self._check_revision
+
+    def _about(self) -> Copy:
+        return decode_about(self.edge.machine.query(about_query()))
+
+    async def run(self) -> None:
+        """Write and read until ``is_writing`` is cleared."""
+        while self.is_writing:
+            if self._about().about.life:  # an edge accepts no clients before its first copy
+                if "disk full" not in self.edge.faults:
+                    self._rng.choice([self._write_own, self._write_own, self._write_shared])()
+                await self._read()
+            await trio.sleep(self._rng.random() * self._rng.choice([0.1, 2, 20]))
+
+    def _write_own(self) -> None:
+        rng = self._rng
+        keys = [f"{self._device}/{number}" for number in range(rng.choice([1, OWN_KEYS]))]
+        batch = [
+            {key: rng.choice(OWN_VALUES) for key in rng.choices(keys, k=rng.choice([1, 1, 4]))}
+            for _ in range(rng.choice([1, 5]))
+        ]
+        commands = [
+            client.transaction_command(
+                (), [client.Put(k, v) if v else client.Delete(k) for k, v in write.items()]
+            )
+            for write in batch
+        ]
+        if len(set(commands)) < len(commands):
+            self.edge.run.note(self.edge.site, "equal writes in one batch")
+        self._submit(commands)
+        for write in batch:
+            changes = {key: value for key, value in write.items() if value or key in self._shown}
+            self._shown = {key: value for key, value in (self._shown | changes).items() if value}
+            if changes:
+                self._own.append(changes)
+
+    def _write_shared(self) -> None:
+        rng = self._rng
+        size = rng.choice([0, 0, 0, COMMAND_BYTES_MAX - rng.randrange(300), 2 * COMMAND_BYTES_MAX])
+        value = f"{self.edge.site} {len(self._shared)} ".encode().ljust(size, b"x")
+        self._shared[value] = rng.choice(SHARED_KEYS)
+        self._submit([client.put_command(self._shared[value], value)])
+
+    def _submit(self, commands: list[bytes]) -> None:
+        for result in self.edge.apply(commands):
+            if isinstance(result, CommandFailed):
+                raise Violation("progress", f"{self.edge.site} rejects a write: {result}")
+            self.edge.run.note(self.edge.site, "write acknowledged")
+
+    async def _read(self) -> None:
+        local: Any = LocalClient(self.edge)
+        config, how = ConfigStore(local), self._rng.choice(["get", "list", "effective"])
+        expected = self._shown
+        if how == "get":
+            key = f"{self._device}/{self._rng.randrange(OWN_KEYS)}"
+            entries = [entry] if (entry := await config.get(key)) else []
+            expected = {key: expected[key]} if key in expected else {}
+        elif how == "list":
+            entries = list(await config.list(f"{self._device}/"))
+        else:
+            entries = list((await config.effective(self._device)).values())
+        found = {each.key: each.value for each in entries if each.key.startswith(self._device)}
+        if found != expected:
+            text = f"{how} at {self.edge.site} returned {found}, not {expected}"
+            raise Violation("read-your-writes", text)
+        self.edge.run.note(self.edge.site, "read checked", how=how)
+
+    def _check_revision(self) -> None:
+        """Check that the copy never goes back, and equals the cluster's state at its revision."""
+        about, site = self._about().about, self.edge.site
+        if about.revision < self._revision:
+            raise Violation("exact copy", f"{site} went back from revision {self._revision}")
+        if about.revision == self._revision:
+            return
+        self._revision = about.revision
+        for prefix in about.scope:
+            state = {
+                item[KEY]: item[REVISION] if item[VALUE] is not None else 0
+                for item in self.edge.cluster.changes[prefix]
+                if item[REVISION] <= about.revision
+            }
+            if self._names(prefix) != {key: at for key, at in state.items() if at}:
+                raise Violation("exact copy", f"{prefix} at {site} is wrong at {about.revision}")
+
+    def _names(self, prefix: str) -> dict[str, int]:
+        found: dict[str, int] = {}
+        start: str | None = ""
+        while start is not None:
+            query = names_query(prefix, start, 1000, None)
+            _, names, start = decode_names(self.edge.machine.query(query))
+            found |= {name.key: name.revision for name in names}
+        return found
+
+    def has_settled(self) -> bool:
+        """Return whether the edge has uploaded every write, and has every change of a setting."""
+        copy = self._about()
+        return (
+            bool(copy.about.life)
+            and not copy.waiting
+            and all(
+                item[REVISION] <= copy.about.revision or not is_setting(item[KEY])
+                for prefix in self.edge.scope
+                for item in self.edge.cluster.changes[prefix]
+            )
+        )
+
+    def check_uploads(self) -> None:
+        """Check that every acknowledged write was applied once and in order, or else saved."""
+        site, cluster = self.edge.site, self.edge.cluster
+        applied = [
+            own
+            for changes in cluster.revisions
+            if (own := {c[KEY]: c[VALUE] for c in changes if c[KEY].startswith(self._device)})
+        ]
+        if applied != self._own:
+            text = (
+                f"{site} acknowledged {len(self._own)} writes; the cluster applied {len(applied)}"
+            )
+            raise Violation("exactly-once upload", f"{text}, or in another order")
+        times = Counter(item[VALUE] for item in cluster.changes["shared/"])
+        reader: Any = SimpleNamespace(query=self._query_cluster)
+        for value, key in self._shared.items():
+            kept = {each.kept_as for each in self.edge.results if each.wanted == {key: value}}
+            saved = [
+                finished(read_saved(client.EdgeConfigClient(reader), at))
+                for at in sorted(kept)
+                if at
+            ]
+            if len(kept) != 1 or times[value] + saved.count({key: value}) != 1:
+                text = f"{value[:12]!r} was applied {times[value]} times"
+                raise Violation("exactly-once upload", f"{text}, and reported as {sorted(kept)}")
+
+    async def _query_cluster(self, _machine: str, query: bytes, *_: object) -> Answer:
+        return Answer(0, self.edge.cluster.machine.query(query))

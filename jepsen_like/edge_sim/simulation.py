@@ -1,0 +1,151 @@
+"""One simulated run of edges: a period of faults, then a period in which everything must settle."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Final
+from unittest import mock
+
+import trio
+from trio.testing import MockClock
+
+from jepsen_like.edge_sim.program import SHARED_KEYS, Program, Violation
+from jepsen_like.edge_sim.world import Cluster, Edge, Run
+from paxos.core.state_machine import CommandFailed
+from paxos.edge import staleness
+from paxos.edge.conflicts import RULES
+from statemachines.common.quota import quota_command
+from statemachines.edge_config.client import compact_command, delete_command, put_command
+
+EDGE_FAULTS: Final = ("link down", "lossy link", "lossy link", "disk full", "bad certificate")
+
+SETTLE_S: Final = 600.0
+"""How long edges may take after the last fault, while unrelated keys keep being written."""
+
+EXPECTED: Final = (
+    *("write acknowledged", "read checked", "equal writes in one batch", "crash", "compaction"),
+    *("answer lost", "command arrived late", "upload postponed", "copy brought up to date"),
+    *("a write of this site was refused", "a write of this site was put aside"),
+    "certificate unusable: this edge cannot connect to the cluster",
+    "data directory not writable: this edge cannot update its copy",
+)
+"""The events that a range of seeds must reach. Most are log events of the production code."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of one seed.
+
+    Attributes:
+        seed: The seed.
+        name: The violated property, or "" if there was no violation.
+        text: A description of the violation.
+        marks: How often each event occurred.
+    """
+
+    seed: int
+    name: str
+    text: str
+    marks: Mapping[str, int]
+
+
+def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
+    """Run one seed. The same seed gives the same run."""
+    run, name, text = Run(seed, trace), "", ""
+    try:
+        with _deterministic(seed):
+            trio.run(_play, run, clock=MockClock(autojump_threshold=0))
+    except* Violation as group:
+        first: Any = group
+        while isinstance(first, BaseExceptionGroup):
+            first = first.exceptions[0]
+        name, text = first.name, first.text
+    return Outcome(seed, name, text, dict(run.marks))
+
+
+@contextmanager
+def _deterministic(seed: int) -> Iterator[None]:
+    """Seed trio's scheduler, through the hook that it has for Hypothesis, and hide suspensions."""
+    with (
+        mock.patch("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True),
+        mock.patch("trio._core._run._r", random.Random(seed)),
+        mock.patch.object(staleness, "read_slept_us", lambda: 0),
+    ):
+        yield
+
+
+async def _play(run: Run) -> None:
+    rng = run.rng
+    cluster = Cluster(keep_revisions=rng.choice([10, 100, 10_000]))
+    cluster.apply(put_command("elsewhere/key", b""))
+    for number in range(rng.choice([1, 25])):
+        cluster.apply(put_command(f"defaults/{number}", b"x" * 1000))
+    programs = [
+        Program(Edge(run, cluster, f"site-{number}", rng.choice(sorted(RULES))))
+        for number in range(rng.choice([1, 1, 2]))
+    ]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_write_elsewhere, run, cluster)
+        for program in programs:
+            nursery.start_soon(_serve, program)
+        async with trio.open_nursery() as faults:
+            for _ in range(rng.randint(5, 25)):
+                await trio.sleep(rng.random() * rng.choice([1, 20]))
+                faults.start_soon(_disturb, run, cluster, rng.choice(programs).edge)
+        for program in programs:
+            program.is_writing = False
+        with trio.move_on_after(SETTLE_S) as waiting:
+            while not all(program.has_settled() for program in programs):  # noqa: ASYNC110
+                await trio.sleep(2)
+        if waiting.cancelled_caught:
+            raise Violation(
+                "progress", f"an edge has not caught up {SETTLE_S:.0f} s after all faults"
+            )
+        await trio.sleep(30)  # commands that are still in flight must have no effect
+        for program in programs:
+            program.check_uploads()
+        nursery.cancel_scope.cancel()
+
+
+async def _serve(program: Program) -> None:
+    try:
+        await program.edge.serve(program.run)
+    except* Violation:
+        raise
+    except* Exception as errors:
+        raise Violation("progress", f"{program.edge.site} stopped: {errors!r}") from errors
+
+
+async def _write_elsewhere(run: Run, cluster: Cluster) -> None:
+    """Advance the history, with writes that no edge follows and that the quota never refuses."""
+    while True:
+        cluster.apply(put_command("elsewhere/key", b""))
+        await trio.sleep(run.rng.random() * 1.5)
+
+
+async def _disturb(run: Run, cluster: Cluster, edge: Edge) -> None:
+    """Inject one fault or concurrent change, and return when it has ended."""
+    rng = run.rng
+    kind = rng.choice([*EDGE_FAULTS, "crash", "crash", "compaction", "quota", "change", "change"])
+    run.note(edge.site, kind)
+    if kind == "crash":
+        edge.crash()
+    elif kind == "compaction":
+        cluster.apply(compact_command(len(cluster.revisions) - 1))
+    elif kind == "change":
+        key = rng.choice([*SHARED_KEYS, "defaults/0"])
+        try:
+            cluster.apply(rng.choice([put_command(key, b"cluster"), delete_command(key)]))
+        except CommandFailed as failure:
+            run.note("cluster", "change refused", why=failure)
+    elif kind == "quota":
+        cluster.apply(quota_command(1, None))
+        await trio.sleep(rng.random() * 20)
+        cluster.apply(quota_command(2**30, None))
+    else:
+        edge.faults.add(kind)
+        await trio.sleep(rng.random() * 40)
+        edge.faults.discard(kind)

@@ -1,0 +1,285 @@
+"""The models around an edge's production code: its cluster, link, disk and process."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, Final
+
+import trio
+
+from paxos.client.freshness import Answer
+from paxos.core.client_events import Done
+from paxos.core.config import FEATURE
+from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.edge.conflicts import Rules, UploadResult
+from paxos.edge.follower import Follower
+from paxos.edge.staleness import CopyStaleness
+from paxos.edge.uplink import Uplink
+from paxos.errors import OutcomeUnknown, RequestRefused
+from paxos.security.settings import CredentialsInvalid
+from statemachines.config_copy.machine import ConfigCopy
+from statemachines.config_copy.requests import Item, decode_since, since_query
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.edge_config.mvcc import KEY
+
+TIMEOUT_S: Final = 10.0
+COMMAND_BYTES_MAX: Final = 4096
+"""The cluster's command limit. It is small, so that oversized writes are cheap to simulate."""
+
+RATE: Final = 2000
+"""An edge's download rate in bytes per second, at which a download can outlast the history."""
+
+EDGE_LIMITS: Final = EdgeConfigLimits(answer_items_max=3, keep_revisions=200)
+
+
+class Run:
+    """What all parts of one run share: the randomness, the trace and the coverage counts."""
+
+    def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
+        self.rng = random.Random(seed)
+        self.marks: Counter[str] = Counter()
+        self._trace = trace
+
+    def note(self, who: str, event: str, **fields: object) -> None:
+        """Count an event, and add it to the trace."""
+        self.marks[event] += 1
+        if self._trace is not None:
+            details = "".join(f" {name}={value}" for name, value in fields.items())
+            self._trace(f"{trio.current_time():9.3f} {who}: {event}{details}")
+
+
+class Host:
+    """A state machine behind a log that is assumed to be correct."""
+
+    def __init__(self, machine: EdgeConfig) -> None:
+        self.machine = machine
+        self.slot = 0
+        self._changed = trio.Event()
+
+    def stamp(self) -> Stamp:
+        """Start the next slot, and wake the watches."""
+        self.slot += 1
+        self._changed.set()
+        self._changed = trio.Event()
+        now = int(trio.current_time() * 1e6)
+        at = Stamp(self.slot, 0, now, now)
+        at.feature = FEATURE
+        return at
+
+    async def watch(self, query: bytes) -> Answer:
+        """Wait until a watch has a response."""
+        while (data := self.machine.watch(query)) is None:
+            await self._changed.wait()
+        return Answer(self.slot, data)
+
+
+class Cluster(Host):
+    """The cluster's configuration store.
+
+    Attributes:
+        revisions: The changes of every revision, including compacted ones. Index 0 is empty.
+        changes: The same changes, by the first segment of their keys, such as ``shared/``.
+    """
+
+    def __init__(self, keep_revisions: int) -> None:
+        super().__init__(EdgeConfig(EdgeConfigLimits(keep_revisions=keep_revisions)))
+        self.revisions: list[list[Item]] = [[]]
+        self.changes: defaultdict[str, list[Item]] = defaultdict(list)
+
+    def apply(self, command: bytes) -> Answer:
+        """Apply a command in a slot of its own."""
+        data = self.machine.apply(command, self.stamp())
+        _, changes = decode_since(self.machine.query(since_query([""], len(self.revisions) - 1)))
+        if changes:
+            self.revisions.append(changes)
+        for item in changes:
+            self.changes[f"{item[KEY].partition('/')[0]}/"].append(item)
+        return Answer(self.slot, data)
+
+
+class Edge(Host):
+    """An edge, whose snapshot and log survive a crash of its process.
+
+    Attributes:
+        faults: The active faults: "link down", "lossy link", "disk full" and "bad certificate".
+        results: Every ``UploadResult`` that the edge has reported.
+        check: Called after each slot.
+    """
+
+    def __init__(self, run: Run, cluster: Cluster, site: str, rule: str) -> None:
+        super().__init__(ConfigCopy(EDGE_LIMITS))
+        self.run, self.cluster, self.site = run, cluster, site
+        self.scope = (f"{site}/", "shared/", "defaults/")
+        self.faults: set[str] = set()
+        self.results: list[UploadResult] = []
+        self.check: Callable[[], None] = lambda: None
+        self._rules = Rules({"shared/": rule})
+        self._snapshot = list(self.machine.snapshot())
+        self._log: list[tuple[bytes, Stamp]] = []
+        self._process = trio.CancelScope()
+
+    def apply(self, commands: Sequence[bytes]) -> list[bytes | CommandFailed]:
+        """Durably log commands as one batch, and apply them."""
+        at = self.stamp()
+        entries = [(command, at.moved_to(position)) for position, command in enumerate(commands)]
+        self._log += entries
+        results = [self._apply(*entry) for entry in entries]
+        if self.run.rng.random() < 0.02:
+            self._snapshot, self._log = list(self.machine.snapshot()), []
+        self.check()
+        return results
+
+    def _apply(self, command: bytes, at: Stamp) -> bytes | CommandFailed:
+        try:
+            return self.machine.apply(command, at)
+        except CommandFailed as failure:
+            return failure
+
+    def crash(self) -> None:
+        """Kill the process."""
+        self._process.cancel()
+
+    async def serve(self, program: Callable[[], Any]) -> None:
+        """Run the edge and a program at its site, and restart both after each crash."""
+        while True:
+            with trio.CancelScope() as self._process:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._follower().run)
+                    nursery.start_soon(program)
+            self.machine = ConfigCopy(EDGE_LIMITS)
+            self.machine.restore(self._snapshot)
+            for entry in self._log:
+                self._apply(*entry)
+            await trio.sleep(self.run.rng.random() * 5)
+
+    def _follower(self) -> Follower:
+        note = partial(self.run.note, self.site)
+        log: Any = SimpleNamespace(info=note, warning=note, error=note)
+        local: Any = LocalClient(self)
+        return Follower(
+            self._connect,
+            None,
+            self.scope,
+            site=self.site,
+            name="edge",
+            local=local,
+            rate=RATE,
+            ages=CopyStaleness(""),
+            uplink=Uplink(log),
+            log=log,
+            rng=self.run.rng,
+            rules=self._rules,
+            tell=self.results.append,
+        )
+
+    @asynccontextmanager
+    async def _connect(self) -> AsyncIterator[Any]:
+        if "bad certificate" in self.faults:
+            raise CredentialsInvalid("certificate has expired")
+        yield ClusterClient(self)
+
+
+class LocalClient:
+    """A client of an edge's own replica."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+
+    async def read(self, _machine: str, query: bytes, *_: object, **__: object) -> Answer:
+        """Run a query."""
+        await trio.sleep(self._edge.run.rng.random() * 0.1)
+        return Answer(self._edge.slot, self._edge.machine.query(query))
+
+    query = read
+
+    async def watch_once(self, _machine: str, query: bytes) -> Answer:
+        """Wait for the response to a watch."""
+        await trio.lowlevel.checkpoint()
+        return await self._edge.watch(query)
+
+    async def execute(self, _machine: str, command: bytes) -> Answer:
+        """Apply a command. The process may crash before or after the write."""
+        edge = self._edge
+        await trio.sleep(edge.run.rng.random() * 0.05)
+        if "disk full" in edge.faults:
+            await trio.sleep(TIMEOUT_S)
+            raise RequestRefused("no replica led")
+        (result,) = edge.apply([command])
+        await trio.sleep(edge.run.rng.random() * 0.05)
+        if isinstance(result, CommandFailed):
+            raise result
+        return Answer(edge.slot, result)
+
+
+class ClusterClient:
+    """A client of the cluster, with no more guarantees than ``paxos.Client`` documents."""
+
+    urls = ()
+    cluster = "c" * 32
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge, self._run, self._cluster = edge, edge.run, edge.cluster
+
+    async def _arrives(self) -> bool:
+        """Carry one message. If it is lost, return False after the client's timeout."""
+        faults, rng = self._edge.faults, self._run.rng
+        await trio.sleep(rng.random() * 0.1)
+        is_lost = "lossy link" in faults and rng.random() < 0.15
+        if is_lost or faults & {"link down", "bad certificate"}:
+            await trio.sleep(TIMEOUT_S)
+            return False
+        return True
+
+    async def read(self, _machine: str, query: bytes, *_: object, **__: object) -> Answer:
+        """Run a query."""
+        if not await self._arrives():
+            raise RequestRefused("no answer before the deadline")
+        return Answer(self._cluster.slot, self._cluster.machine.query(query))
+
+    query = read
+
+    async def read_many(self, _machine: str, queries: Sequence[bytes], **_: object) -> list[Done]:
+        """Run queries in one round trip."""
+        if not await self._arrives():
+            raise RequestRefused("no answer before the deadline")
+        return [Done(self._cluster.slot, self._cluster.machine.query(each)) for each in queries]
+
+    async def watch_once(self, _machine: str, query: bytes) -> Answer:
+        """Wait for the response to a watch, which the client repeats until it arrives."""
+        while True:
+            if await self._arrives():
+                return await self._cluster.watch(query)
+
+    async def execute(self, _machine: str, command: bytes) -> Answer:
+        """Apply a command. After a timeout, it may have been applied, or may be applied later."""
+        if len(command) > COMMAND_BYTES_MAX:
+            raise RequestRefused(
+                f"a command may have {COMMAND_BYTES_MAX} bytes, not {len(command)}"
+            )
+        if not await self._arrives():
+            if self._run.rng.random() < 0.5:
+                trio.lowlevel.spawn_system_task(self._apply_late, command)
+            raise OutcomeUnknown("no answer before the deadline")
+        answer = self._cluster.apply(command)
+        if not await self._arrives():
+            self._run.note(self._edge.site, "answer lost")
+            raise OutcomeUnknown("no answer before the deadline")
+        return answer
+
+    async def _apply_late(self, command: bytes) -> None:
+        await trio.sleep(self._run.rng.random() * 30)
+        try:
+            self._cluster.apply(command)
+        except CommandFailed as failure:
+            self._run.note(self._edge.site, "late command rejected", why=failure)
+        else:
+            self._run.note(self._edge.site, "command arrived late")
+
+    def rest(self) -> None:
+        """Do nothing: the model has no connections."""

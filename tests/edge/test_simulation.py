@@ -1,0 +1,83 @@
+"""The edge simulator: it is deterministic, passes the production code, and finds planted bugs."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import trio
+from click.testing import CliRunner
+
+from jepsen_like.cli.simulate import simulate_command
+from jepsen_like.edge_sim.simulation import simulate
+from paxos.edge import failures, follower, resync, uploader
+from statemachines.config_copy.views import Views
+
+
+def command(*arguments):
+    arguments = ["--profile", "edges", "--jobs", "1", *arguments]
+    return CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
+
+
+@pytest.mark.costly
+def test_same_seed_gives_the_same_trace(tmp_path):
+    for name in "ab":
+        assert command("--seeds", "3:4", "--trace", tmp_path / name).return_value == 2  # coverage
+    assert "write acknowledged" in (tmp_path / "a").read_text()
+    assert (tmp_path / "a").read_text() == (tmp_path / "b").read_text()
+
+
+def test_options_of_the_protocol_simulator_are_refused(tmp_path):
+    assert "supports no --report" in str(command("--save", tmp_path / "case").exception)
+
+
+@pytest.mark.slow
+def test_production_code_passes_with_full_coverage():
+    done = command("--seeds", "0:30", "--json")
+    (summary,) = map(json.loads, done.stdout.splitlines())
+    assert (done.return_value, summary["violations"], summary["shortfalls"]) == (0, 0, [])
+
+
+async def never_watch(_):
+    await trio.sleep_forever()
+
+
+async def ignore_changes(self):
+    self.through = self.seen
+
+
+BUGS = {
+    "equal writes share an idempotency key": (
+        "exactly-once upload",
+        [(uploader.Head, "idempotency_key", property(lambda head: head.mark))],
+    ),
+    "an oversized upload is retried": ("progress", [(failures, "_TOO_LONG", lambda _: None)]),
+    "later pages lack pending writes": ("read-your-writes", [(Views, "at", lambda *_: {})]),
+    "a download relies on the history": (
+        "progress",
+        [
+            (resync._Source, "watch", never_watch),
+            (resync.Resynchronizer, "_fetched", property(lambda _: {}, lambda *_: None)),
+        ],
+    ),
+    "a download ignores concurrent changes": (
+        "exact copy",
+        [
+            (resync._Source, "watch", never_watch),
+            (resync._Source, "catch_up", ignore_changes),
+        ],
+    ),
+    "an invalid certificate stops the edge": (
+        "progress",
+        [(follower, "FAILURES", tuple(set(failures.FAILURES) - {failures.CredentialsInvalid}))],
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", BUGS)
+def test_planted_bug_is_found(bug, monkeypatch):
+    violated, patches = BUGS[bug]
+    for target, name, value in patches:
+        monkeypatch.setattr(target, name, value, raising=name != "_fetched")
+    assert any(simulate(seed).name == violated for seed in range(200))
