@@ -89,7 +89,7 @@ def test_web_application_reads_and_writes_settings_and_sees_who_was_faster(
 
 
 def test_web_applications_with_replicas_inside_need_nothing_else(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_health: bool = True
 ) -> None:
     for module in ("fastapi", "httpx"):
         pytest.importorskip(module, reason=f"{module} is in the extra dev, and not installed")
@@ -108,4 +108,5 @@ def test_web_applications_with_replicas_inside_need_nothing_else(
         for fps, ask in enumerate(applications):
             assert ask("PUT", "/settings/fps", json=fps).status_code == 200
             assert [other("GET", "/settings/fps").json() for other in applications] == [fps] * 3
-        assert any(ask("GET", "/health").json()["leader"] for ask in applications)
+        if has_health:  # the released examples have no such route
+            assert any(ask("GET", "/health").json()["leader"] for ask in applications)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import re
 import subprocess
@@ -20,13 +21,32 @@ from tests.golden import release
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 
+def without_texts(name, source):
+    """Return a Python program without comments and with all its strings emptied."""
+    if not name.endswith(".py"):
+        return source
+    tree = ast.parse(source)
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Constant) and isinstance(node.value, str):
+            node.value = ""
+    return ast.dump(tree)
+
+
 def programs():
-    """Yield the examples that run to an end. Web applications have their own test below."""
+    """Yield the examples that run to an end. Web applications have their own test below.
+
+    From 0.4.0 on, one that differs from an earlier release's only in its texts runs nightly.
+    """
+    seen = set()
     for recorded in release.RELEASES:
         with tarfile.open(recorded.examples) as archive:
             for name in archive.getnames():
                 if re.fullmatch(r"examples/(?!web_)\w+\.(py|sh)", name):
-                    yield pytest.param(recorded, name, id=f"{recorded.version}-{name}")
+                    code = without_texts(name, archive.extractfile(name).read().decode())
+                    is_repeated = code in seen and recorded not in (release.V0_2, release.V0_3)
+                    marks = [pytest.mark.nightly] if is_repeated else []
+                    seen.add(code)
+                    yield pytest.param(recorded, name, id=f"{recorded.version}-{name}", marks=marks)
 
 
 @pytest.mark.parametrize(("recorded", "example"), list(programs()))
@@ -73,4 +93,6 @@ def test_web_application_of_the_release_serves_unchanged(framework, tmp_path, mo
 
 @pytest.mark.usefixtures("released_web_examples")
 def test_web_application_of_the_release_embeds_a_replica_unchanged(tmp_path, monkeypatch):
-    web.test_web_applications_with_replicas_inside_need_nothing_else(tmp_path, monkeypatch)
+    web.test_web_applications_with_replicas_inside_need_nothing_else(
+        tmp_path, monkeypatch, has_health=False
+    )
