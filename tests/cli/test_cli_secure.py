@@ -67,14 +67,18 @@ def test_edge_that_is_given_urls_shows_the_certificate_of_the_environment(
 
 def test_backup_and_restore_keep_a_cluster_secure(secure: Replicas, tmp_path: Path) -> None:
     backup = str(tmp_path / "b")
-    assert secure("backup", backup).exit_code == 0
+    assert secure("config", "put", "k", "25").exit_code == 0  # an empty log has no backup
+    taken = secure("backup", backup)
+    assert taken.exit_code == 0, taken.output
     port = str(free_base_port(1))
     restored = paxos(
         *("restore", backup, str(tmp_path / "new"), "--replicas", "1"), *("--base-port", port)
     )
     assert restored.exit_code == 0, restored.output
     assert (tmp_path / "new" / "tls" / "node-1.pem").exists()
-    assert f"tls://127.0.0.1:{port}" in restored.output
+    scheme = secure.url(1).partition(":")[0]
+    assert scheme in ("tls", "wss")
+    assert f"{scheme}://127.0.0.1:{port}" in restored.output
 
 
 @pytest.mark.slow
@@ -83,16 +87,21 @@ def test_client_certificate_is_for_clients_until_it_is_revoked(
 ) -> None:
     alice = issued(secure, "client", "alice", tmp_path / "alice")
     assert paxos("config", "put", "by-alice", "1", env=alice).exit_code == 0
-    # A node that starts with it is refused by all others, and they go on.
     stolen = tmp_path / "alice" / "tls" / "client-alice.pem"
     own = secure.config.parent / "tls" / "node-3.pem"
     proper = own.read_bytes()
     secure.end(3)
     own.write_bytes(stolen.read_bytes())
+    secure.spawn(3)
+    assert secure.wait_end(3) == 2
+    assert "must allow serverAuth" in secure.log(3)
     try:
+        # A proxy's certificate passes that self-test. The other nodes refuse it, and keep serving.
+        issued(secure, "proxy", "gate", tmp_path / "gate")
+        own.write_bytes((tmp_path / "gate" / "tls" / "proxy-gate.pem").read_bytes())
         secure.spawn(3)
         secure.wait_ready(3)
-        why = "the certificate of client alice is not valid for node 3"
+        why = "the certificate of proxy gate is not valid for node 3"
         wait_until(lambda: why in secure.log(1) + secure.log(2), "the others refuse it")
         wait_until(lambda: why in secure.log(3), "it is told why")
         assert secure("config", "put", "k", "26").exit_code == 0
@@ -167,7 +176,9 @@ def test_plaintext_urls_of_restore_and_member_commands_become_tls(
     secure: Replicas, tmp_path: Path
 ) -> None:
     backup, where = str(tmp_path / "b"), f"127.0.0.1:{free_base_port(1)}"
-    assert secure("backup", backup).exit_code == 0
+    assert secure("config", "put", "k", "25").exit_code == 0  # an empty log has no backup
+    taken = secure("backup", backup)
+    assert taken.exit_code == 0, taken.output
     restored = paxos("restore", backup, str(tmp_path / "new"), "--url", f"tcp://{where}")
     assert f"tls://{where}" in restored.output
     url = secure.url(3)
