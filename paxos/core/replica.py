@@ -663,7 +663,7 @@ class Replica:
         elif phase is Phase.LEADING:
             self.elector.progressed(now)
             self.proposer.owe_notice(through, now)
-            if self.proposer.has_preamble:
+            if self.activation.is_needed and self.proposer.has_preamble:
                 self._plan_activation(now)
         if self._opened:
             out.extend([Reply(client, opened) for client, opened in self._opened])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from operator import itemgetter
@@ -57,17 +56,19 @@ def result_pieces(slot: Slot, applied: Applied, with_texts: bool) -> list[bytes]
     pieces = [b"%d %r" % (slot, applied.opened)]
     for session, results in applied.results.items():
         pieces.append(b"%d %d" % (session, len(results)))
-        pieces.extend(_compared(results, with_texts))
+        if with_texts or not any(map(_status_of, results)):
+            pieces += map(_data_of, results)
+        else:
+            pieces += _without_texts(results)
     if applied.of_names is not None:
         for (session, name), results in applied.of_names.items():
             pieces.append(b"%d %d %s" % (session, len(results), name.encode()))
-            pieces.extend(_compared(results, with_texts))
+            has_texts = not with_texts and any(map(_status_of, results))
+            pieces += _without_texts(results) if has_texts else map(_data_of, results)
     return pieces
 
 
-def _compared(results: list[Result], with_texts: bool) -> Iterable[bytes]:
-    if with_texts or not any(map(_status_of, results)):
-        return map(_data_of, results)
+def _without_texts(results: list[Result]) -> list[bytes]:
     return [comparable(status, data) for _, status, _, data in results]
 
 

@@ -25,6 +25,7 @@ INTERVALS_KEPT = 60
 """The dashboard plots the last five minutes."""
 
 _status_of = itemgetter(1)  # Result.status, which is 0 for success
+_DONE = Status.DONE  # enum member lookups are slow
 
 
 @dataclass(slots=True)
@@ -93,14 +94,15 @@ class RequestStats:
 
     def _count_results(self, client: ClientId, message: Results, now: float) -> None:
         results, totals, interval = message.results, self.totals, self._intervals[-1]
+        count = len(results)
         if any(map(_status_of, results)):
             totals.commands.update(map(_status_of, results))
         else:
-            totals.commands[Status.DONE] += len(results)
+            totals.commands[_DONE] += count
         if interval.number != now // INTERVAL_S:
             interval = _Interval(int(now // INTERVAL_S))
             self._intervals.append(interval)
-        interval.commands += len(results)
+        interval.commands += count
         timed = self._timing.get(client)
         if timed is None or not results:
             return
@@ -114,7 +116,8 @@ class RequestStats:
             totals.latency_s += latency_s
             interval.timed += 1
             interval.sum_s += latency_s
-            interval.max_s = max(interval.max_s, latency_s)
+            if latency_s > interval.max_s:
+                interval.max_s = latency_s
 
     def history(self, now: float) -> dict[str, Any]:
         """Return the recent completed intervals that had commands, for the status document."""

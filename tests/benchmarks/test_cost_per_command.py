@@ -38,8 +38,8 @@ from paxos.core.messages import (
 # none there).
 FIGURES = {
     # path, machine: {commands: (Python calls, C calls)}
-    ("leader", MINIMAL): {1: (269, 166), 8: (277, 189), 40: (309, 286)},
-    ("leader", CONFIG): {1: (276, 176), 8: (297, 243), 40: (393, 532)},
+    ("leader", MINIMAL): {1: (272, 170), 8: (280, 193), 40: (312, 290)},
+    ("leader", CONFIG): {1: (279, 180), 8: (300, 247), 40: (396, 536)},
     ("follower", MINIMAL): {1: (153, 88), 8: (160, 111), 40: (192, 207)},
     ("follower", CONFIG): {1: (160, 98), 8: (182, 165), 40: (278, 453)},
     ("client", "any"): {1: (49, 44), 8: (70, 93), 40: (166, 318)},
