@@ -35,8 +35,8 @@ def ask(question: PeerMessage) -> Iterator[tuple[Voter, PeerMessage]]:
 
 
 def message_of(effect: object) -> PeerMessage:
-    """Return the message that an effect sends, at once or after its disk write."""
-    (send,) = effect.then if isinstance(effect, Persist) else (effect,)
+    """Return the first message that an effect sends, at once or after its disk write."""
+    send = effect.then[0] if isinstance(effect, Persist) else effect
     assert isinstance(send, Send)
     return send.message
 
