@@ -82,6 +82,7 @@ def test_status_has_the_fields_that_scripts_rely_on() -> None:
         "quotas": None,
         "is_edge": None,
         "edge": None,
+        "machines": None,
     }
 
 
