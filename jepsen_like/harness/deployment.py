@@ -80,12 +80,10 @@ class Deployment:
                 return f"{node.voter} refuses {', '.join(status.disabled)}"
         return ""
 
-    def jump_to_next_timer(self) -> bool:
-        """Advance the state machine's time to its next timer. Return False if there is none."""
-        log = self._oracle.furthest.steps
+    def next_timer_us(self) -> int | None:
+        """Return the time from the last command or timer to the next timer, or None."""
+        steps = self._oracle.furthest.steps
         due = max(self._hosted.values(), key=lambda hosted: hosted.applied).next_timer()
-        if due is None or not log or due - log[-1].entry.at.time > JUMP_US_MAX:
-            return False
-        chosen = self.cluster.invariants.ledger.chosen_through
-        self._oracle.time.jump(chosen, max(0, due - log[-1].entry.at.time))
-        return True
+        if due is None or not steps or due - steps[-1].entry.at.time > JUMP_US_MAX:
+            return None
+        return max(0, due - steps[-1].entry.at.time)

@@ -11,11 +11,14 @@ import re
 from pathlib import Path
 
 from jepsen_like import report
+from jepsen_like.harness.properties import display
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.subject import Subject
+from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.report import trace
 from jepsen_like.report.facts import Facts, Step
+from paxos.testing.display import TypedDisplay
 
 ARROWS_LINES = 600
 """The number of trailing trace lines used for the message diagram."""
@@ -43,6 +46,25 @@ def write(directory: Path, title: str, run: Run, replay: str, subject: Subject) 
     return str(page), str(scenario)
 
 
+def _readable(history: list[Entry]) -> list[Entry]:
+    """Decode the requests and results in the history of a typed state machine."""
+    shown = display()
+    if not isinstance(shown, TypedDisplay):
+        return history
+    requests: dict[int | str, bytes] = {}  # the latest request of each process
+    readable = []
+    for entry in history:
+        value = entry.value
+        if entry.process != NEMESIS:
+            data = value.encode("latin-1")
+            if entry.type == "ok":
+                value = shown.result(requests[entry.process], data)
+            else:
+                requests[entry.process], value = data, shown.request(data)
+        readable.append(entry._replace(value=value))
+    return readable
+
+
 def facts_of(title: str, run: Run, replay: str, subject: Subject) -> Facts:
     """Build the report data for a run."""
     lines: list[str] = []
@@ -63,7 +85,7 @@ def facts_of(title: str, run: Run, replay: str, subject: Subject) -> Facts:
         replay=replay,
         story=story,
         arrows=trace.read(lines, last=ARROWS_LINES).arrows,
-        history=run.history,
+        history=_readable(run.history),
         bands=run.bands,
         slots=run.slots,
         effects=dict(sorted(run.tally.effects.items())),

@@ -60,6 +60,8 @@ PROGRESS_S = 10.0
 
 An election takes about one second.
 """
+LAST_TIMERS = 3
+"""How many of the timers that remain after the last step are fired."""
 _LEVELS = {
     "linearizable": Level.LINEARIZABLE,
     "session": Level.SESSION,
@@ -240,7 +242,9 @@ class _Runner:
     def _next_timer(self, number: int) -> None:
         self._line = self._say(number, "nemesis", "time advances to the next timer")
         entries = len(self._oracle.furthest.log)
-        if self._deployment.jump_to_next_timer():
+        delay_us = self._deployment.next_timer_us()
+        if delay_us is not None:
+            self._oracle.time.jump(self._cluster.invariants.ledger.chosen_through, delay_us)
             self._until(WAIT_S, lambda: len(self._oracle.furthest.log) > entries)
         else:
             self._line.results.append("there is none")
@@ -380,6 +384,10 @@ class _Runner:
                 text = f"after {PROGRESS_S:.0f} s without faults, {self._deployment.not_in_force()}"
                 raise Broken(properties.UPGRADE_COMPLETES, text)
             self._converge()
+        for _ in range(LAST_TIMERS):
+            if self._deployment.next_timer_us() is not None:
+                self._next_timer(0)
+                self._converge()
         self._oracle.finished()
         self._cluster.judge(self._cluster.nodes)
         self._judge_states()

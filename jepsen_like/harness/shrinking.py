@@ -26,6 +26,7 @@ from jepsen_like.harness.scenario import (
     Read,
     Scenario,
     Step,
+    Upgrade,
     Wait,
     Watch,
 )
@@ -119,6 +120,9 @@ def _simpler(scenario: Scenario) -> Iterator[Scenario]:
     steps = scenario.steps
     plain = tuple(_plain(step) for step in steps)
     yield from _if_other(scenario, Scenario(1, 1, plain))
+    if scenario.upgrades:
+        before = [step for step in plain if not isinstance(step, Upgrade)]
+        yield from _if_other(scenario, Scenario(1, 1, (*before, Upgrade(1))))
     for nodes in range(1, scenario.nodes):
         folded = tuple(_fold(step, nodes, scenario.clients) for step in steps)
         yield replace(scenario, nodes=nodes, steps=folded)

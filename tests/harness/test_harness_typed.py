@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 import paxos
 from jepsen_like.harness import ClusterTest, PromiseBroken, properties
 from jepsen_like.harness.options import Budget, Options
+from jepsen_like.harness.reporting import facts_of
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Ask, NextTimer, PowerCut, Read, Scenario, read_scenario
 from jepsen_like.harness.subject import Subject
@@ -149,6 +150,14 @@ def test_report_shows_the_request_and_the_field_that_changed() -> None:
     assert str(found).startswith("Shop violates a property")
 
 
+def test_html_report_has_decoded_requests_and_results() -> None:
+    subject = Subject(typed_shop.machine)
+    with properties.described_by(None, display_of(typed_shop.machine)):
+        done = run_scenario(Scenario(1, 1, (Ask(1, encoded(Add("a", 2))),)), subject)
+        facts = facts_of("shop", done, "", subject)
+    assert [entry.value for entry in facts.history] == ["Add(name='a', count=2)", "2"]
+
+
 def snapshot_of(**fields: object) -> bytes:
     machine = typed_shop.machine()
     machine.state = Shop(**fields)
@@ -219,7 +228,7 @@ def test_invariant_that_a_timer_violates_is_found(invariant) -> None:
     found = failure_of(typed_shop.timer_takes_twice, commands, invariant=invariant, faults=())
     assert found.run.text.startswith("after the timers of slot")
     assert "TakesTwice(items={'a': Item(count=-1," in found.run.text
-    assert len(found.run.scenario.steps) == 3
+    assert len(found.run.scenario.steps) == 2
 
 
 def test_invariant_that_expects_the_state_is_told_how_to_get_it() -> None:
@@ -239,7 +248,7 @@ def test_invariant_that_expects_the_state_is_told_how_to_get_it() -> None:
             typed_shop.timer_crashes,
             "raised NotImplementedError",
             "self.release(name)",
-            3,
+            2,
             marks=pytest.mark.slow,
         ),
     ],
