@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from jepsen_like.harness.clustertest import ClusterTest, cluster_test
+    from jepsen_like.harness.crashes import StateMachineCrashWarning
     from jepsen_like.harness.scenario import Scenario
     from jepsen_like.harness.strategies import FAULTS, scenarios
     from jepsen_like.harness.verdicts import PromiseBroken, ProvedNothing
@@ -28,6 +29,7 @@ __all__ = [
     "PromiseBroken",
     "ProvedNothing",
     "Scenario",
+    "StateMachineCrashWarning",
     "cluster_test",
     "scenarios",
 ]
@@ -38,6 +40,7 @@ _HOMES = {
     "PromiseBroken": "verdicts",
     "ProvedNothing": "verdicts",
     "Scenario": "scenario",
+    "StateMachineCrashWarning": "crashes",
     "cluster_test": "clustertest",
     "scenarios": "strategies",
 }

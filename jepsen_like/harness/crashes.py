@@ -7,7 +7,7 @@ import warnings
 from collections.abc import Iterable
 from typing import NamedTuple
 
-_LIBRARY = ("jepsen_like.", "paxos.", "statemachines.typed")
+_LIBRARY = ("jepsen_like.harness.", "paxos.", "statemachines.typed")
 
 
 class StateMachineCrashWarning(UserWarning):
@@ -43,8 +43,8 @@ def crash_of(text: str, error: BaseException) -> Crash:
 def warn(name: str, crashes: Iterable[Crash]) -> None:
     """Show a warning for each crash: in pytest's summary, or else on standard error.
 
-    This bypasses the warning filters. With ``filterwarnings = error``, a test that was written for
-    an earlier release would otherwise start to fail.
+    A filter can ignore the warning, but not turn it into an error. With ``filterwarnings = error``,
+    a test that was written for an earlier release would otherwise start to fail.
     """
     for crash in crashes:
         warning = StateMachineCrashWarning(
@@ -52,4 +52,7 @@ def warn(name: str, crashes: Iterable[Crash]) -> None:
             "To reject a request, raise paxos.CommandFailed. To fail the test on any other"
             " exception, pass fail_on_exception=True to cluster_test."
         )
-        warnings.showwarning(warning, StateMachineCrashWarning, crash.file, crash.line, line="")
+        try:
+            warnings.warn_explicit(warning, type(warning), crash.file, crash.line)
+        except StateMachineCrashWarning:
+            warnings.showwarning(warning, type(warning), crash.file, crash.line)

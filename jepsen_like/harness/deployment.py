@@ -8,6 +8,7 @@ from typing import Any, cast
 from jepsen_like.harness.hosted_versions import host
 from jepsen_like.harness.instrumented_machine import MACHINE, Hosted, LogModel, Position
 from jepsen_like.harness.oracle import Oracle
+from jepsen_like.report.facts import Slots
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.world import World
@@ -30,6 +31,7 @@ class Deployment:
         self._oracle = oracle
         model = cast("StateMachine", LogModel(oracle))  # a model only applies commands
         self.cluster = Cluster(world, self._new_replica, lambda: {MACHINE: model})
+        self.cluster.invariants.machines.canonical = LogModel.canonical
         self._release = dict.fromkeys(self.cluster.nodes, oracle.old)
         self._replicas: dict[Voter, Replica] = {}
         self._hosted: dict[SimNode, Hosted] = {}
@@ -79,6 +81,23 @@ class Deployment:
             if status is not None and status.disabled:
                 return f"{node.voter} refuses {', '.join(status.disabled)}"
         return ""
+
+    def slots(self) -> Slots:
+        """Return the current log contents of each node."""
+        nodes = self.cluster.nodes
+        up = [node for node in nodes if node.up]
+        known = [node.replica.acceptor for node in up]
+        last = max((logged.entry.at.slot for logged in self._oracle.furthest.log), default=0)
+        rows = []
+        for slot in range(1, last + 1):
+            held = {n.voter: acceptor.held(slot) for n, acceptor in zip(up, known, strict=True)}
+            cells = []
+            for node in nodes:
+                at = held.get(node.voter)
+                how = "" if at is None else "decided" if at.decided else f"accepted {at.ballot}"
+                cells.append(f"{how} {at.value}" if at is not None else "")
+            rows.append((slot, cells))
+        return Slots([str(node.voter) for node in nodes], rows)
 
     def next_timer_us(self) -> int | None:
         """Return the time from the last command or timer to the next timer, or None."""

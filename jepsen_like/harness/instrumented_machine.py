@@ -82,8 +82,7 @@ class Hosted:
         if data == NO_OP:
             return b""
         number, command = unnumbered(data)
-        self._run(Command(number, command, self._oracle.time.shifted(at)))
-        return self._oracle.first_answers[number].unwrap()
+        return self._run(Command(number, command, self._oracle.time.shifted(at))).unwrap()
 
     def due(self) -> int | None:
         """Return the replicated time of the next timer.
@@ -108,7 +107,7 @@ class Hosted:
         if due is not None and due <= at.time:
             self._run(Timers(at))
 
-    def _run(self, entry: LogEntry) -> None:
+    def _run(self, entry: LogEntry) -> Answer:
         before = state_of(self._machine)
         answer = entry.run(self._machine)
         is_command = isinstance(entry, Command)
@@ -135,6 +134,7 @@ class Hosted:
         if invariant is not None and self._is_current() and not isinstance(entry, Adoption):
             self._ask_invariant(invariant, entry, after)
         self._read_on()
+        return answer
 
     def _failed(self, entry: LogEntry, error: Exception) -> None:
         if isinstance(error, MachineIncompatible):
@@ -259,4 +259,14 @@ class LogModel:
 
     def apply(self, data: bytes, at: Stamp) -> bytes:
         """Return the logged result of a command."""
-        return b"" if data == NO_OP else self._oracle.first_answers[unnumbered(data)[0]].unwrap()
+        if data == NO_OP:
+            return b""
+        answer = self._oracle.outcomes(unnumbered(data)[0])[0].answer
+        if answer.failed:
+            raise CommandFailed(self.canonical(answer.data).decode())
+        return answer.data
+
+    @staticmethod
+    def canonical(_text: bytes) -> bytes:
+        """Return the same text for every error, because releases may word it differently."""
+        return b"failed"

@@ -30,8 +30,6 @@ class Oracle:
         old: The reference for the code that nodes start with. It is ``new`` without an upgrade.
         newest: The newest version that the new code supports.
         time: The jumps of the state machine's time.
-        first_answers: The result of each log entry in the release that applied it first. All nodes
-            return it, because the simulator's own checks compare error texts.
         crashes: The first unexpected exception from each place in the code.
     """
 
@@ -42,7 +40,6 @@ class Oracle:
             self.old = Reference(subject.upgrade_from)
         self.newest = supported_versions(self.new.machine)[1]
         self.time = FastForward()
-        self.first_answers: dict[object, Answer] = {}
         self.crashes: dict[str, Crash] = {}
         self._references = list(dict.fromkeys((self.new, self.old)))
 
@@ -54,7 +51,6 @@ class Oracle:
     def run(self, reference: Reference, entry: LogEntry) -> Logged:
         """Return the outcome of an entry in one release, and compare it with the other release."""
         logged = reference.run(entry)
-        self.first_answers.setdefault(entry.key, logged.answer)
         index = len(reference.steps) - 1
         if self.old is not self.new and 0 <= index < min(len(self.old.steps), len(self.new.steps)):
             _compare_releases(self.old.steps[index], self.new.steps[index])

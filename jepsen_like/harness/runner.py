@@ -37,7 +37,6 @@ from jepsen_like.harness.scenario import (
 from jepsen_like.harness.simulator_plan import plan_of
 from jepsen_like.harness.subject import Subject
 from jepsen_like.history import NEMESIS, Entry
-from jepsen_like.report.facts import Slots
 from jepsen_like.sim.client_driver import Caller
 from jepsen_like.sim.invariants import NAMES, Violation
 from jepsen_like.sim.node import SimNode
@@ -467,24 +466,7 @@ class _Runner:
         if cause is not None:
             self._run.traceback = crash_of(text, cause).traceback
         self._line.wrong = True
-        self._run.slots = self._slots()
-
-    def _slots(self) -> Slots:
-        """Return the current log contents of each node."""
-        nodes = self._cluster.nodes
-        up = [node for node in nodes if node.up]
-        known = [node.replica.acceptor for node in up]
-        last = max((logged.entry.at.slot for logged in self._oracle.furthest.log), default=0)
-        rows = []
-        for slot in range(1, last + 1):
-            held = {n.voter: acceptor.held(slot) for n, acceptor in zip(up, known, strict=True)}
-            cells = []
-            for node in nodes:
-                at = held.get(node.voter)
-                how = "" if at is None else "decided" if at.decided else f"accepted {at.ballot}"
-                cells.append(f"{how} {at.value}" if at is not None else "")
-            rows.append((slot, cells))
-        return Slots([str(node.voter) for node in nodes], rows)
+        self._run.slots = self._deployment.slots()
 
     def sum_up(self) -> Run:
         """Complete and return the ``Run``."""

@@ -103,7 +103,13 @@ test_turns_under_drawn_faults_keep_every_promise = pytest.mark.slow(
     )
 )
 
-test_watched_counter_under_drawn_faults_keeps_every_promise = pytest.mark.slow(
+
+def slow_and_crashes_on_purpose(test):
+    ignore = pytest.mark.filterwarnings("ignore::jepsen_like.harness.StateMachineCrashWarning")
+    return pytest.mark.slow(ignore(test))
+
+
+test_watched_counter_under_drawn_faults_keeps_every_promise = slow_and_crashes_on_purpose(
     cluster_test(
         planted.Watched,
         commands=st.just(b"add"),
@@ -116,7 +122,7 @@ test_watched_counter_under_drawn_faults_keeps_every_promise = pytest.mark.slow(
 KEYS = st.sampled_from([b"a", b"b"])
 WORDS = st.sampled_from([b"x", b"y"])
 
-test_registers_under_drawn_faults_keep_every_promise = pytest.mark.slow(
+test_registers_under_drawn_faults_keep_every_promise = slow_and_crashes_on_purpose(
     cluster_test(
         Registers,
         commands=st.builds(operation, st.sampled_from([b"p", b"a", b"i", b"x"]), KEYS, WORDS)

@@ -15,7 +15,7 @@ from hypothesis import find, given, settings
 from hypothesis import strategies as st
 
 import paxos
-from jepsen_like.harness import ClusterTest, PromiseBroken, properties
+from jepsen_like.harness import ClusterTest, PromiseBroken, StateMachineCrashWarning, properties
 from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.reporting import facts_of
 from jepsen_like.harness.runner import run_scenario
@@ -120,6 +120,7 @@ def test_sound_machine_passes_in_one_statement_with_reads_watches_and_timers() -
     assert tally.timers
 
 
+@pytest.mark.slow
 def test_given_strategies_may_mix_typed_requests_and_bytes() -> None:
     commands = st.just(Add("a")) | st.just(typed.request_bytes(Add("b")))
     tally = run(typed_shop.machine, commands, st.just(Find("a")), examples=8, faults=()).tally
@@ -280,12 +281,12 @@ def test_crash_of_a_hand_written_machine_warns_once_even_if_warnings_are_errors(
     assert warning.filename == __file__
 
 
+@pytest.mark.slow
 def test_option_overrides_the_default_for_either_kind_of_machine() -> None:
     found = failure_of(Crashes, ADD_OR_CRASH, fail_on_exception=True, faults=())
     assert found.run.scenario.steps == (Ask(1, b"crash"),)
-    with warnings.catch_warnings(record=True) as shown:
+    with pytest.warns(StateMachineCrashWarning, match="raised KeyError"):
         run(typed_shop.command_crashes, examples=10, faults=(), fail_on_exception=False)
-    assert len(shown) == 1
 
 
 # --- the conformance suite ------------------------------------------------------------------------

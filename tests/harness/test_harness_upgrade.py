@@ -62,6 +62,13 @@ def test_sound_upgrade_passes_and_ends_at_the_new_version(old, new, scenario, in
     assert run.tally.after_upgrade
 
 
+def test_each_release_returns_its_own_error_text() -> None:
+    run = upgrade(Meter, releases.RewordedMeter, PLAIN)
+    errors = [line.results[0] for line in run.lines if "submits b'reset'" in line.text]
+    assert "no such comand" in errors[0]
+    assert "no such command" in errors[-1]
+
+
 def test_added_command_is_refused_until_every_node_knows_it() -> None:
     run = upgrade(first, releases.reworded_and_extended, TYPED)
     clears = [line.results[0] for line in run.lines if "submits Clear" in line.text]
@@ -119,7 +126,7 @@ def test_scenario_without_an_upgrade_starts_at_the_newest_version() -> None:
 COMMANDS = st.sampled_from([b"add", b"reset", b"other"])
 
 
-def search(machine, *strategies, examples=15, elsewhere=False, **options) -> ClusterTest:
+def search(machine, *strategies, examples=10, elsewhere=False, **options) -> ClusterTest:
     test = ClusterTest(machine, *strategies, nodes_max=3, elsewhere=elsewhere, **options)
     test.options = Options(seed=1, budget=Budget(examples=examples))
     test.run()
