@@ -60,6 +60,12 @@ from statemachines import typed
 ATTRIBUTE = "paxos_cluster_test"
 """The attribute of a generated test function that holds its ``ClusterTest``, for the plugin."""
 
+WARM_UP_COMMANDS = 12
+"""The number of commands at the start of each scenario, if the strategy is derived.
+
+Many derived commands are rejected, so it takes several to reach a state such as a reservation.
+"""
+
 
 def cluster_test(
     machine: Factory,
@@ -245,6 +251,7 @@ class ClusterTest:
             timers=has_timers(sample)
             or (self._upgrade_from is not None and has_timers(self._upgrade_from())),
             upgrade=upgrade,
+            warm_up=WARM_UP_COMMANDS if self._given[Ask] is None else 0,
         )
         name = f"{self.options.test or self._machine.__module__} {self.name}"
         found, self.tally = search(

@@ -102,6 +102,7 @@ def scenarios(
     clients_max: int = 3,
     timers: bool = False,
     upgrade: bool = False,
+    warm_up: int = 0,
 ) -> Scenario:
     """Generate one scenario.
 
@@ -115,6 +116,7 @@ def scenarios(
         clients_max: The maximum number of clients.
         timers: Whether time sometimes jumps to the state machine's next timer.
         upgrade: Whether each node restarts with the new code at some point.
+        warm_up: The number of commands that build up a state before the first fault.
     """
     nodes = draw(st.integers(1, nodes_max))
     clients = draw(st.integers(1, clients_max))
@@ -128,7 +130,8 @@ def scenarios(
     step = _steps(kinds + _TIMER_KINDS if timers else kinds, asked, nodes, clients)
     round_ = st.lists(step, max_size=ROUND_STEPS_MAX)
     rounds = draw(st.lists(round_, min_size=ROUNDS_MIN, max_size=ROUNDS_MAX))
-    steps = [step for steps in rounds for step in steps]
+    steps: list[Step] = [Ask(1, encoded(draw(commands))) for _ in range(warm_up)]
+    steps += [step for steps in rounds for step in steps]
     if upgrade:
         steps = _with_upgrades(draw, steps, nodes)
     return Scenario(

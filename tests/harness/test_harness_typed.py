@@ -113,7 +113,7 @@ def test_derived_strategy_reaches_edge_values(annotation: object, edges: list[ob
 
 @pytest.mark.slow
 def test_sound_machine_passes_in_one_statement_with_reads_watches_and_timers() -> None:
-    tally = run(typed_shop.machine, examples=25, elsewhere=True).tally
+    tally = run(typed_shop.machine, examples=12, elsewhere=True).tally
     assert 0 < tally.refusals < tally.commands
     assert tally.reads_of_writes
     assert tally.told
