@@ -21,7 +21,7 @@ def check_platform() -> None:
     """
     if library := _green_threads():
         raise PlatformUnsupported(
-            f"paxos does not work under {library}'s monkey patching, because its I/O needs a real"
+            f"multipaxos does not work under {library}'s monkey patching: its I/O needs a real"
             " thread and the unpatched select module. Use threads instead, such as gunicorn's"
             " --worker-class gthread or Celery's --pool threads"
         )

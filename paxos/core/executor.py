@@ -34,7 +34,6 @@ from paxos.core.messages import Activate, Malformed, OpenSession, Proved, Result
 from paxos.core.replicated_clock import Moment
 from paxos.core.results import (
     Applied,
-    chain_results,
     describe_failure,
     only_bytes,
     refuse_result,
@@ -264,7 +263,10 @@ class Executor:
             finally:
                 sys.setrecursionlimit(limit)
             pieces = result_pieces(slot, applied, feature < FEATURE_VERSIONS)
-            self._results_digest = chain_results(self._results_digest, pieces, self._recent)
+            joined = b"\0".join(pieces)
+            self._recent.add(pieces, joined)
+            chained = b"%b\0%b" % (self._results_digest, joined)
+            self._results_digest = blake2b(chained, digest_size=16).digest()
             if self.on_results is not None:
                 self.on_results(slot, pieces)
         elif value.commands:

@@ -1,14 +1,12 @@
-"""The results of commands: their grouping by session, their error texts, and their digest."""
+"""Command results: their grouping by session, their error texts, and what replicas compare."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from hashlib import blake2b
 from operator import itemgetter
 from typing import NoReturn
 
 from paxos.core.config import FEATURE, FEATURE_VERSIONS
-from paxos.core.divergence.recent_results import RecentResults
 from paxos.core.ids import SessionId, Slot
 from paxos.core.messages import Result
 from paxos.core.state_machine import CRASHED, CommandFailed
@@ -75,13 +73,6 @@ def _without_texts(results: list[Result]) -> list[bytes]:
 def comparable(status: int, data: bytes) -> bytes:
     """Return a result as replicas compare it: with ``REJECTED`` in place of an error text."""
     return REJECTED if status and not data.startswith(_CRASHED) else data
-
-
-def chain_results(before: bytes, pieces: list[bytes], recent: RecentResults) -> bytes:
-    """Extend the results digest with one batch, and store the batch's results in ``recent``."""
-    joined = b"\0".join(pieces)
-    recent.add(pieces, joined)
-    return blake2b(b"%b\0%b" % (before, joined), digest_size=16).digest()
 
 
 def only_bytes(result: object) -> bytes:

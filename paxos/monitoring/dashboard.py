@@ -194,17 +194,21 @@ class _Fleet:
 def _writes(answers: Iterable[NodeAnswer]) -> dict[str, Any]:
     """Merge the nodes' recent commands into series for the plots, oldest first.
 
-    Each node counts what it answered as the leader. An interval without a timed command has no
-    latency.
+    Each node counts what it answered as the leader. An interval without commands therefore has no
+    rate, rather than zero, if a node is unreachable or has restarted since.
     """
     ages: list[list[list[Any]]] = [[] for _ in range(INTERVALS_KEPT)]
+    covered = INTERVALS_KEPT
     for answer in answers:
-        for age, *figures in (answer.document or {}).get("writes", {}).get("intervals", ()):
+        history = (answer.document or {}).get("writes", {})
+        covered = min(covered, history.get("covered", 0))
+        for age, *figures in history.get("intervals", ()):
             ages[INTERVALS_KEPT - age].append(figures)
     rates, means, maxima = [], [], []
-    for rows in ages:
+    for place, rows in enumerate(ages):
+        is_known = rows or INTERVALS_KEPT - place <= covered
         timed = sum(row[1] for row in rows)
-        rates.append(sum(row[0] for row in rows) / INTERVAL_S)
+        rates.append(sum(row[0] for row in rows) / INTERVAL_S if is_known else None)
         means.append(sum(row[2] for row in rows) / timed if timed else None)
         maxima.append(max(row[3] for row in rows) if timed else None)
     return {"interval_s": INTERVAL_S, "per_s": rates, "mean_s": means, "max_s": maxima}

@@ -32,7 +32,7 @@ class MachineVersions(NamedTuple):
         nodes: dict[tuple[int, int], list[str]] = {}
         for node, versions in self.supported.items():
             nodes.setdefault(versions, []).append(str(node))
-        code = ", ".join(
+        code = " and ".join(
             f"{_range(*versions)} on node{'s' * (len(ids) > 1)} {', '.join(ids)}"
             for versions, ids in nodes.items()
         )

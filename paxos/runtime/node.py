@@ -289,7 +289,7 @@ class Node(StepOrder):
         self._taken: Sequence[Taken] = ()  # frames received for the current iteration
         self._leader: NodeId = 0  # as last logged
         self._last_leader: NodeId = 0  # the last one that was known
-        self._requests = RequestStats()
+        self._requests = RequestStats(self._now.monotonic)
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
         self._forwarder: Forwarder | None = None
         self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None

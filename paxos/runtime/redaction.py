@@ -28,4 +28,9 @@ def redacted_status(status: Mapping[str, Any]) -> dict[str, Any]:
     if trouble.startswith(SNAPSHOT_FAILED):
         kind = trouble.removeprefix(SNAPSHOT_FAILED).partition(":")[0]
         redacted["snapshot_trouble"] = f"{SNAPSHOT_FAILED}{kind}: {HIDDEN}"
+    if status.get("machines"):
+        redacted["machines"] = {
+            name: each | {"migration_error": each["migration_error"] and HIDDEN}
+            for name, each in status["machines"].items()
+        }
     return redacted

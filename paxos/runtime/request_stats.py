@@ -63,11 +63,15 @@ class RequestTotals:
 class RequestStats:
     """Counts one node's responses. All times are monotonic seconds.
 
+    Args:
+        now: When the node started.
+
     Attributes:
         totals: The live totals. Copy them before another thread reads them.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, now: float) -> None:
+        self._first = int(now // INTERVAL_S)
         self.totals = RequestTotals()
         self._timing: dict[ClientId, tuple[SessionId, RequestNumber, float]] = {}
         self._intervals = deque([_Interval(-INTERVALS_KEPT - 1)], maxlen=INTERVALS_KEPT + 1)
@@ -124,6 +128,7 @@ class RequestStats:
         current = int(now // INTERVAL_S)
         return {
             "interval_s": INTERVAL_S,
+            "covered": current - self._first,
             "intervals": [
                 [current - each.number, each.commands, each.timed, each.sum_s, each.max_s]
                 for each in self._intervals

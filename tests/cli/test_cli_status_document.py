@@ -80,6 +80,7 @@ def test_status_has_the_fields_that_scripts_rely_on() -> None:
         "sync_s": 0.5,
         "cpu_s": 1.5,
         "quotas": None,
+        "machines": None,
         "is_edge": None,
         "edge": None,
         "machines": None,

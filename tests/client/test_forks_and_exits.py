@@ -34,7 +34,7 @@ def test_client_after_a_fork_connects_anew_or_says_why_not_and_every_process_end
     revision = int(before)
     assert int(after) == revision + 1
     assert "forked from it: open a client here" in asyncio_child
-    assert "in the memory of process" in local_child
+    assert "in-memory cluster runs in process" in local_child
     assert [int(each) - revision for each in blocking] == [2, 3, 4]
 
 

@@ -28,7 +28,7 @@ def answer(stats, request, now, client=7, status=Status.DONE):
 
 
 def test_latency_of_a_pipelined_command_ends_with_its_own_result():
-    stats = RequestStats()
+    stats = RequestStats(0.0)
     stats.submitted(codec.read_submission(7, codec.encode(OpenSession(1))), 0.0)
     submit(stats, 1, 1.0)
     submit(stats, 2, 1.5)
@@ -45,7 +45,7 @@ def test_latency_of_a_pipelined_command_ends_with_its_own_result():
 
 @pytest.mark.parametrize("refusal", [Redirect(2), Overloaded(1, 1, 100, "full")], ids=str)
 def test_command_that_is_turned_away_is_timed_from_its_retry(refusal):
-    stats = RequestStats()
+    stats = RequestStats(0.0)
     submit(stats, 1, 0.0)
     stats.answered(7, refusal, 0.1)
     submit(stats, 1, 60.0)
@@ -61,9 +61,15 @@ def test_series_combine_successive_leaders_and_skip_older_releases():
         None,
     ]
     series = _writes(NodeAnswer("", 1, each, "") for each in documents)
-    assert series["per_s"][-3:] == [0, 2, 4]
+    assert series["per_s"][-3:] == [None, 2, 4]  # the missing node may have been the leader
     assert series["mean_s"][-3:] == [None, 0.5, 0.25]
     assert series["max_s"][-3:] == [None, 0.5, 0.5]
+
+
+def test_idle_interval_is_zero_only_since_every_node_has_been_running():
+    documents = [{"writes": RequestStats(started).history(100.0)} for started in (0.0, 91.0)]
+    series = _writes(NodeAnswer("", 1, each, "") for each in documents)
+    assert series["per_s"][-3:] == [None, 0, 0]
 
 
 async def test_metrics_count_requests_errors_and_leader_changes(free_ports):

@@ -266,8 +266,9 @@ class Client(ClientFacade):
                 raise RequestRefused("the client is closed")
             if not self._reopens:
                 raise RuntimeError(
-                    f"the cluster of this client is in the memory of process"
-                    f" {next(iter(self._threads))}, and this is process {process}, forked from it"
+                    f"this client's node or in-memory cluster runs in process"
+                    f" {next(iter(self._threads))}, and this is process {process}, forked from it."
+                    " Open it after the fork, or use open_client to connect from several processes"
                 )
             # No lock is used, because another thread could have held it during the fork.
             mine = ClientThread(self._opening, alone=True)

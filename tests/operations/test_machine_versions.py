@@ -1,0 +1,67 @@
+"""What ``paxos status`` says about state machine versions."""
+
+from __future__ import annotations
+
+from paxos.operations.diagnostics import _of_versions
+from paxos.operations.machine_versions import machine_versions
+from paxos.runtime.redaction import HIDDEN, redacted_status
+
+
+def node(number, newest, version=1, **more):
+    status = {"version": version, "oldest": 1, "newest": newest}
+    status |= {"disabled": [], "migration_error": ""} | more
+    machines = {"shop": status} if newest else None
+    return {
+        "node": number,
+        "reachable": True,
+        "part": "voter",
+        "applied_through": 9,
+        "machines": machines,
+    }
+
+
+def document(*nodes, feature=6):
+    members = [{"node": number, "part": "voter"} for number in (1, 2, 3)]
+    members.append({"node": 4, "part": "witness"})
+    return {"nodes": nodes, "configuration": {"feature": feature, "members": members}}
+
+
+def test_rollout_shows_each_nodes_code_and_what_waits():
+    found = document(node(1, 2, disabled=["Add.note"]), node(2, 2), node(3, 0))
+    (line,) = map(str, machine_versions(found))
+    assert line == (
+        "state machine shop: version 1 in force; the code supports 1-2 on nodes 1, 2 and 1 on node 3"
+    )
+    (waiting,) = _of_versions(found)
+    assert waiting.text == "state machine shop: not in force yet: version 2, Add.note"
+    assert (waiting.remedy, waiting.is_urgent) == ("deploy the same code on every member", False)
+
+
+def test_member_that_is_down_is_named_as_the_cause():
+    (waiting,) = _of_versions(document(node(1, 2), node(2, 2)))
+    assert waiting.remedy.endswith("start or remove node 3")
+
+
+def test_failing_migration_is_urgent():
+    nodes = node(1, 2), node(2, 2, migration_error="KeyError"), node(3, 2)
+    (failure,) = _of_versions(document(*nodes))
+    assert "stays at version 1" in failure.text
+    assert "KeyError" in failure.text
+    assert failure.is_urgent
+
+
+def test_migration_error_may_quote_stored_data_and_is_hidden_from_other_clients():
+    status = redacted_status(node(1, 2, migration_error="KeyError('secret')"))
+    assert status["machines"]["shop"]["migration_error"] == HIDDEN
+
+
+def test_cluster_below_feature_level_6_is_told_to_upgrade():
+    (warning,) = _of_versions(document(node(1, 1), feature=5))
+    assert "paxos upgrade" in warning.remedy
+
+
+def test_finished_rollout_and_new_cluster_need_no_attention():
+    for version, state in ((2, "version 2 in force"), (None, "not used yet")):
+        found = document(*(node(number, 2, version) for number in (1, 2, 3)))
+        assert not list(_of_versions(found))
+        assert state in str(next(machine_versions(found)))
