@@ -54,9 +54,9 @@ def advised_commands():
             for text in texts(ast.parse(source)) if "paxos " in source else ():
                 for match in ADVICE.finditer(text):
                     command = match[match.lastindex]
-                    # Unquoted text such as "paxos backup format 1" or "paxos client" is a label.
-                    is_label = match.start() == 0 and match.lastindex == 4 and "--" not in command
-                    if not is_label:
+                    # A string can also start with the product's name: "paxos backup format 1".
+                    is_whole_string = match.start() == 0 and match.lastindex == 4
+                    if not is_whole_string or (command.split()[0] in main.lazy and "--" in command):
                         found.add(GRANT.sub("VALUE VALUE", command))
     return sorted(found)
 
