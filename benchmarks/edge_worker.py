@@ -61,7 +61,9 @@ async def edges(urls: list[str], data: Path, numbers: range) -> AsyncIterator[li
     async def run(number: int, *, task_status: trio.TaskStatus[None]) -> None:
         scope = [f"site-{number}/", "global/"]
         await places.acquire_on_behalf_of(number)
-        async with site.open_edge(urls, data / str(number), scope=scope, site=scope[0], listen=ANY_PORT) as edge:
+        async with site.open_edge(
+            urls, data / str(number), scope=scope, site=scope[0], listen=ANY_PORT
+        ) as edge:
             places.release_on_behalf_of(number)
             running.append(edge)
             task_status.started()

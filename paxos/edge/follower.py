@@ -166,7 +166,9 @@ class Follower:
         self._rate_limiter = RateLimiter(rate)
         self._resynchronizer = Resynchronizer(MACHINE, local, self._rate_limiter, log)
         self._ages = ages
-        self._reporter = Reporter(local, MACHINE, report_key(site, name, is_edge=True), ages, log, rng)
+        self._reporter = Reporter(
+            local, MACHINE, report_key(site, name, is_edge=True), ages, log, rng
+        )
         self._log = log
         self._rng = rng
         self._rules = rules
@@ -265,7 +267,9 @@ class Follower:
             await source.read(MACHINE, names_query(SCHEMAS, "", 1, None), level="session")
         except CommandFailed as failure:
             await source.read(MACHINE, names_query(below, "", 1, None), level="session")
-            self._log.warning("schemas do not apply until the upstream is upgraded", why=str(failure))
+            self._log.warning(
+                "schemas do not apply until the upstream is upgraded", why=str(failure)
+            )
             return tuple(below if each == SCHEMAS else each for each in self._scope)
         return self._scope
 

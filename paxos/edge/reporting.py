@@ -23,7 +23,13 @@ from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, sync_status_of
 from paxos.logging.setup import NodeLog
 from statemachines.common.client import MachineClient
-from statemachines.config_copy.requests import About, about_query, decode_about, decode_names, names_query
+from statemachines.config_copy.requests import (
+    About,
+    about_query,
+    decode_about,
+    decode_names,
+    names_query,
+)
 from statemachines.edge_config.client import (
     EdgeConfigClient,
     RevisionCompacted,
@@ -108,19 +114,25 @@ class Reporter:
     async def report_stop(self, upstream: MachineClient) -> None:
         """Repeat the last report, if there is one, with the mark that the edge has stopped."""
         if self._told is not None:
-            report = replace(self._told, held=self._told.held + _now() - self._told_at, stopped=True)
+            report = replace(
+                self._told, held=self._told.held + _now() - self._told_at, stopped=True
+            )
             await EdgeConfigClient(upstream, self._machine).put(self._key, report.packed(), JSON)
 
     @property
     def _is_due(self) -> bool:
-        return self._told is None or self._told.holding != self._held or _now() >= self._heartbeat_at
+        return (
+            self._told is None or self._told.holding != self._held or _now() >= self._heartbeat_at
+        )
 
     async def _report(self, config: EdgeConfigClient) -> None:
         now = _now()
         through = await self._look(now)
         scope, held = (await self._about()).scope, now - self._held_since
         since = self._before[1] if self._before and self._before[0] == self._held else None
-        report = EdgeReport(self._held, through, scope, held, self._ages.age_s(), HEARTBEAT_S, since)
+        report = EdgeReport(
+            self._held, through, scope, held, self._ages.age_s(), HEARTBEAT_S, since
+        )
         self._next_at = now + PAUSE_S
         try:
             await config.put(self._key, report.packed(), JSON)

@@ -221,7 +221,9 @@ class _Edge:
             await local.read_barrier()
             if isinstance(storage, DeferrableStorage):
                 storage.stop_deferring()
-                await node.wait_status(lambda now: now.disk_full or not storage.is_waiting_for_space)
+                await node.wait_status(
+                    lambda now: now.disk_full or not storage.is_waiting_for_space
+                )
             yield node
 
     async def follow(self, node: Node, nursery: trio.Nursery) -> Follower:

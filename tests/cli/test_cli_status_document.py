@@ -83,7 +83,6 @@ def test_status_has_the_fields_that_scripts_rely_on() -> None:
         "machines": None,
         "is_edge": None,
         "edge": None,
-        "machines": None,
     }
 
 

@@ -30,7 +30,8 @@ def test_rollout_shows_each_nodes_code_and_what_waits():
     found = document(node(1, 2, disabled=["Add.note"]), node(2, 2), node(3, 0))
     (line,) = map(str, machine_versions(found))
     assert line == (
-        "state machine shop: version 1 in force; the code supports 1-2 on nodes 1, 2 and 1 on node 3"
+        "state machine shop: version 1 in force;"
+        " the code supports 1-2 on nodes 1, 2 and 1 on node 3"
     )
     (waiting,) = _of_versions(found)
     assert waiting.text == "state machine shop: not in force yet: version 2, Add.note"

@@ -219,5 +219,7 @@ async def _run_until_stopped(
             async with opening() as node:
                 _warn_of_open_ports(node.url, pass_on)
                 name = node.status()["edge"]["site"]
-                print_json({"event": "ready", "listen": node.url, "scope": list(scopes), "site": name})
+                print_json(
+                    {"event": "ready", "listen": node.url, "scope": list(scopes), "site": name}
+                )
                 await trio.sleep_forever()
