@@ -19,7 +19,6 @@ from typing import ClassVar
 
 import trio
 
-from paxos import service
 from paxos.core.state_machine import Stamp
 from paxos.edge import data_directory, site
 from paxos.logging import setup as log_setup
