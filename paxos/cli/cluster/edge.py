@@ -72,8 +72,8 @@ EXAMPLES = [
     "--site",
     "site_name",
     metavar="PATH",
-    help="Name of this site, such as site-7; it must be within the scope. Reports and conflicts are "
-    "stored below it. Default: the name used so far, or the first scope that is not a shared "
+    help="Name of this site, such as site-7; it must be within the scope. Reports and conflicts "
+    "are stored below it. Default: the name used so far, or the first scope that is not a shared "
     "one such as defaults/.",
 )
 @click.option(
