@@ -12,6 +12,7 @@ import click
 
 from jepsen_like.cli.check import check_command
 from jepsen_like.cli.exits import Exit
+from jepsen_like.cli.explore import explore_command
 from jepsen_like.cli.mutants import mutants_command
 from jepsen_like.cli.report import report_command
 from jepsen_like.cli.run import run_command
@@ -28,6 +29,7 @@ cli.add_command(run_command)
 cli.add_command(check_command)
 cli.add_command(report_command)
 cli.add_command(simulate_command)
+cli.add_command(explore_command)
 cli.add_command(mutants_command)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.violation import require
+from paxos.core.agreement import Agreement
 from paxos.core.ballot import Ballot
 from paxos.core.messages import Accepted, Prepare, Promise
 from paxos.core.records import AcceptedRecord, IssuedRecord, PeerLogRecord, PromisedRecord, Record
@@ -26,7 +27,7 @@ def accepts(facts: NodeFacts, record: AcceptedRecord) -> None:
         facts.promised = ballot
 
 
-def promises(facts: NodeFacts, record: PromisedRecord, _: Replica) -> None:
+def promises(facts: NodeFacts, record: PromisedRecord, _: Replica | Agreement) -> None:
     """Check that a staged promise is not below the previous one."""
     ballot = record.ballot
     text = "{} promises ballot {}, below its promised ballot {}"
@@ -34,14 +35,14 @@ def promises(facts: NodeFacts, record: PromisedRecord, _: Replica) -> None:
     facts.promised = ballot
 
 
-def issues(facts: NodeFacts, record: IssuedRecord, _: Replica) -> None:
+def issues(facts: NodeFacts, record: IssuedRecord, _: Replica | Agreement) -> None:
     """Check that a new ballot is above all that the node has issued or durably promised."""
     floor = max(facts.issued, facts.durable_promised)
     text = "{} issues ballot {}, at or below ballot {}, which it already issued or promised"
     require(record.ballot > floor, 2, text, facts.voter, record.ballot, floor)
 
 
-def recovered(facts: NodeFacts, replica: Replica) -> None:
+def recovered(facts: NodeFacts, replica: Replica | Agreement) -> None:
     """Check that a node recovered its highest promised and issued ballots."""
     text = "{} recovered promised ballot {}, but had durably promised ballot {}"
     found, promised = replica.acceptor.promised, facts.durable_promised
@@ -71,7 +72,7 @@ def durable(facts: NodeFacts, record: Record) -> None:
         require(first == record, 7, text, facts.voter, record, first)
 
 
-def accepted_leaves(facts: NodeFacts, message: Accepted, _: Replica) -> None:
+def accepted_leaves(facts: NodeFacts, message: Accepted, _: Replica | Agreement) -> None:
     """Check that a sent Accepted is backed by a durable record."""
     if facts.failed or facts.condemned:
         refuse(facts, message)
@@ -87,7 +88,7 @@ def prepare_leaves(facts: NodeFacts, message: Prepare) -> None:
         unbacked(facts, message)
 
 
-def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica) -> None:
+def promise_leaves(facts: NodeFacts, promise: Promise, _: Replica | Agreement) -> None:
     """Check that a sent Promise is durable and omits no accepted value."""
     if facts.failed or facts.condemned:
         refuse(facts, promise)

@@ -1,0 +1,190 @@
+"""Exact fingerprints of object graphs, from which the objects can be rebuilt.
+
+A fingerprint is an index into a table of terms (hash consing), so there are no collisions. A term
+holds an object's type and the fingerprints of all its fields. It also records the order of each
+dict, and which references share a mutable object. It omits only the iteration order of sets, on
+which the core must not depend.
+
+The search rebuilds a node from its fingerprint before every step. A field that was missing from the
+fingerprint would therefore be missing from the object, and could not go unnoticed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Mapping
+from enum import Enum
+from functools import cache
+from typing import Any, NamedTuple
+
+from paxos.core import messages, records
+from paxos.core.config import Configuration
+from paxos.core.ids import Voter
+from paxos.core.limits import Limits, Timing
+from paxos.core.quorum import Quorums
+from paxos.core.value import Value
+
+Fingerprint = int
+
+_PACKAGES = ("paxos.core.", "jepsen_like.explore.")
+_ATOMS = (type(None), bool, int, float, str, bytes)
+_NEVER_MODIFIED = (Value, Configuration, Quorums, Limits, Timing, records.Record)
+
+
+class Unordered(tuple[Any, ...]):
+    """A set of unhashable items. Its fingerprint ignores their order and any duplicates."""
+
+
+class _Alias:
+    """Marks a further reference to a mutable object, which is identified by its visit number."""
+
+
+class _Term(NamedTuple):
+    kind: type
+    label: Any  # the field names of an object, the repr of an atom, or an alias's visit number
+    children: tuple[Fingerprint, ...]
+
+
+class _Shape(Enum):
+    ATOM, SEQUENCE, SET, MAPPING, OBJECT = range(5)
+
+
+@cache
+def _classify(kind: type) -> tuple[_Shape, bool, tuple[str, ...]]:
+    """Return a type's shape, whether it is mutable, and its slots."""
+    if kind in _ATOMS or issubclass(kind, Enum):
+        return _Shape.ATOM, False, ()
+    if kind in (set, frozenset, Unordered):
+        return _Shape.SET, kind is set, ()
+    if kind in (dict, Counter):
+        return _Shape.MAPPING, True, ()
+    if kind in (tuple, list, deque):
+        return _Shape.SEQUENCE, kind is not tuple, ()
+    if kind.__module__.startswith(_PACKAGES):
+        if kind.__bases__ == (tuple,) and hasattr(kind, "_fields"):
+            return _Shape.SEQUENCE, False, ()
+        if kind.__bases__ == (object,):
+            fixed = issubclass(kind, _NEVER_MODIFIED) or kind.__module__ == messages.__name__
+            return _Shape.OBJECT, not fixed, tuple(getattr(kind, "__slots__", ()))
+    raise TypeError(
+        f"cannot fingerprint an object of type {kind.__module__}.{kind.__qualname__}:"
+        f" add support for it to {__name__}"
+    )
+
+
+class Fingerprints:
+    """The table of terms. Fingerprints from different tables are not comparable."""
+
+    def __init__(self) -> None:
+        self._terms: list[_Term] = []
+        self._index: dict[tuple[type, Any, tuple[Fingerprint, ...]], Fingerprint] = {}
+        # One instance of each deeply immutable term is shared by all rebuilt objects. The table
+        # keeps it alive, so its ``id`` identifies it, and it is never traversed again.
+        self._shared: dict[Fingerprint, Any] = {}
+        self._by_id: dict[int, Fingerprint] = {}
+
+    def of(self, value: object) -> Fingerprint:
+        """Return the fingerprint of ``value`` and everything that it references.
+
+        Raises:
+            TypeError: It contains an object of a type whose state may not be fully visible.
+        """
+        return self._visit(value, {})
+
+    def rebuild(self, fingerprint: Fingerprint) -> Any:
+        """Return an object with this fingerprint. Its mutable parts are new."""
+        if fingerprint in self._shared:
+            return self._shared[fingerprint]
+        return self._build(self._terms[fingerprint], [])
+
+    def renamed(
+        self,
+        fingerprint: Fingerprint,
+        names: Mapping[Voter, Voter],
+        known: dict[Fingerprint, Fingerprint],
+    ) -> Fingerprint:
+        """Return the fingerprint of the same object with its voters permuted.
+
+        Args:
+            fingerprint: The original.
+            names: The permutation. It must map every configuration to itself, because
+                configurations are left unchanged.
+            known: The caller's cache of results for this permutation.
+        """
+        if fingerprint not in known:
+            kind, label, children = self._terms[fingerprint]
+            if kind is Voter:
+                known[fingerprint] = self.of(names[self._shared[fingerprint]])
+            elif kind is Configuration or not children:
+                known[fingerprint] = fingerprint
+            else:
+                renamed = [self.renamed(child, names, known) for child in children]
+                known[fingerprint] = self._intern(kind, label, renamed)
+        return known[fingerprint]
+
+    def _visit(self, value: Any, visits: dict[int, int]) -> Fingerprint:
+        kind: type = type(value)
+        shape, mutable, slots = _classify(kind)
+        if shape is _Shape.ATOM:
+            return self._intern(kind, repr(value), [], value)
+        if mutable:
+            if id(value) in visits:
+                return self._intern(_Alias, visits[id(value)], [])
+            visits[id(value)] = len(visits)
+        label: Any = None
+        if shape is _Shape.OBJECT:
+            fields = getattr(value, "__dict__", {})
+            label = (*slots, *fields)
+            items = [getattr(value, name) for name in label]
+        elif shape is _Shape.MAPPING:
+            items = [each for pair in value.items() for each in pair]
+        else:
+            items, label = value, value.maxlen if kind is deque else None
+        by_id = self._by_id
+        children = [by_id.get(id(item)) or self._visit(item, visits) for item in items]
+        return self._intern(kind, label, children)
+
+    def _intern(
+        self, kind: type, label: Any, children: list[Fingerprint], atom: object = None
+    ) -> Fingerprint:
+        if kind is set or kind is frozenset or kind is Unordered:
+            children = sorted(set(children))
+        key = (kind, label, tuple(children))
+        fingerprint = self._index.get(key)
+        if fingerprint is None:
+            term = _Term(*key)
+            fingerprint = self._index[term] = len(self._terms)
+            self._terms.append(term)
+            shape, mutable, _ = _classify(kind)
+            if not mutable and all(child in self._shared for child in children):
+                shared = atom if shape is _Shape.ATOM else self._build(term, [])
+                self._shared[fingerprint] = shared
+                self._by_id[id(shared)] = fingerprint
+        return fingerprint
+
+    def _build(self, term: _Term, built: list[Any]) -> Any:
+        kind: Any = term.kind
+        if kind is _Alias:
+            return built[term.label]
+        shape, mutable, _ = _classify(kind)
+        value: Any = None
+        if shape is _Shape.OBJECT:
+            value = object.__new__(kind)
+        elif mutable:
+            value = deque(maxlen=term.label) if kind is deque else kind()
+        if mutable:
+            built.append(value)  # before its children, in the order of ``_visit``
+        shared, terms = self._shared, self._terms
+        items = [shared[c] if c in shared else self._build(terms[c], built) for c in term.children]
+        if shape is _Shape.OBJECT:
+            for name, item in zip(term.label, items, strict=True):
+                object.__setattr__(value, name, item)
+        elif not mutable:
+            return frozenset(items) if kind is frozenset else tuple.__new__(kind, items)
+        elif shape is _Shape.MAPPING:
+            dict.update(value, zip(items[::2], items[1::2], strict=True))
+        elif shape is _Shape.SET:
+            value.update(items)
+        else:
+            value.extend(items)
+        return value

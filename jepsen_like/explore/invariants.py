@@ -1,0 +1,182 @@
+"""Invariants 1 to 5, 7, 8 and 10, evaluated with the simulator's checkers.
+
+Those checkers accumulate a history as they observe a run. Here their state is derived from the log
+of a node, or from the facts of a cluster state, so that checking adds no states to the search.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+from jepsen_like.explore.bounds import Bounds
+from jepsen_like.sim.coverage import Marks
+from jepsen_like.sim.invariants import NodeFacts, require, votes
+from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.timeline import Timeline
+from paxos.core.agreement import Agreement
+from paxos.core.ids import Slot, Voter
+from paxos.core.messages import Accept, Accepted, Decided, PeerMessage, Prepare, Promise
+from paxos.core.records import (
+    AcceptedRecord,
+    DecidedRecord,
+    IssuedRecord,
+    PromisedRecord,
+    Record,
+)
+from paxos.core.value import Value
+
+_MARKS = Marks()  # the checkers count coverage points, which the search does not read
+
+UNREAD: Any = "?"
+"""Replaces the sender's progress in responses, which only catch-up scheduling reads.
+
+Responses that differ only in that field become one. If ``Agreement`` used it as a slot, it would
+raise ``TypeError``.
+"""
+
+
+class Fact(NamedTuple):
+    """Something that a node did, and that no later step undoes.
+
+    Attributes:
+        sender: The node. None for a decision or a ``Decided`` message, where it is irrelevant.
+        to: The recipient, if the node sent a message. Otherwise None.
+        content: The message. Without a recipient, it is an entry for the ledger: a proposal
+            (``Accept``), a durable vote (``AcceptedRecord``) or a decision (``DecidedRecord``).
+    """
+
+    sender: Voter | None
+    to: Voter | None
+    content: Any
+
+
+def check_ledger(facts: Iterable[Fact], bounds: Bounds, latest: Voter) -> None:
+    """Check the proposals, votes and decisions of all nodes. ``latest`` took the last step."""
+
+    def order(fact: Fact) -> tuple[object, ...]:
+        # Slots come first, because the values chosen earlier determine the voters of a slot.
+        entry = fact.content
+        stage = (Accept, AcceptedRecord, DecidedRecord).index(type(entry))
+        return entry.slot, stage, getattr(entry, "ballot", ()), fact.sender or latest
+
+    ledger = Ledger(Timeline(bounds.founding, bounds.alpha, _MARKS), _MARKS)
+    for sender, _, entry in sorted(facts, key=order):
+        node = sender or latest
+        if isinstance(entry, Accept):
+            ledger.proposed(node.node, entry)
+        elif isinstance(entry, AcceptedRecord):
+            ledger.accepted(node, entry)
+        else:
+            ledger.marked(node.node, entry.slot, entry.value)
+
+
+class Observer:
+    """Checks one step of one node, and collects its facts.
+
+    Args:
+        me: The node.
+        agreement: Its state before the step.
+        log: Its records, of which the first ``durable`` are durable.
+        durable: See ``log``.
+    """
+
+    def __init__(
+        self, me: Voter, agreement: Agreement, log: Sequence[Record], durable: int
+    ) -> None:
+        self._me = me
+        self._agreement = agreement
+        self._found: list[Fact] = []
+        self._before = self._applied = agreement.learner.decided_through
+        self._history = NodeFacts(me, promised=agreement.acceptor.promised)
+        for record in log[:durable]:
+            self._note_durable(record)
+
+    def restarted(self) -> None:
+        """Check that the node recovered its ballots. ``sent`` checks its accepted values."""
+        self._before = self._applied = 0
+        votes.recovered(self._history, self._agreement)
+
+    def staged(self, record: Record) -> None:
+        """Check a record that the node appends to its log."""
+        if isinstance(record, AcceptedRecord):
+            votes.accepts(self._history, record)
+        elif isinstance(record, PromisedRecord):
+            votes.promises(self._history, record, self._agreement)
+        elif isinstance(record, IssuedRecord):
+            votes.issues(self._history, record, self._agreement)
+
+    def synced(self, record: Record) -> None:
+        """Note that a record has become durable."""
+        self._note_durable(record)
+        if isinstance(record, AcceptedRecord):
+            self._enter(record)
+
+    def sent(self, to: Voter, message: PeerMessage) -> None:
+        """Check a message that leaves the node."""
+        if isinstance(message, Prepare):
+            votes.prepare_leaves(self._history, message)
+        elif isinstance(message, Promise):
+            votes.promise_leaves(self._history, message, self._agreement)
+        elif isinstance(message, Accepted):
+            votes.accepted_leaves(self._history, message, self._agreement)
+        elif isinstance(message, Accept):
+            self._enter(Accept(message.ballot, message.slot, message.value, 0))
+        if isinstance(message, Promise | Accepted | Decided):
+            message = replace(message, decided_through=UNREAD)
+        self._found.append(Fact(None if isinstance(message, Decided) else self._me, to, message))
+
+    def learned(self, ready: Iterable[tuple[Slot, Value]]) -> None:
+        """Check the values that the node would apply."""
+        for slot, value in ready:
+            text = "{} applies slot {} after slot {}"
+            require(slot == self._applied + 1, 5, text, self._me, slot, self._applied)
+            self._applied = slot
+            self._enter(DecidedRecord(slot, value))
+
+    def finish(self, bounds: Bounds) -> list[Fact]:
+        """Check the node's state after the step, and return the facts of the step."""
+        acceptor, through = self._agreement.acceptor, self._agreement.learner.decided_through
+        votes.holds(self._history, acceptor.promised)
+        text = "{} has decided through slot {}, but has values only through slot {}"
+        require(through == self._applied, 5, text, self._me, through, self._applied)
+        decided = {}
+        for slot in acceptor.slots_above(0):
+            if (held := acceptor.held(slot)) is not None and held.decided:
+                decided[slot] = held.value
+                self._enter(DecidedRecord(slot, held.value))
+        if through != self._before:
+            timeline = Timeline(bounds.founding, bounds.alpha, _MARKS)
+            for slot in range(1, through + 1):
+                require(slot in decided, 5, "{} has no value in decided slot {}", self._me, slot)
+                timeline.chosen(slot, decided[slot])
+            timeline.agrees(self._me, through, self._agreement.configurations)
+        self._check_proposals(through + bounds.alpha)
+        return self._found
+
+    def _check_proposals(self, window_end: Slot) -> None:
+        agreement, proposer = self._agreement, self._agreement.proposer
+        for slot, flight in proposer.in_flight.items():
+            text = "{} proposes slot {}, but its alpha window ends at slot {}"
+            require(slot <= window_end, 8, text, self._me, slot, window_end)
+            promised = agreement.configurations.at(slot).quorums.is_phase1(proposer.promised)
+            require(promised, 8, "{} proposes slot {} without a phase-1 quorum", self._me, slot)
+            follows = slot - 1 in proposer.in_flight or agreement.learner.is_decided(slot - 1)
+            require(follows, 5, "{} proposes slot {}, but not the slot before it", self._me, slot)
+            self._enter(Accept(proposer.ballot, slot, flight.value, 0))
+
+    def _enter(self, entry: Accept | AcceptedRecord | DecidedRecord) -> None:
+        self._found.append(Fact(None if type(entry) is DecidedRecord else self._me, None, entry))
+
+    def _note_durable(self, record: Record) -> None:
+        history = self._history
+        if isinstance(record, IssuedRecord):
+            history.durable_issued.add(record.ballot)
+            history.issued = max(history.issued, record.ballot)
+        elif isinstance(record, PromisedRecord | AcceptedRecord):
+            history.durable_promised = max(history.durable_promised, record.ballot)
+        if isinstance(record, AcceptedRecord):
+            history.durable_votes.add((record.ballot, record.slot))
+            history.held[record.slot] = (record.ballot, record.value)
+            history.highest = max(history.highest, record.slot)

@@ -1,0 +1,235 @@
+"""One node of the explored cluster: a real ``Agreement``, its log, and the steps that it can take.
+
+This module replaces ``Replica`` and the runtime. It contains no consensus rule. It passes each
+message to ``Agreement`` as ``Replica`` does, and executes the effects as the log writer does.
+Wherever ``Replica`` waits for a timer or a client, the step is possible at any time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from enum import Enum
+
+from jepsen_like.explore.bounds import Bounds, voter
+from jepsen_like.explore.fingerprints import Unordered
+from jepsen_like.explore.invariants import Fact, Observer
+from paxos.core.agreement import Agreement, Learned
+from paxos.core.ballot import BALLOT_ZERO
+from paxos.core.config import Change, Configurations
+from paxos.core.effects import Effect, Persist, Send
+from paxos.core.ids import Instant, Voter
+from paxos.core.limits import Limits, Timing
+from paxos.core.messages import Accept, Accepted, Decided, Heartbeat, Nack, Prepare, Promise
+from paxos.core.proposer import Phase
+from paxos.core.records import AcceptedRecord, IssuedRecord, PromisedRecord, Record, replay
+from paxos.core.replicated_clock import Moment
+
+# The clock stands still, and the resend interval vanishes when it is added to the time. Every
+# retransmission is therefore always due, and no timestamp distinguishes two states.
+NOW = Instant(1.0, 0)
+TIMING = Timing(resend_interval_s=1e-30)
+# Promises arrive too late for their clock readings to be stored, which would record their order.
+LATE = Instant(60.0, 0)
+# Every slot gets its own part of a Promise.
+LIMITS = Limits(promise_bytes_max=1)
+CLIENT = 1
+
+
+class Action(Enum):
+    """A step that no message triggers. The value describes it in a trace."""
+
+    CAMPAIGN = "campaigns"
+    SUBMIT = "receives a command from a client"
+    CHANGE = "receives a membership change"
+    RESEND = "retransmits after a timeout"
+    RECONNECT = "reconnects to its peers"
+    ANNOUNCE = "tells its peers what is decided"
+    SYNC = "completes an fsync"
+    CRASH = "crashes and restarts"
+
+
+class Node:
+    """The complete state of one node.
+
+    Attributes:
+        crashes: How often this node may still crash. Once that is 0, its writes complete at once.
+            Without a crash, a slow write only delays messages, which the network does anyway.
+        campaigns: How often it has campaigned.
+        log: Its records, of which the first ``durable`` survive a crash.
+        waiting: Messages that wait for an fsync, each with the value of ``durable`` that it needs.
+        stalled: Whether nothing more becomes durable before the next crash. A step that writes
+            behind an unfinished write stalls the disk. If that write is to survive, it can
+            complete before the step instead.
+    """
+
+    def __init__(self, me: Voter, crashes: int, bounds: Bounds) -> None:
+        self.me = me
+        self.crashes = crashes
+        self.campaigns = 0
+        self.log: tuple[Record, ...] = (PromisedRecord(BALLOT_ZERO),)
+        self.durable = 1
+        self._start(bounds)
+
+    def _start(self, bounds: Bounds) -> Learned:
+        self.log = self.log[: self.durable]
+        self.waiting = Unordered()
+        self.stalled = False
+        self._dropped: Counter[str] = Counter()
+        recovered = replay(self.log)
+        configurations = Configurations(bounds.founding, bounds.alpha)
+        self.agreement = Agreement(
+            self.me, True, configurations, recovered, LIMITS, TIMING, self._dropped
+        )
+        return self.agreement.recall(recovered.held)
+
+    def actions(self, bounds: Bounds) -> list[Action]:
+        """Return the possible actions. The caller limits the total number of campaigns."""
+        agreement, proposer = self.agreement, self.agreement.proposer
+        proposes = self.me.node <= bounds.proposers
+        unchanged = agreement.configurations.latest.version == 1 and not proposer.is_changing
+        possible = {
+            Action.CAMPAIGN: proposes and agreement.may_campaign,
+            Action.SUBMIT: proposer.leading,
+            Action.CHANGE: proposer.leading and unchanged and bool(bounds.change_to),
+            Action.RESEND: proposes,
+            Action.RECONNECT: proposes,
+            Action.ANNOUNCE: agreement.acceptor.highest > 0,
+            Action.SYNC: self.durable < len(self.log),
+            Action.CRASH: self.crashes > 0,
+        }
+        return [action for action in Action if possible[action]]
+
+    def awaits(self, fact: Fact) -> bool:
+        """Return False for a promise that should never affect this node again."""
+        proposer = self.agreement.proposer
+        if not isinstance(fact.content, Promise):
+            return True
+        active = proposer.phase is not Phase.IDLE and proposer.ballot == fact.content.ballot
+        return active and fact.sender not in proposer.promised
+
+    def is_within(self, bounds: Bounds) -> bool:
+        """Return whether all proposals, and the first slots of changes, are within the bounds."""
+        return all(
+            slot + (0 if flight.value.change is None else bounds.alpha) <= bounds.slots
+            for slot, flight in self.agreement.proposer.in_flight.items()
+        )
+
+    def step(self, event: Action | Fact, bounds: Bounds) -> list[Fact]:
+        """Take an action or receive a message. Return what the node sent, wrote and decided.
+
+        Raises:
+            Violation: The step violates an invariant that concerns only this node.
+        """
+        out: list[Effect] = []
+        learned = None
+        if event is Action.CRASH:
+            self.crashes -= 1
+            learned = self._start(bounds)
+        observer = Observer(self.me, self.agreement, self.log, self.durable)
+        if event is Action.CRASH:
+            observer.restarted()
+        elif event is Action.SYNC:
+            self._sync(observer)
+        elif isinstance(event, Action):
+            self._act(event, bounds, out)
+        else:
+            learned = self._receive(event.sender or self.me, event.content, out)
+        if learned is not None:
+            observer.learned(learned.ready)
+            out += learned.writes
+        self.agreement.start_leading(Moment(0, 0), NOW)
+        self.agreement.propose(0, NOW, out)
+        # A request that got no slot is withdrawn. It can be submitted again in any later state.
+        self.agreement.proposer.forget(CLIENT)
+        self.agreement.proposer.submit_change(None)
+        self._dropped.clear()  # statistics, which the core never reads
+        if self.durable < len(self.log) and any(isinstance(e, Persist) and e.records for e in out):
+            self.stalled, self.log, self.waiting = True, self.log[: self.durable], Unordered()
+        for effect in out:
+            self._execute(effect, observer)
+        while not self.crashes and self.durable < len(self.log):
+            self._sync(observer)
+        facts = observer.finish(bounds)
+        if not self.crashes:
+            # No recovery will read the log again, so keep only what the invariants read.
+            kept = [r for r in self.log if isinstance(r, IssuedRecord | AcceptedRecord)]
+            self.log = (*kept, PromisedRecord(self.agreement.acceptor.promised))
+            self.durable = len(self.log)
+        return facts
+
+    def _act(self, action: Action, bounds: Bounds, out: list[Effect]) -> None:
+        agreement, proposer = self.agreement, self.agreement.proposer
+        everyone = bounds.nodes
+        peers = [each for each in everyone if each != self.me]
+        if action is Action.CAMPAIGN:
+            self.campaigns += 1
+            out += agreement.campaign(BALLOT_ZERO, NOW)
+        elif action is Action.SUBMIT:
+            last = max([agreement.learner.decided_through, *proposer.in_flight])
+            proposer.submit(CLIENT, f"{proposer.ballot} after {last}".encode())
+        elif action is Action.CHANGE:
+            proposer.submit_change(Change(bounds.changed))
+        elif action is Action.RESEND:
+            out += agreement.resend(NOW)
+        elif action is Action.RECONNECT:
+            out += [effect for peer in peers for effect in agreement.resend_to(peer)]
+        else:
+            through = agreement.learner.decided_through
+            if proposer.leading and through:
+                out += [Send(p.node, Heartbeat(0, proposer.ballot, True, through)) for p in peers]
+            for after in range(bounds.slots):
+                if values := agreement.decided_above(after):
+                    out += [Send(p.node, Decided(after + 1, values, through)) for p in everyone]
+
+    def _receive(self, sender: Voter, message: object, out: list[Effect]) -> Learned | None:
+        agreement = self.agreement
+        match message:
+            case Prepare():
+                agreement.on_prepare(sender, message, BALLOT_ZERO, NOW.wall, out)
+                self._stop_if_outbid()
+                return None
+            case Promise():
+                return agreement.on_promise(sender, message, LATE)
+            case Accept():
+                if not agreement.on_accept(sender, message, BALLOT_ZERO, out):
+                    return None
+                self._stop_if_outbid()
+                return agreement.on_watermark(message.ballot, message.decided_through)
+            case Accepted():
+                return agreement.on_accepted(sender, message)
+            case Heartbeat():
+                return agreement.on_watermark(message.ballot, message.decided_through)
+            case Decided():
+                return agreement.on_decided(message)
+        raise NotImplementedError(f"the model checker cannot deliver {message}")
+
+    def _stop_if_outbid(self) -> None:
+        if self.agreement.proposer.is_outbid_by(self.agreement.acceptor.promised):
+            self.agreement.stop()
+
+    def _execute(self, effect: Effect, observer: Observer) -> None:
+        if isinstance(effect, Persist):
+            for record in effect.records:
+                observer.staged(record)
+            if self.stalled:
+                return
+            self.log += effect.records
+            then = [(len(self.log), voter(send.to), send.message) for send in effect.then]
+            self.waiting = Unordered((*self.waiting, *then))
+            self._release(observer)
+        elif not isinstance(effect, Send):
+            raise NotImplementedError(f"the model checker cannot execute {effect}")
+        elif not isinstance(effect.message, Nack):  # only leader election reads a Nack
+            observer.sent(voter(effect.to), effect.message)
+
+    def _sync(self, observer: Observer) -> None:
+        """Make one more record durable, so that a crash can keep any prefix of the log."""
+        self.durable += 1
+        observer.synced(self.log[self.durable - 1])
+        self._release(observer)
+
+    def _release(self, observer: Observer) -> None:
+        for needs, to, message in self.waiting:
+            if needs <= self.durable:
+                observer.sent(to, message)
+        self.waiting = Unordered(each for each in self.waiting if each[0] > self.durable)

@@ -1,0 +1,160 @@
+"""Breadth-first search of a state space, and the shortest trace to a violation."""
+
+from __future__ import annotations
+
+import resource
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import NamedTuple
+
+from jepsen_like.explore.bounds import Bounds
+from jepsen_like.explore.invariants import Fact
+from jepsen_like.explore.space import Bits, Move, Space, State, members
+from jepsen_like.sim.invariants import Violation
+from paxos.core.records import AcceptedRecord, DecidedRecord
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The outcome of a search.
+
+    Attributes:
+        states: The number of distinct states found. Symmetric states count once.
+        depth: The number of steps that the search reached. Silent steps do not count.
+        violation: The first violation found, if any.
+        trace: The lines that describe the steps to the violation.
+        exceeded: "time" or "memory" if that limit ended the search.
+    """
+
+    states: int
+    depth: int
+    violation: Violation | None = None
+    trace: tuple[str, ...] = ()
+    exceeded: str | None = None
+
+
+class _Link(NamedTuple):
+    """A state, and the last move of a path to it."""
+
+    depth: int
+    state: State
+    parent: _Link | None
+    place: int
+    move: Move
+
+
+def search(bounds: Bounds, seconds: float, memory_bytes: float) -> Result:
+    """Check every reachable state, until the first violation or until a limit is exceeded.
+
+    Args:
+        bounds: The cluster, and how much may happen in it.
+        seconds: The limit on elapsed time.
+        memory_bytes: The limit on the peak resident memory of this process.
+    """
+    exceeded = partial(_exceeded, time.monotonic() + seconds, memory_bytes)
+    space = Space(bounds)
+    result = visit(space, exceeded)
+    if result.violation is not None or result.exceeded is not None:
+        return result
+    for had_effect in space.stale_deliveries():
+        if had_effect:
+            return visit(Space(bounds, discards=False), exceeded)
+        if limit := exceeded():
+            return replace(result, exceeded=limit)
+    return result
+
+
+def visit(space: Space, exceeded: Callable[[], str | None]) -> Result:
+    """Visit the states in the order of their depth, until ``exceeded`` names a limit."""
+    # Only the keys are canonical. Each link holds states that were really reached, so a trace needs
+    # no renaming.
+    shortest: dict[State, _Link] = {}
+    queues: defaultdict[int, list[_Link]] = defaultdict(list)  # by depth
+    for state in space.initial():
+        link = _Link(0, state, None, 0, Move((), 0, 0))
+        if shortest.setdefault(space.canonical(state), link) is link:
+            queues[0].append(link)
+    depth = 0
+    while queues:
+        depth = min(queues)
+        for link in queues.pop(depth):
+            if limit := exceeded():
+                return Result(len(shortest), depth, exceeded=limit)
+            violation = link.move.violation or space.violation(link.state, link.place)
+            if violation is not None:
+                return Result(len(shortest), depth, violation, _trace(space, link))
+            if shortest[space.canonical(link.state)] is not link:
+                continue  # a shorter path was found after this one
+            for place, move, state in space.successors(link.state):
+                reached = depth + len(move.events)
+                if move.violation is not None:
+                    queues[reached].append(_Link(reached, state, link, place, move))
+                elif (known := shortest.get(state)) is None or reached < known.depth:
+                    state = space.saturated(state)
+                    key = space.canonical(state)
+                    if (known := shortest.get(key)) is None or reached < known.depth:
+                        shortest[key] = _Link(reached, state, link, place, move)
+                        queues[reached].append(shortest[key])
+    return Result(len(shortest), depth)
+
+
+def _exceeded(deadline: float, memory_bytes: float) -> str | None:
+    if time.monotonic() >= deadline:
+        return "time"
+    unit = 1 if sys.platform == "darwin" else 1024
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
+    return "memory" if peak >= memory_bytes else None
+
+
+def _trace(space: Space, link: _Link) -> tuple[str, ...]:
+    """Describe the steps that lead to ``link``, and the silent steps that they need."""
+    steps: list[tuple[int, Bits]] = []
+    while link.parent is not None:
+        steps[:0] = [(link.place, event) for event in link.move.events]
+        link = link.parent
+    *nodes, facts = link.state
+    taken: list[tuple[int, Bits, Bits, bool]] = []  # node index, event, new facts, whether silent
+    for place, event in steps:
+        step = space.step(nodes[place], event)
+        taken.append((place, event, step.facts & ~facts, False))
+        nodes[place], facts = step.node, facts | step.facts
+        before = None
+        while facts != before:
+            before = facts
+            for index, node in enumerate(nodes):
+                for each in space.events(node, space.inbox((facts,), index)):
+                    step = space.step(node, each)
+                    if step.node == node and step.facts & ~facts:
+                        taken.append((index, each, step.facts & ~facts, True))
+                        facts |= step.facts
+    needed, kept = space.ledger, []
+    for place, event, new, silent in reversed(taken):
+        if not silent or new & needed:
+            kept.append((place, event, new))
+            needed |= event
+    lines = []
+    for number, (place, event, new) in enumerate(reversed(kept), 1):
+        cause = space.meaning[event]
+        if isinstance(cause, Fact):
+            text = f"receives {cause.content} from {cause.sender or 'a peer'}"
+        else:
+            text = cause.value
+        lines.append(f"{number:3}. {space.bounds.nodes[place]} {text}")
+        results = (space.meaning[bit] for bit in members(new & needed))
+        lines += [f"       {_describe(each)}" for each in results if isinstance(each, Fact)]
+    return tuple(lines)
+
+
+def _describe(fact: Fact) -> str:
+    content = fact.content
+    if fact.to is not None:
+        return f"sends {content} to {fact.to}"
+    entry = f"{content.value} in slot {content.slot}"
+    if isinstance(content, DecidedRecord):
+        return f"decides {entry}"
+    verb = "durably accepts" if isinstance(content, AcceptedRecord) else "proposes"
+    return f"{verb} {entry} at ballot {content.ballot}"

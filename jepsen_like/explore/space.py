@@ -1,0 +1,290 @@
+"""The state space of a cluster: its initial states, its transitions and its symmetry reduction.
+
+A state is a tuple of integers: each node's fingerprint, then the facts so far as a bit set. The
+facts include every message that was ever sent. Any of them can be delivered at any time, any number
+of times, or never, which covers loss, duplication and reordering.
+
+A node's step depends only on its own state and the event, so the real code runs once for each such
+pair. Every other transition is a table lookup.
+
+Nodes interact only through facts, and more facts only enable more steps. Two reductions follow.
+Neither hides a violation or lengthens its trace:
+
+- A *silent* step adds facts but leaves the node unchanged, as a retransmission does. It is taken as
+  early as possible, so every stored state is *saturated*.
+- A *private* step changes the node but adds no fact, as counting a first vote does. It is taken as
+  late as possible: in one ``Move`` with the node's next step that adds a fact. Private steps are
+  all executed and checked, but the cluster states between them are not stored.
+
+A third reduction discards *stale* promises, which their proposer no longer awaits. That the core
+ignores them is not assumed: ``stale_deliveries`` verifies it after the search.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from functools import cache, lru_cache
+from itertools import combinations_with_replacement
+from typing import NamedTuple
+
+from jepsen_like.explore.bounds import Bounds
+from jepsen_like.explore.fingerprints import Fingerprint, Fingerprints
+from jepsen_like.explore.invariants import Fact, check_ledger
+from jepsen_like.explore.node import Action, Node
+from jepsen_like.sim.invariants import Violation
+
+State = tuple[int, ...]
+Bits = int
+"""A set of actions and facts. Each has one bit, and ``Space.meaning`` maps the bit back to it."""
+
+
+class Step(NamedTuple):
+    """A node's reaction to an event: its next state and its facts, or a violation."""
+
+    event: Bits
+    node: Fingerprint
+    facts: Bits
+    violation: Violation | None = None
+
+
+class Move(NamedTuple):
+    """A node's private steps, followed by one step that adds facts or violates an invariant."""
+
+    events: tuple[Bits, ...]
+    node: Fingerprint
+    facts: Bits
+    violation: Violation | None = None
+
+
+def members(bits: Bits) -> Iterator[Bits]:
+    """Yield the bits of a set, lowest first."""
+    while bits:
+        lowest = bits & -bits
+        yield lowest
+        bits ^= lowest
+
+
+class Space:
+    """The states and transitions within ``bounds``.
+
+    Args:
+        bounds: The cluster and its limits.
+        discards: Whether to discard stale promises.
+
+    Attributes:
+        meaning: The action or fact that each bit stands for.
+        ledger: The facts that are not messages.
+    """
+
+    def __init__(self, bounds: Bounds, discards: bool = True) -> None:
+        self.bounds = bounds
+        self.table = Fingerprints()
+        self.meaning: dict[Bits, Action | Fact] = {}
+        self.ledger: Bits = 0
+        self._bits: dict[Fingerprint, Bits] = {}
+        self._addressed = [0] * len(bounds.nodes)  # the messages to each node
+        self._authored = [0] * len(bounds.nodes)  # the facts that each node may add
+        self._campaign = self._bit(self.table.of(Action.CAMPAIGN))
+        self._discards = discards
+        self._stale: dict[tuple[Fingerprint, Bits], Bits] = {}  # by node and inbox
+        self._next: defaultdict[Fingerprint, set[Fingerprint]] = defaultdict(set)
+        self._symmetries = list(bounds.symmetries())
+        self._renamed: list[dict[Fingerprint, Fingerprint]] = [{} for _ in self._symmetries]
+        # The caches belong to the instance, so that they are freed with it.
+        self.step = cache(self._step)
+        self._inspect: Callable[[Fingerprint], Node] = lru_cache(1024)(self.table.rebuild)
+        self._summary = cache(self._summarize)
+        self._silent = cache(self._find_silent)
+        self._steps = cache(self._find_steps)
+        self._moves = cache(self._find_moves)
+        self._verdict = cache(self._judge)
+        self._rename_facts = cache(self._renamed_facts)
+
+    def initial(self) -> Iterator[State]:
+        """Yield one state for each way to distribute the crashes among the nodes."""
+        bounds = self.bounds
+        for victims in combinations_with_replacement(bounds.nodes, bounds.crashes):
+            yield (*(self.table.of(Node(me, victims.count(me), bounds)) for me in bounds.nodes), 0)
+
+    def inbox(self, state: State, place: int) -> Bits:
+        """Return the messages that the node at index ``place`` can receive."""
+        return state[-1] & self._addressed[place]
+
+    def events(self, node: Fingerprint, inbox: Bits) -> Iterator[Bits]:
+        """Yield the actions and messages that a node can handle, whatever the campaign limit."""
+        return members(self._summary(node)[0] | inbox)
+
+    def successors(self, state: State) -> Iterator[tuple[int, Move, State]]:
+        """Yield each move, with its node's index and the resulting state, not yet saturated."""
+        *nodes, facts = state
+        exhausted = sum([self._summary(node)[1] for node in nodes]) >= self.bounds.ballots
+        for place, node in enumerate(nodes):
+            before, after = nodes[:place], nodes[place + 1 :]
+            inbox, known = facts & self._addressed[place], facts & self._authored[place]
+            for move in self._moves(node, inbox, known, exhausted):
+                yield place, move, (*before, move.node, *after, facts | move.facts)
+
+    def saturated(self, state: State) -> State:
+        """Take silent steps until none adds a fact, and discard the stale promises."""
+        *nodes, facts = state
+        before = None
+        while facts != before:
+            before = facts
+            for place, node in enumerate(nodes):
+                facts |= self._silent(node, facts & self._addressed[place])
+        if self._discards:
+            for place, node in enumerate(nodes[: self.bounds.proposers]):
+                facts &= ~self._find_stale(node, facts & self._addressed[place])
+        return state if facts == state[-1] else (*nodes, facts)
+
+    def stale_deliveries(self) -> Iterator[bool]:
+        """Deliver each discarded promise to every later state of its recipient.
+
+        Yields:
+            Whether the delivery had an effect. If any had, the search may have missed states.
+        """
+        seen = {(node, bit) for (node, _), stale in self._stale.items() for bit in members(stale)}
+        pending = sorted(seen)
+        while pending:
+            node, promise = pending.pop()
+            step = self.step(node, promise)
+            yield step.node != node or step.violation is not None or step.facts & ~self.ledger != 0
+            # The search may have continued from a symmetric state instead of this one.
+            later = {(each, promise) for each in self._next[node]} | {
+                (self._rename(node, number), self._rename_facts(promise, number))
+                for number in range(len(self._symmetries))
+            }
+            pending += later - seen
+            seen |= later
+
+    def violation(self, state: State, place: int) -> Violation | None:
+        """Check the invariants that concern several nodes, after a move of the node ``place``."""
+        return self._verdict(state[-1] & self.ledger, place)
+
+    def canonical(self, state: State) -> State:
+        """Return the least of the states that differ from this one only by a symmetry."""
+        least = state
+        for number, names in enumerate(self._symmetries):
+            nodes = [0] * len(names)
+            for old, node in zip(self.bounds.nodes, state, strict=False):
+                nodes[names[old].node - 1] = self._rename(node, number)
+            if tuple(nodes) <= least[:-1]:
+                least = min(least, (*nodes, self._rename_facts(state[-1], number)))
+        return least
+
+    def _renamed_facts(self, facts: Bits, number: int) -> Bits:
+        if facts & (facts - 1):
+            return sum([self._rename_facts(bit, number) for bit in members(facts)])
+        if not facts:
+            return 0
+        fact = self.table.of(self.meaning[facts])
+        return self._bit(self._rename(fact, number))
+
+    def _rename(self, fingerprint: Fingerprint, number: int) -> Fingerprint:
+        return self.table.renamed(fingerprint, self._symmetries[number], self._renamed[number])
+
+    def _find_stale(self, fingerprint: Fingerprint, inbox: Bits) -> Bits:
+        if (fingerprint, inbox) not in self._stale:
+            node = self._inspect(fingerprint)
+            facts = {bit: self.meaning[bit] for bit in members(inbox)}
+            self._stale[fingerprint, inbox] = sum(
+                bit
+                for bit, fact in facts.items()
+                if isinstance(fact, Fact) and not node.awaits(fact)
+            )
+        return self._stale[fingerprint, inbox]
+
+    def _bit(self, fingerprint: Fingerprint) -> Bits:
+        if fingerprint not in self._bits:
+            bit = self._bits[fingerprint] = 1 << len(self._bits)
+            meaning = self.meaning[bit] = self.table.rebuild(fingerprint)
+            if isinstance(meaning, Fact):
+                self.ledger |= bit if meaning.to is None else 0
+                for place, node in enumerate(self.bounds.nodes):
+                    self._addressed[place] |= bit if meaning.to == node else 0
+                    self._authored[place] |= bit if meaning.sender in (node, None) else 0
+        return self._bits[fingerprint]
+
+    def _summarize(self, fingerprint: Fingerprint) -> tuple[Bits, int]:
+        """Return a node's possible actions, and how often it has campaigned."""
+        node = self._inspect(fingerprint)
+        actions = sum(self._bit(self.table.of(action)) for action in node.actions(self.bounds))
+        return actions, node.campaigns
+
+    def _step(self, fingerprint: Fingerprint, event: Bits) -> Step:
+        node: Node = self.table.rebuild(fingerprint)
+        try:
+            facts = node.step(self.meaning[event], self.bounds)
+        except Violation as violation:
+            return Step(event, fingerprint, 0, violation)
+        except NotImplementedError:
+            raise  # a gap in the model checker, not a bug in the core
+        except Exception as error:  # noqa: BLE001 - reported as a violation of invariant 0
+            return Step(event, fingerprint, 0, Violation(0, f"{node.me} raises {error!r}"))
+        if not node.is_within(self.bounds):
+            return Step(event, fingerprint, 0)
+        bits = {self._bit(self.table.of(fact)) for fact in facts}
+        result = self.table.of(node)
+        self._next[fingerprint].add(result)
+        return Step(event, result, sum(bits))
+
+    def _find_silent(self, node: Fingerprint, inbox: Bits) -> Bits:
+        facts = 0
+        for event in self.events(node, inbox):
+            if event != self._campaign and (step := self.step(node, event)).node == node:
+                facts |= step.facts
+        return facts
+
+    def _find_steps(self, node: Fingerprint, inbox: Bits, exhausted: bool) -> list[Step]:
+        """Return the steps that are not silent, each with the facts of the silent ones after it."""
+        steps = []
+        for event in self.events(node, inbox):
+            if exhausted and event == self._campaign:
+                continue
+            step = self.step(node, event)
+            if step.violation is not None:
+                steps.append(step)
+            elif step.node != node:
+                steps.append(Step(event, step.node, step.facts | self._silent(step.node, inbox)))
+        return steps
+
+    def _find_moves(
+        self, start: Fingerprint, inbox: Bits, known: Bits, exhausted: bool
+    ) -> list[Move]:
+        """Search one node's private steps breadth-first.
+
+        The search also follows private steps after the end of a move. What they reach first needs
+        no move of its own, because those steps can be postponed.
+        """
+        moves: list[Move] = []
+        known |= self._silent(start, inbox)  # including promises that were discarded as stale
+        seen = {(start, 0)}
+        unfinished, finished = [Move((), start, 0)], list[Move]()
+        while unfinished:
+            level, unfinished, finished = finished + unfinished, [], []
+            for events, node, added, _ in level:
+                for event, result, facts, violation in self._steps(node, inbox, exhausted):
+                    new = facts & ~(known | added)
+                    if event == self._campaign:
+                        new |= event  # never private: it uses up a ballot that all nodes share
+                    if added and (new or violation is not None):
+                        continue
+                    if violation is not None:
+                        return [*moves, Move((*events, event), node, 0, violation)]
+                    if (result, added | new) not in seen:
+                        seen.add((result, added | new))
+                        move = Move((*events, event), result, added | new)
+                        (finished if move.facts else unfinished).append(move)
+                        if new:
+                            moves.append(move._replace(facts=new & ~self._campaign))
+        return moves
+
+    def _judge(self, ledger: Bits, place: int) -> Violation | None:
+        entries = [self.meaning[bit] for bit in members(ledger)]
+        try:
+            facts = [each for each in entries if isinstance(each, Fact)]
+            check_ledger(facts, self.bounds, self.bounds.nodes[place])
+        except Violation as violation:
+            return violation
+        return None

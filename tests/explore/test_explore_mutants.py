@@ -1,0 +1,49 @@
+"""The model checker finds the mutants of the consensus core that fit small bounds."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.mutation.patches import ROOT, patched_copy, read_patches
+
+ONE_BALLOT = "--voters 2 --proposers 1 --ballots 1"
+ONE_CHANGE = "--voters 1 --proposers 1 --ballots 1 --slots 3 --change-to 2"
+
+FOUND = {
+    "A1": ("--voters 2 --quorums 1 2", 2),
+    "A3": (f"{ONE_BALLOT} --crashes 1", 7),
+    "A4": (f"{ONE_BALLOT} --crashes 1", 7),
+    "A5": (f"{ONE_BALLOT} --crashes 1", 2),
+    "A7": ("--voters 1", 10),
+    "B1": ("--voters 1", 4),
+    "B5": (ONE_BALLOT, 8),
+    "B6": (f"{ONE_BALLOT} --crashes 1", 8),
+    "B7": ("--voters 1 --slots 2", 0),
+    "B10": (f"{ONE_BALLOT} --crashes 1", 7),
+    "B12": ("--voters 1 --slots 2", 5),
+    "B15": (f"{ONE_BALLOT} --slots 3", 8),
+    "B16": ("--voters 1 --proposers 1 --crashes 1", 2),
+    "B17": ("--quorums 1 2", 8),
+    "B19": (ONE_BALLOT, 3),
+    "B24": ("--voters 1 --proposers 1", 4),
+    "C1": (f"{ONE_BALLOT} --slots 2", 5),
+    "C2": ("", 1),
+    "C10": (ONE_BALLOT, 8),
+    "G5": (ONE_CHANGE, 8),
+    "G15": (ONE_CHANGE, 8),
+}
+"""For each mutant, the options that find it and the invariant that it violates."""
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("name", FOUND)
+def test_mutant_is_found(name):
+    options, invariant = FOUND[name]
+    (patch,) = read_patches(ROOT / "tests" / "mutants", [name])
+    with patched_copy(patch) as tree:
+        command = [sys.executable, "-m", "jepsen_like", "explore", *options.split()]
+        done = subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert f"no: violation of I{invariant} " in done.stdout
