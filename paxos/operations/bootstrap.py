@@ -27,7 +27,7 @@ from pathlib import Path
 from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, StorageKind
 from paxos.cluster.http_addresses import with_consecutive_ports, with_http
-from paxos.cluster.machines import load_machines
+from paxos.cluster.machines import MachineInvalid, load_machines
 from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
 from paxos.core.acl import ACCESS, AccessControlList
@@ -36,7 +36,7 @@ from paxos.core.errors import ensure
 from paxos.core.messages import SnapshotName
 from paxos.core.sessions import SessionTable
 from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
-from paxos.core.state_machine import Numbered, StateMachine
+from paxos.core.state_machine import Numbered, StateMachine, supported_versions
 from paxos.core.versions import VERSIONS, Versions
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import ADMINISTRATOR, DIRECTORY, FIRST_SETTINGS, Authority
@@ -181,7 +181,7 @@ def _initial_parts(
     for section, parts in groupby(known, key=attrgetter("section")):
         while ahead and ahead[0] < section:
             name = ahead.pop(0)
-            yield from _state(name, machines[name])
+            yield from _added(name, machines[name])
         if section == VERSIONS:
             versions.restore(part.chunk for part in parts)
             yield from (SnapshotPart(VERSIONS, chunk) for chunk in versions.capture())
@@ -192,7 +192,20 @@ def _initial_parts(
         else:
             yield from parts
     for name in ahead:
-        yield from _state(name, machines[name])
+        yield from _added(name, machines[name])
+
+
+def _added(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
+    """Return the parts of a state machine that the old cluster did not run.
+
+    It has no activation entry, so it starts at version 1 and is then migrated.
+    """
+    if supported_versions(machine)[0] > 1:
+        raise MachineInvalid(
+            f"state machine {name!r} is not in the backup, so it starts at version 1, which its"
+            " code does not support: remove its oldest_version"
+        )
+    return _state(name, machine)
 
 
 def _skip_issued_numbers(

@@ -397,7 +397,7 @@ class ConfigCopy(EdgeConfig):
 def _check_upload_size(asked: list[str], operations: Fields) -> None:
     """Reject a write whose upload would be too large. It has a condition on each touched key."""
     changes = [each[1:] for each in operations if each[0] != form.GET]
-    touched = [(key,) for key in {*asked, *(each[1] for each in operations)}]
+    touched = [(key,) for key in dict.fromkeys([*asked, *(each[1] for each in operations)])]
     size = _UPLOAD_RESERVE_BYTES + sum(
         _ENTRY_BYTES + sum(len(part.encode() if type(part) is str else part) for part in entry)
         for entry in (*changes, *touched)

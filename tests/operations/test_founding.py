@@ -176,6 +176,16 @@ def test_machines_that_the_old_cluster_did_not_run_begin_empty_on_every_node(
     trio.run(_use_all, made)
 
 
+def test_added_machine_that_lacks_version_1_is_refused_before_a_cluster_exists(old, monkeypatch):
+    for name in ("oldest_version", "machine_version"):
+        monkeypatch.setattr(f"statemachines.task_log.TaskLog.{name}", 2, raising=False)
+    like = replace(old, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
+    plan = replace(founding(old, 1), like=like)
+    with pytest.raises(ConfigurationInvalid, match="'tasks' is not in the backup"):
+        bootstrap_from(state(THROUGH), plan)
+    assert not list(plan.directory.iterdir())
+
+
 def test_node_of_a_cluster_founded_without_a_machine_refuses_to_run_it(old: ClusterFile) -> None:
     made = bootstrap_from(state(THROUGH), founding(old, 1))
     wider = replace(made, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
