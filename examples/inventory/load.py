@@ -31,7 +31,7 @@ def main(ports: list[int]) -> bool:
         signal.signal(number, lambda *_: stop.set())
     acknowledged: list[str] = []
     for count, port in enumerate(itertools.cycle(ports)):
-        if stop.is_set():
+        if stop.wait(0.005):  # at most 200 writes per second
             break
         if call(port, "POST", f"/stock/item-{count}?count=1") is not None:
             acknowledged.append(f"item-{count}")
