@@ -289,6 +289,7 @@ class Node(StepOrder):
         self._taken: Sequence[Taken] = ()  # frames received for the current iteration
         self._leader: NodeId = 0  # as last logged
         self._last_leader: NodeId = 0  # the last one that was known
+        self._versions: dict[str, int] = {}  # as last logged
         self._requests = RequestStats(self._now.monotonic)
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
         self._forwarder: Forwarder | None = None
@@ -644,6 +645,7 @@ class Node(StepOrder):
         if now >= self._due and now >= self._replica.next_deadline():
             self._handle(DeadlinePassed(self._writer.log_end))
             self._note_leader()
+            self._note_versions()
             shown = listening.get(self.url)
             if shown is not None:
                 shown.tokens = self._replica.executor.rights.tokens
@@ -883,6 +885,12 @@ class Node(StepOrder):
                 self._last_leader = leader
             ballot = self._status().ballot
             self._log.info("leader changed", leader=leader, ballot=str(ballot))
+
+    def _note_versions(self) -> None:
+        for name, (entry, slot) in self._replica.executor.versions.active.items():
+            if self._versions.get(name) != entry.version:
+                self._versions[name] = entry.version
+                self._log.info("machine version", machine=name, version=entry.version, slot=slot)
 
     def _status_for(self, client: ClientId) -> bytes:
         """Return the status as JSON. With ACLs, stored data is redacted for non-administrators."""

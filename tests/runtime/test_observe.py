@@ -12,7 +12,9 @@ import pytest
 import structlog
 import trio
 
+import paxos
 from paxos.logging import setup as log_setup
+from tests.runtime.conftest import Ledger
 
 
 @pytest.fixture(autouse=True)
@@ -120,3 +122,15 @@ def test_line_that_is_written_beside_the_logger_looks_like_one_of_its_own():
     told = json.loads(log_setup.log_line("json", "log lines were lost", lines=2))
     assert (told["event"], told["level"], told["lines"]) == ("log lines were lost", "warning", 2)
     assert "log lines were lost" in log_setup.log_line("console", "log lines were lost", lines=2)
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_node_logs_the_version_in_force_once() -> None:
+    stream = io.StringIO()
+    log_setup.configure("json", stream=stream)
+    machine = type("Second", (Ledger,), {"machine_version": 2})()
+    async with paxos.open_node(paxos.memory_cluster(1), 1, machines={"ledger": machine}):
+        await trio.sleep(10)  # virtual time
+    lines = [json.loads(line) for line in stream.getvalue().splitlines()]
+    (line,) = [line for line in lines if line["event"] == "machine version"]
+    assert (line["machine"], line["version"]) == ("ledger", 2)
