@@ -364,6 +364,12 @@ def test_migration_that_fails_on_a_copy_is_not_activated_and_is_retried_later():
     assert fleet.status(fleet.leader).migration_error == ""
 
 
+def test_migration_that_succeeded_on_a_copy_is_not_rehearsed_again():
+    fleet = running(Letters, Letters, Letters)
+    fleet.deploy(letters(b"a", machine_version=2, common_schema=lambda *_: None))
+    assert (fleet.versions(), fleet.machine[fleet.leader].rehearsals) == ([1, 1, 1], 1)
+
+
 # --- the executor ---------------------------------------------------------------------------------
 
 
