@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import shlex
+import shutil
 from pathlib import Path
 
 import click
 import pytest
 from click.testing import CliRunner, Result
 
+import paxos
+from examples.bank import Deposit
 from paxos.cli import main
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import ENVIRONMENT
@@ -116,6 +119,15 @@ def cluster_of_alice(home: Path) -> Path:
     return config
 
 
+def copy_of_a_node(home: Path) -> None:
+    """Run a typed state machine, and leave its cluster file and a copy of its data in ``home``."""
+    config = stopped_cluster(home, "--replicas", "1", "--machine", "bank=examples.bank:machine")
+    with paxos.blocking.open_node(config, 1) as node:
+        paxos.typed.BlockingClient(node.client, "bank").submit(Deposit("ann", 1))
+    shutil.copytree(config.parent / "node-1", home / "copy-of-node-1")
+    shutil.copy(config, home)
+
+
 @pytest.mark.parametrize("line", [*examples(main), *(line for _, line in EXAMPLES)])
 def test_example_of_a_help_text_typed_as_it_stands_works(
     line: str, home: Path, task_cluster: Replicas
@@ -137,6 +149,8 @@ def test_example_of_a_help_text_typed_as_it_stands_works(
     if set(NEEDS_BACKUP) & set(words):
         made = task_cluster("backup", "monday.backup")
         assert made.exit_code == 0, made.output
+    if "--replay" in words:
+        copy_of_a_node(home)
     # Ports are this machine's choice; the examples name the usual ones.
     for node in task_cluster.nodes:
         line = line.replace(f"tcp://127.0.0.1:700{node}", task_cluster.url(node))
