@@ -53,9 +53,9 @@ class ForgetsLostAttempts(Client):
 class NumbersFromOneInEachPass(Client):
     """Numbers of ended requests are given out again."""
 
-    def _number(self, session: _Session) -> list[_Request]:
+    def _number(self, session: _Session, below: int) -> list[_Request]:
         session.following = max(session.sent, default=0) + 1
-        return super()._number(session)
+        return super()._number(session, below)
 
 
 class AcknowledgesTooMuch(Client):
@@ -72,9 +72,9 @@ class AcknowledgesTooMuch(Client):
 class IgnoresTheWindow(Client):
     """More numbers are under way than the replicas keep results for."""
 
-    def _number(self, session: _Session) -> list[_Request]:
+    def _number(self, session: _Session, below: int) -> list[_Request]:
         options, self._options = self._options, type(self._options)()
-        taken = super()._number(session)
+        taken = super()._number(session, below)
         self._options = options
         return taken
 
