@@ -157,7 +157,8 @@ class Rollout:
             is_right = node.facts.restoring < self._switched()
         else:
             is_behind = version == 2 or (number == 1 and self.model.used_addition)
-            is_right = number < BOTH and is_behind and node in self._excused
+            is_removed = node.voter not in self._invariants.timeline.latest.everyone
+            is_right = number < BOTH and is_behind and (is_removed or node in self._excused)
         require(is_right, 20, "{} stops with release {}: {}", node.voter, number, error)
         self._invariants.marks.hit("node refused code that could not run the log")
         if self._world.tracing:

@@ -15,6 +15,7 @@ Safety does not depend on this module. A node that cannot run an activation stop
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -28,6 +29,9 @@ from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import Activate, Support, Supports
 from paxos.core.state_machine import Described
 from paxos.core.versions import for_batch
+
+RECHECK_S = 2.0
+"""How often the leader asks again those members whose code differs from its own."""
 
 REHEARSAL_RETRY_S = 60.0
 """How long the leader waits before it retries a migration that failed on a copy of the state."""
@@ -90,6 +94,7 @@ class Activation:
         self._own = tuple(self._versions.supported.values())
         self.is_needed = bool(self._own)
         self._reports: dict[Voter, _Report] = {}
+        self._recheck_at = -math.inf
         # The inputs and result of the last schema comparison, by state machine.
         self._compared: dict[str, tuple[object, bytes | None]] = {}
         self._rehearsed: dict[str, int] = {}  # the version whose migration last succeeded
@@ -130,7 +135,8 @@ class Activation:
     def on_supports(self, peer: Voter, m: Supports, out: list[Effect]) -> None:
         """Record a peer's report, and answer if it asks for this node's."""
         machines = {support.machine: support for support in m.machines}
-        self._reports[peer] = _Report(machines, self._agreement.learner.decided_through)
+        if peer not in self._reports or self._reports[peer].machines != machines:
+            self._reports[peer] = _Report(machines, self._agreement.learner.decided_through)
         if m.wants_answer:
             out.append(Send(peer.node, Supports(False, self._own)))
 
@@ -141,11 +147,21 @@ class Activation:
             report.is_proven = True
 
     def ask(self, now: Instant, out: list[Effect]) -> None:
-        """Request the missing reports of reachable members."""
-        if self._is_enabled:
-            reached = self._elector.reached(now)
-            missing = [v for v in self._peers() if v in reached and v not in self._reports]
-            out.extend(Send(voter.node, Supports(True, self._own)) for voter in missing)
+        """Request the missing reports of reachable members, and recheck those that differ.
+
+        A delayed report of a member's previous process would otherwise block a version forever.
+        """
+        if not self._is_enabled:
+            return
+        rechecks = now.monotonic >= self._recheck_at
+        if rechecks:
+            self._recheck_at = now.monotonic + RECHECK_S
+        reached = self._elector.reached(now)
+        for voter in self._peers():
+            report = self._reports.get(voter)
+            differs = report is not None and report.machines != self._versions.supported
+            if voter in reached and (report is None or (rechecks and differs)):
+                out.append(Send(voter.node, Supports(True, self._own)))
 
     def _peers(self) -> list[Voter]:
         members = self._agreement.configurations.latest.members

@@ -6,7 +6,7 @@ import pytest
 
 from paxos import codec
 from paxos.core import versions
-from paxos.core.activation import REHEARSAL_RETRY_S
+from paxos.core.activation import RECHECK_S, REHEARSAL_RETRY_S
 from paxos.core.config import FEATURE, FEATURE_VERSIONS, Part
 from paxos.core.divergence.detector import NOT_COMPUTED
 from paxos.core.effects import Send
@@ -201,6 +201,18 @@ def test_lost_report_is_requested_again():
     fleet.run(2.0, lambda transit: not isinstance(transit.message, Supports))
     assert fleet.versions() == [1, 1, 1]
     fleet.run(0.5)
+    assert fleet.versions() == [2, 2, 2]
+
+
+def test_delayed_report_of_a_previous_process_does_not_block_the_version():
+    fleet = running(Notes2, Notes2, Notes)
+    fleet.stop(3)
+    fleet.run(2.0)
+    fleet.code[3] = Notes2
+    fleet.start(3)
+    fleet.settle()
+    fleet.handle(fleet.leader, Received(fleet.identity[3], Supports(False, ())))
+    fleet.run(RECHECK_S + 1.0)
     assert fleet.versions() == [2, 2, 2]
 
 
