@@ -158,7 +158,10 @@ class Rollout:
         else:
             is_behind = version == 2 or (number == 1 and self.model.used_addition)
             is_removed = node.voter not in self._invariants.timeline.latest.everyone
-            is_right = number < BOTH and is_behind and (is_removed or node in self._excused)
+            # A new cluster has no data, and does not wait for a member whose report is missing.
+            was_missed = is_behind and number < self.model.first_release()
+            is_excused = is_removed or was_missed or node in self._excused
+            is_right = number < BOTH and is_behind and is_excused
         require(is_right, 20, "{} stops with release {}: {}", node.voter, number, error)
         self._invariants.marks.hit("node refused code that could not run the log")
         if self._world.tracing:

@@ -5,7 +5,7 @@ forgotten when the connection closes, because the node may return with other cod
 state machines and are not asked.
 
 - The version rises to the highest that every member has reported, so one member that is down
-  delays it. A new cluster has no data to lose, and waits only for the members that are connected.
+  delays it. A new cluster has no data to lose, and uses the reports that it has at its first batch.
 - The schema is what the members have in common. It widens only when every member has reported. It
   narrows when a member returns with older code, which makes a rollback possible.
 

@@ -86,6 +86,11 @@ class StockModel:
         count = bisect_right(self._changed_at, slot)
         return self._entries[count - 1] if count else None
 
+    def first_release(self) -> int:
+        """Return the oldest release that can run the activation in the cluster's first batch."""
+        version, accepted = self._accepted[0]
+        return 3 if version == 2 else 2 if "Double" in accepted else 1
+
     def _is_addition(self, command: bytes) -> bool:
         name, fields = msgpack.unpackb(command)
         is_accepted = fields.keys() <= self._accepted[-1][1].get(name, set())
