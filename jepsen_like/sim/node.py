@@ -199,7 +199,10 @@ class SimNode(Machine):
             records = [codec.decode_record(codec.encode_record(record)) for record in records]
         snapshot = None
         if found.snapshot is not None:
-            snapshot = found.snapshot, recall(self.disk, found.snapshot)
+            stored = recall(self.disk, found.snapshot)
+            snapshot = found.snapshot, stored
+            # A crash may have come between writing the snapshot and reporting it as saved.
+            self._invariants.snapshots.found(found.snapshot, lambda: stored)
         return replay(records, snapshot, found.compacted_through, found.unknown)
 
     def _open_desk(self) -> SnapshotDesk:

@@ -36,6 +36,7 @@ class NodeFacts:
         open: The slots in ``held`` that no durable record marks as decided.
         known: The value of each slot that recovery would treat as decided.
         snapshot_through: The slot of its latest durable snapshot.
+        wiped_snapshot_through: That slot at the time when the removed node was wiped.
         compacted_through: The highest slot for which it requested compaction.
         doubt: Slots whose accepted values were lost to corruption and are not yet repaired.
         restoring: The slot of the snapshot from which its state machines are being restored.
@@ -72,6 +73,7 @@ class NodeFacts:
     open: dict[Slot, None] = field(default_factory=dict)
     known: dict[Slot, Value] = field(default_factory=dict)
     snapshot_through: Slot = 0
+    wiped_snapshot_through: Slot = 0
     compacted_through: Slot = 0
     doubt: dict[Slot, None] = field(default_factory=dict)
     restoring: Slot = 0
@@ -146,4 +148,4 @@ class NodeFacts:
         self.known.clear()
         self.open.clear()
         self.doubt.clear()
-        self.snapshot_through = 0
+        self.wiped_snapshot_through, self.snapshot_through = self.snapshot_through, 0

@@ -85,10 +85,7 @@ class Snapshots:
         first = self._names.setdefault((name.through, has_state), name)
         if recall is not None:
             self._kept.setdefault(name, []).append(recall)
-        if recall is not None and self.canonical is not None and name not in self._contents:
-            snapshot = recall()
-            parts = [(section, self.canonical(chunk)) for section, chunk in snapshot.parts()]
-            self._contents[name] = (snapshot.head, parts)
+            self.found(name, recall)
         if first != name and self._contents.get(name, name) == self._contents.get(first):
             self._marks.hit("snapshots differed only in an error text")
         elif first != name:
@@ -96,6 +93,13 @@ class Snapshots:
             why = self._difference(name, first)
             require(False, 6, text, facts.voter, name, first, why)
         facts.snapshot_through = max(facts.snapshot_through, name.through)
+
+    def found(self, name: SnapshotName, recall: Recall) -> None:
+        """Record the contents of a snapshot on a node's disk, if they are needed to compare it."""
+        if self.canonical is not None and name not in self._contents:
+            snapshot = recall()
+            parts = [(section, self.canonical(chunk)) for section, chunk in snapshot.parts()]
+            self._contents[name] = (snapshot.head, parts)
 
     def _difference(self, name: SnapshotName, first: SnapshotName) -> str:
         """Describe how two snapshots differ, if both are still readable."""
@@ -140,10 +144,12 @@ class Snapshots:
             For each configuration in which the full voters with a snapshot that covers slot
                 ``through`` are not a phase 2 quorum, the names of those voters.
         """
+        # A lagging witness may still count a removed voter that has since been wiped. That is safe,
+        # because the removal was settled only when its successors had stored all earlier slots.
         have = frozenset(
             each.voter
             for each in self._facts.values()
-            if each.executes and each.snapshot_through >= through
+            if each.executes and max(each.snapshot_through, each.wiped_snapshot_through) >= through
         )
         keepers = [(each.quorums, each.full_voters & have) for each in self._timeline.live(decided)]
         return [
