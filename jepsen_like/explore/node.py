@@ -24,7 +24,7 @@ from paxos.core.proposer import Phase
 from paxos.core.records import AcceptedRecord, IssuedRecord, PromisedRecord, Record, replay
 from paxos.core.replicated_clock import Moment
 
-# The clock stands still, and the resend interval vanishes when it is added to the time. Every
+# The clock is frozen, and the resend interval rounds to zero when it is added to the time. Every
 # retransmission is therefore always due, and no timestamp distinguishes two states.
 NOW = Instant(1.0, 0)
 TIMING = Timing(resend_interval_s=1e-30)

@@ -1,8 +1,8 @@
 """Annotation-driven serialization for typed state machines.
 
 ``form_of`` builds a serializer from a type annotation, and defines which types are supported. A
-decoded value equals the original and has the same type. Decoding creates every mutable value anew,
-so a request shares none with the state or with another request.
+decoded value equals the original and has the same type. Decoding creates a new object for every
+mutable value, so a request shares none with the state or with another request.
 """
 
 from __future__ import annotations
