@@ -69,7 +69,9 @@ FEATURE_HIDDEN_PATHS = 6
 """The feature level at which a command's refusal omits paths that the caller may not read."""
 FEATURE_SHARED_USE = 6
 """The feature level at which ``SharedUse`` admits callers other than the owner."""
-FEATURE = FEATURE_VERSIONS
+FEATURE_KV = 7
+"""The feature level at which the configuration store accepts any key and etcd's operations."""
+FEATURE = FEATURE_KV
 """The highest feature level that this release supports."""
 
 NODES_MAX = 99
