@@ -140,12 +140,12 @@ $(VENV)/.oldest: $(VENV)/.made pyproject.toml .ci/oldest.py
 	$(PY) -m venv --clear $(OLDEST)
 	$(PY) .ci/oldest.py >$(OLDEST)/constraints.txt
 	$(OLDEST)/bin/python -m pip --disable-pip-version-check --quiet install --no-compile \
-		--constraint $(OLDEST)/constraints.txt --editable '.[test,formats,secure]'
+		--constraint $(OLDEST)/constraints.txt --editable '.[test,etcd,formats,secure]'
 	@touch $@
 
 $(VENV)/.bench: $(VENV)/.made pyproject.toml
 	$(BENCH_PYTHON) -m venv --clear $(BENCHED)
-	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test]'
+	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd]'
 	@touch $@
 
 $(VENV)/.docs: $(VENV)/.dev
@@ -153,5 +153,5 @@ $(VENV)/.docs: $(VENV)/.dev
 	@touch $@
 
 $(VENV)/.dev: $(VENV)/.runtime
-	$(PIP) install --editable '.[test,dev,formats,schemas,secure]'
+	$(PIP) install --editable '.[test,dev,etcd,formats,schemas,secure]'
 	@touch $@

@@ -1,0 +1,88 @@
+"""The interface between the protocols and the services: calls, handlers and status codes."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Any, TypeAlias
+
+
+class Code(IntEnum):
+    """A gRPC status code."""
+
+    OK = 0
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+    UNAUTHENTICATED = 16
+
+
+class RpcError(Exception):
+    """The status with which a call fails. etcd's clients match both the code and the text."""
+
+    def __init__(self, code: Code, message: str) -> None:
+        super().__init__(code, message)
+        self.code = code
+        self.message = message
+
+    def __str__(self) -> str:
+        return self.message
+
+
+@dataclass(slots=True, eq=False)
+class Connection:
+    """One TCP connection, shared by its calls.
+
+    Attributes:
+        tls: Whether the connection is encrypted.
+        peer: What the TLS handshake proved about the client, or None.
+        state: Data that the handlers keep for the lifetime of the connection.
+    """
+
+    tls: bool = False
+    peer: Any = None
+    state: dict[Any, Any] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """One gRPC call or JSON request.
+
+    Attributes:
+        connection: The connection that carries the call.
+        authority: The `host:port` that the client addressed, or "" if it named none.
+        metadata: The request headers, by lower-case name.
+    """
+
+    connection: Connection
+    authority: str = ""
+    metadata: Mapping[str, str] = field(default_factory=dict)
+
+
+# An instance of a class in `messages`. These classes are built at import, so they have no stubs.
+Message: TypeAlias = Any
+# Sends one response. It blocks while the client does not read. Tasks may share it.
+Send: TypeAlias = Callable[[Message], Awaitable[None]]
+Unary: TypeAlias = Callable[[Call, Message], Awaitable[Message]]
+# Watch, LeaseKeepAlive and Observe. The requests end when the client has finished sending, and the
+# call ends when the handler returns.
+Stream: TypeAlias = Callable[[Call, AsyncIterator[Message], Send], Awaitable[None]]
+# By gRPC path, such as "/etcdserverpb.KV/Put".
+Handlers: TypeAlias = Mapping[str, Unary | Stream]
+# Answers a GET request with an HTTP status and a JSON object.
+Page: TypeAlias = Callable[[Call], Awaitable[tuple[int, Mapping[str, Any]]]]
+# By URL path, such as "/version".
+Pages: TypeAlias = Mapping[str, Page]
