@@ -57,7 +57,8 @@ class Release:
 V0_2 = Release("0.2.0", "e21afd8", (1, 2))
 V0_3 = Release("0.3.0", "20b0b91", (3, 4))
 V0_4 = Release("0.4.0", "4c45648", (5,))
-RELEASES = (V0_2, V0_3, V0_4)
+V0_5 = Release("0.5.0", "fbea87e", (6,))
+RELEASES = (V0_2, V0_3, V0_4, V0_5)
 SINCE_0_3 = RELEASES[1:]
 """The releases whose recordings include edges, command results and a typed state machine."""
 

@@ -18,7 +18,8 @@ pytestmark = pytest.mark.costly
 
 
 @pytest.mark.parametrize(
-    ("version", "rule"), [("0.3.0", "refuse"), ("0.3.0", "site-wins"), ("0.4.0", "refuse")]
+    ("version", "rule"),
+    [("0.3.0", "site-wins"), *((each.version, "refuse") for each in release.SINCE_0_3)],
 )
 @pytest.mark.parametrize("site", SITES, ids=lambda site: site.name)
 def test_pending_writes_arrive_once_and_in_order(

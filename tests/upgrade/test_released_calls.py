@@ -20,6 +20,16 @@ from tests.mutation.command import mutants_command
 from tests.upgrade import public_api, surface
 
 
+def each_release(releases):
+    """Parametrize a test by release. From 0.5.0 on, the cases are in the slow suite."""
+    slow = release.RELEASES[3:]
+    cases = [
+        pytest.param(each, id=each.version, marks=[pytest.mark.slow] * (each in slow))
+        for each in releases
+    ]
+    return pytest.mark.parametrize("recorded", cases)
+
+
 def report_of(module, environment):
     """Run a module as a program and return the JSON that it prints."""
     return json.loads(subprocess.check_output([sys.executable, module.__file__], env=environment))
@@ -67,7 +77,7 @@ def test_functions_of_the_release_take_what_they_took(released):
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("recorded", release.SINCE_0_3, ids=lambda each: each.version)
+@each_release(release.SINCE_0_3)
 def test_public_api_of_the_release_has_its_names_and_takes_what_it_took(unpacked, recorded, api):
     before = report_of(public_api, release.environment(unpacked(recorded)))
     assert {
@@ -84,7 +94,7 @@ def test_public_api_of_the_release_has_its_names_and_takes_what_it_took(unpacked
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("recorded", release.RELEASES, ids=lambda each: each.version)
+@each_release(release.RELEASES)
 def test_commands_of_the_release_have_the_flags_that_they_had(unpacked, recorded):
     released = report_of(surface, release.environment(unpacked(recorded)))
     assert "paxos config put --if-value" in released["commands"]
