@@ -62,7 +62,10 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import fail_malformed
 
 FORMAT: Final = 1
-"""The first field of every command, query and response."""
+"""The first field of every response, and of a request whose keys are paths."""
+
+FORMAT_ANY_KEY: Final = 2
+"""The first field of a request that may name any non-empty key, and from which no key is hidden."""
 
 PUT: Final = 1
 DELETE: Final = 2

@@ -1,0 +1,1 @@
+"""The commands and queries with etcd's semantics, on the keys of the configuration store."""

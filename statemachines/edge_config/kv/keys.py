@@ -1,0 +1,71 @@
+"""The order-preserving mapping between etcd's binary keys and the store's text keys.
+
+A key that is valid UTF-8 is stored as that text. Any other key is stored as::
+
+    head + MARK + tail
+
+``head`` is the valid part, followed by the greatest character that sorts below the invalid bytes.
+``MARK`` is U+10FFFF twice, so the result sorts after every other text that starts with ``head``.
+``tail`` is the original bytes from the last character of ``head`` on, as Latin-1. A valid key that
+contains ``MARK`` is escaped in the same way, at its first ``MARK``.
+
+A native client can write a text that contains ``MARK`` and is not such an escape. Ranges and
+watches report that key as its UTF-8 bytes, but those bytes do not address it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import Final
+
+from paxos.core.state_machine import CommandFailed
+from statemachines.edge_config.format import DEFAULT_LIMITS, EdgeConfigLimits, check_key
+
+_GREATEST: Final = "\U0010ffff"
+_MARK: Final = _GREATEST * 2
+_SURROGATES: Final = range(0xD800, 0xE000)
+_CHARACTERS: Final = range(0x110000 - len(_SURROGATES))
+
+
+def key_to_text(key: bytes) -> str:
+    """Return the text under which the store keeps ``key``. This also maps the ends of ranges."""
+    try:
+        valid, invalid = key.decode(), b""
+    except UnicodeDecodeError as error:
+        valid, invalid = key[: error.start].decode(), key[error.start :]
+    if _MARK in valid:
+        head = valid[: valid.index(_MARK)]
+    elif invalid:
+        head = (valid + _character_below(invalid)).rstrip(_GREATEST)
+    else:
+        return valid
+    return head + _MARK + key[len(head[:-1].encode()) :].decode("latin-1")
+
+
+def text_to_key(text: str) -> bytes:
+    """Return the binary key for a key of the store; the inverse of ``key_to_text``."""
+    if _MARK in text:
+        head, _, tail = text.partition(_MARK)
+        key = head[:-1].encode() + tail.encode("latin-1", "replace")
+        if key_to_text(key) == text:
+            return key
+    return text.encode()
+
+
+def is_path(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bool:
+    """Return whether ``key`` is valid in format 1, the only format of releases up to 0.5.0."""
+    try:
+        check_key(key, limits)
+    except CommandFailed:
+        return False
+    return True
+
+
+def _character_below(invalid: bytes) -> str:
+    count = bisect_left(_CHARACTERS, invalid[:4], key=lambda number: _character(number).encode())
+    return _character(count - 1)
+
+
+def _character(number: int) -> str:
+    """Return the character with this rank among those that UTF-8 can encode."""
+    return chr(number if number < _SURROGATES.start else number + len(_SURROGATES))
