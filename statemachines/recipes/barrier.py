@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import (
@@ -17,16 +16,24 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS
 from statemachines.recipes import SECONDS
 from statemachines.recipes.deadline import Unanswered
+from statemachines.recipes.fenced import Place
 from statemachines.recipes.key_layout import place
 from statemachines.recipes.lease_holder import Held, LeaseLostInDoubt
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import changed, join, keys_below
+from statemachines.recipes.wait_queue import changed, join, keys_below, position
 
 _MET = b"met"
 """The value that releases a waiter.
 
 The value is written to each waiter's own key, because the other members of the group may leave
 before that waiter checks.
+"""
+
+_ORDERED_GROUPS = 4
+"""The number of groups at the head of the queue that are formed in order of arrival.
+
+In a burst, the callers behind them form groups with their neighbors. Otherwise all of them would
+list the whole queue and compete to release its first group.
 """
 
 
@@ -68,9 +75,10 @@ class Barrier(Held):
         self._size = size
 
     async def _take(self, store: EdgeConfigClient, lease: int) -> None:
-        key = (await join(store, self._prefix, lease)).key
+        mine = await join(store, self._prefix, lease)
+        key = mine.key
         try:
-            await self._gather(store, key)
+            await self._gather(store, mine)
         except LeaseLost:
             if not await self._was_counted(store, key):
                 raise
@@ -82,16 +90,35 @@ class Barrier(Held):
             if not await self._was_counted(store, key):
                 raise
 
-    async def _gather(self, store: EdgeConfigClient, key: str) -> None:
-        """Release every complete group, and wait until the waiter with ``key`` is released."""
-        # Each caller lists the keys after writing its own, so the last caller sees the whole group.
-        while True:
-            present, _ = await keys_below(store, self._prefix)
-            waiting = [item for item in present if item.version == 1]
-            if len(waiting) < self._size or all(item.key != key for item in waiting):
+    async def _gather(self, store: EdgeConfigClient, mine: Place) -> None:
+        """Release complete groups while ``mine`` is waiting, and wait until it is released."""
+        # The last caller of a group has all the others ahead of it, so a caller with fewer can
+        # leave the work to a later one.
+        while (ahead := (await position(store, mine)).ahead or 0) >= self._size - 1:
+            waiting = []
+            if ahead >= _ORDERED_GROUPS * self._size:
+                waiting = await self._neighbors(store, mine.key)
+            if len(waiting) < self._size:
+                present, _ = await keys_below(store, self._prefix)
+                waiting = [item for item in present if item.version == 1]
+            if len(waiting) < self._size or all(item.key != mine.key for item in waiting):
                 break
-            await self._open(store, waiting[: self._size])
-        await _met(store, key)
+            group = waiting[: self._size]
+            if await self._open(store, group) and any(item.key == mine.key for item in group):
+                return
+        await _met(store, mine.key)
+
+    async def _neighbors(self, store: EdgeConfigClient, key: str) -> list[KeySummary]:
+        """Return waiters in key order from ``key`` on, until they are enough for a group."""
+        waiting: list[KeySummary] = []
+        start: str | None = key
+        while start is not None and len(waiting) < self._size:
+            page = await store.summary_page(
+                self._prefix, start=start, limit=2 * self._size, level="session"
+            )
+            waiting += [item for item in page.items if item.version == 1]
+            start = page.next_key
+        return waiting
 
     async def _was_counted(self, store: EdgeConfigClient, key: str) -> bool:
         """Return whether a waiter was released, even if its key has been deleted since.
@@ -113,17 +140,20 @@ class Barrier(Held):
         assert kept is not None
         await self._wait_for(kept.drop(), None)
 
-    async def _open(self, store: EdgeConfigClient, group: Sequence[KeySummary]) -> None:
-        """Release a group, unless a member has left or another caller has already released it."""
+    async def _open(self, store: EdgeConfigClient, group: Sequence[KeySummary]) -> bool:
+        """Release a group. Return False if a member has left or has already been released."""
         leases = [int(item.key.removeprefix(self._prefix)) for item in group]
-        with suppress(LeaseEnded):
-            await store.transaction(
+        try:
+            done = await store.transaction(
                 [Condition(item.key, "revision", "==", item.mod_revision) for item in group],
                 [
                     Put(item.key, _MET, BYTES, lease=lease)
                     for item, lease in zip(group, leases, strict=True)
                 ],
             )
+        except LeaseEnded:
+            return False
+        return done.succeeded
 
 
 async def _met(store: EdgeConfigClient, key: str) -> None:

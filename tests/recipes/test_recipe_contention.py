@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import Any
 
 import pytest
@@ -10,8 +11,10 @@ import trio
 
 import paxos
 from statemachines.edge_config import format as form
+from statemachines.recipes.barrier import Barrier, _met, meet
 from statemachines.recipes.lock import Lock
 from statemachines.recipes.semaphore import Semaphore
+from statemachines.recipes.wait_queue import keys_below
 from tests.client.ways import MACHINES
 
 
@@ -271,6 +274,59 @@ def test_meetings_of_four_let_sixteen_go_on_four_at_a_time() -> None:
                 nursery.start_soon(come)
         assert gone == 16
         assert await keys(client, "") == []
+
+    run(scenario)
+
+
+def barrier_bytes_read(callers: int, size: int) -> int:
+    read = []
+
+    async def scenario(client: Any) -> None:
+        watched = Watched(client)
+        async with trio.open_nursery() as nursery:
+            for _ in range(callers):
+                nursery.start_soon(partial(meet, watched, "it", size, seconds=60, wait=None))
+        read.append(watched.bytes_read)
+
+    run(scenario)
+    return read[0]
+
+
+def test_barrier_for_ten_times_the_callers_reads_at_most_fifteen_times_the_bytes() -> None:
+    assert barrier_bytes_read(120, 120) <= 15 * barrier_bytes_read(12, 12)
+
+
+def test_barrier_with_a_burst_of_many_groups_reads_a_bounded_amount_per_caller() -> None:
+    assert barrier_bytes_read(300, 3) <= 20 * barrier_bytes_read(30, 3)
+
+
+class ListingBarrier(Barrier):
+    """The barrier up to release 0.5.0, in which every caller lists all waiters."""
+
+    async def _gather(self, store: Any, mine: Any) -> None:
+        while True:
+            present, _ = await keys_below(store, self._prefix)
+            waiting = [item for item in present if item.version == 1]
+            if len(waiting) < self._size or all(item.key != mine.key for item in waiting):
+                break
+            await self._open(store, waiting[: self._size])
+        await _met(store, mine.key)
+
+
+def test_barrier_shared_with_released_clients_and_nodes_releases_only_whole_groups() -> None:
+    async def scenario(client: Any) -> None:
+        kinds = [(Barrier, client), (ListingBarrier, client), (Barrier, Listing(client))]
+        async with trio.open_nursery() as nursery:
+            for number in range(40):
+                kind, connection = kinds[number % 3]
+                nursery.start_soon(kind(connection, "it", 4, seconds=60)._pass)
+        released: Counter[int] = Counter()
+        async for change in client.config.watch("meeting/", after=0):
+            if change.value == b"met":
+                released[change.revision] += 1
+            if released.total() == 40:
+                break
+        assert list(released.values()) == [4] * 10
 
     run(scenario)
 
