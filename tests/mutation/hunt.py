@@ -169,7 +169,7 @@ def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Finding]]:
         seeds = range(first, min(first + count, base + patch.seeds))
         try:
             found = [
-                Finding(each["seed"], f"I{each['invariant']}", each["text"], each["seconds"])
+                _finding(each)
                 for each in simulate(tree, seeds, "--profile", patch.simulation, "--no-shrink")
             ]
         except Hangs as hangs:
@@ -180,6 +180,12 @@ def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Finding]]:
         strange += found
         first, count = seeds.stop, 4 * count
     return patch.seeds, strange[:1]
+
+
+def _finding(violation: dict[str, Any]) -> Finding:
+    """Convert a violation. The ``edges`` profile names its properties instead of numbering them."""
+    check = f"I{violation['invariant']}" if "invariant" in violation else violation["name"]
+    return Finding(violation["seed"], check, violation["text"], violation.get("seconds"))
 
 
 # --- in the copy ---------------------------------------------------------------------------------
@@ -259,5 +265,5 @@ def control(results: Sequence[Result]) -> tuple[dict[str, int], list[Finding]]:
         for (profile, base), count in bases.items():
             seeds = range(base, base + count)
             for each in simulate(tree, seeds, "--profile", profile, "--no-shrink"):
-                findings.append(Finding(each["seed"], f"I{each['invariant']}", each["text"]))
+                findings.append(_finding(each))
     return {"tests": len(tests), "cluster": sum(bases.values())}, findings
