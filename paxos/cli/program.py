@@ -115,6 +115,10 @@ COMMAND_GROUPS = {
             "paxos.cli.cluster.edge:edge",
             "Run an edge: a site's local copy of selected keys.",
         ),
+        "gateway": (
+            "paxos.cli.cluster.gateway:gateway",
+            "Serve etcd's v3 API, for clients in any language.",
+        ),
         "upgrade": (
             "paxos.cli.cluster.upgrade:upgrade",
             "Show node releases and raise the feature level.",

@@ -30,7 +30,7 @@ ENDLESS = {
 }
 """What is added to commands that would take their time."""
 
-ELSEWHERE = {"serve", "edge", "demo", "worker", "--present", "--follow"}
+ELSEWHERE = {"serve", "edge", "gateway", "demo", "worker", "--present", "--follow"}
 """What runs until it is told to stop, or takes long: it has tests of its own."""
 
 

@@ -1,0 +1,174 @@
+"""``paxos gateway``: a stateless process that serves etcd's v3 API from the configuration store."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import click
+import trio
+
+from paxos.cli.cluster.serve import is_open, log_options, stop_on_signal
+from paxos.cli.connect import exit_statuses
+from paxos.cli.exits import CommandError, Exit
+from paxos.cli.help_examples import CommandWithExamples
+from paxos.cli.options import (
+    TIMEOUT_S,
+    Seconds,
+    Target,
+    config_option,
+    resolve_target,
+    split_endpoints,
+)
+from paxos.cli.output import print_json
+from paxos.cli.service_streams import serve_streams
+from paxos.exception_groups import plain_errors
+from paxos.logging import setup as log_setup
+from paxos.monitoring.systemd import tell_service_manager
+from paxos.transport import TransportError
+from transports import address
+
+EXAMPLES = [
+    ("serve etcd's clients on this machine, at etcd's default port", "paxos gateway"),
+    (
+        "serve reads and watches from an edge, even while it is offline",
+        "paxos gateway --endpoints tcp://127.0.0.1:7101",
+    ),
+    (
+        "run one of two gateways, so that clients such as Patroni can fail over",
+        "paxos gateway --listen 0.0.0.0:2379 --advertise https://a:2379 --advertise https://b:2379",
+    ),
+]
+
+
+def _check_listen(_ctx: click.Context, _param: click.Parameter, value: str) -> str:
+    try:
+        return str(address.parse(f"http://{value}", "http"))
+    except TransportError:
+        raise click.BadParameter(f"{value!r} is not HOST:PORT, such as 127.0.0.1:2379") from None
+
+
+def _check_advertise(
+    _ctx: click.Context, _param: click.Parameter, values: tuple[str, ...]
+) -> tuple[str, ...]:
+    urls = [url.strip() for value in values for url in value.split(",")]
+    try:
+        addresses = [address.parse(url, "http", "https") for url in urls]
+    except TransportError as error:
+        raise click.BadParameter(str(error)) from None
+    return tuple(f"{urlsplit(url).scheme}://{at}" for url, at in zip(urls, addresses, strict=True))
+
+
+@click.command(cls=CommandWithExamples, examples=EXAMPLES)
+@config_option(required=False)
+@click.option(
+    "--endpoints",
+    callback=split_endpoints,
+    metavar="URL,...",
+    help="The URLs of replicas or of an edge, instead of a cluster file.",
+)
+@click.option(
+    "--listen",
+    default="127.0.0.1:2379",
+    show_default=True,
+    callback=_check_listen,
+    metavar="HOST:PORT",
+    help="Client address, for gRPC and JSON. It uses TLS if the cluster does.",
+)
+@click.option(
+    "--advertise",
+    multiple=True,
+    callback=_check_advertise,
+    metavar="URL",
+    help="A gateway's URL for etcd's member list. Repeat for each gateway, this one first. "
+    "Default: only this gateway, at the address that the client used.",
+)
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=Seconds(min=0, min_open=True),
+    default=TIMEOUT_S,
+    show_default=True,
+    metavar="DURATION",
+    help="Timeout per request to the cluster, including the time to find a replica.",
+)
+@log_options
+def gateway(
+    *,
+    config_file: Path | None,
+    endpoints: tuple[str, ...] | None,
+    listen: str,
+    advertise: tuple[str, ...],
+    timeout_s: float,
+    log_format: log_setup.LogFormat,
+    log_level: str,
+) -> None:
+    """Serve etcd's v3 API, for clients in any language.
+
+    etcdctl, Patroni and etcd's client libraries use the same keys as `paxos config`. A gateway
+    stores nothing, so you can run several. It starts and keeps running while the cluster is down.
+
+    When the gateway accepts clients, it prints one line of JSON to standard output, with the fields
+    "event" ("ready") and "listen" (its URL). Logs go to standard error. On SIGTERM or SIGINT, it
+    exits with status 0 within 5 seconds.
+    """
+    _require_extra()
+    target = resolve_target(config_file, endpoints, timeout_s, as_json=False)
+    serve_streams(
+        lambda lines, why: json.dumps({"event": "lost", "lines": lines, "detail": why}),
+        lambda lines, why: log_setup.log_line(
+            log_format, "log lines were lost", lines=lines, why=why
+        ),
+    )
+    log_setup.configure(log_format, log_level)
+    with exit_statuses(), plain_errors():
+        trio.run(_run_until_stopped, target, listen, advertise)
+
+
+def _require_extra() -> None:
+    for module, package in (("h2", "h2"), ("google", "protobuf"), ("google.protobuf", "protobuf")):
+        if importlib.util.find_spec(module) is None:
+            raise CommandError(
+                Exit.USAGE,
+                f"the gateway needs the package {package}, which is not installed",
+                "Install the extra etcd: pip install 'multipaxos[etcd]'",
+            )
+
+
+async def _run_until_stopped(target: Target, listen: str, advertise: Sequence[str]) -> None:
+    from paxos.gateway import server  # lazy: `--help` works without the extra
+
+    opening = server.open_gateway(
+        target.source, listen, advertise=advertise, timeout_s=target.timeout_s
+    )
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(stop_on_signal, signals, nursery.cancel_scope)
+            try:
+                async with opening as url:
+                    _warn_if_open(url)
+                    print_json({"event": "ready", "listen": url})
+                    tell_service_manager("READY=1", f"STATUS=listens on {url}")
+                    try:
+                        await trio.sleep_forever()
+                    finally:
+                        tell_service_manager("STOPPING=1")
+            except server.FeatureLevelTooLow as error:
+                raise CommandError(
+                    Exit.REFUSED,
+                    str(error),
+                    "Install this release on every replica, then run `paxos upgrade`.",
+                ) from error
+
+
+def _warn_if_open(url: str) -> None:
+    if is_open(url.replace("http://", "tcp://")):
+        log_setup.logger().warning(
+            "NOT ENCRYPTED: any client that reaches this port can read and change every key",
+            url=url,
+            advice="listen on loopback, or enable TLS on the cluster; see docs/etcd.md",
+        )

@@ -1,0 +1,133 @@
+"""The member list, status, alarm list, ``/version`` and ``/health``.
+
+The members are gateways, not replicas, because clients connect to the addresses that they find in
+the list. Every gateway accepts writes, so each one reports itself as the leader.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+from collections.abc import Mapping, Sequence
+from functools import cache
+from typing import Any
+
+from paxos.gateway.callers import Callers
+from paxos.gateway.errors import NO_LEADER
+from paxos.gateway.leader_probe import LeaderProbe
+from paxos.gateway.wire import messages
+from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, Pages, RpcError
+
+ETCD_VERSION = "3.5.13"
+"""The version reported to clients, which choose routes and features by it.
+
+It is the first 3.5 release from which Kubernetes requests progress notifications.
+"""
+
+_TERM = 1  # constant, because Patroni avoids a member whose term is below one that it has seen
+
+
+class Cluster:
+    """This gateway's view of the cluster, in etcd's terms.
+
+    Args:
+        callers: The gateway's callers.
+        leader: The leader probe.
+        url: The URL that this gateway listens on.
+        advertise: The URLs of all gateways, this one first. If empty, the member list has only this
+            gateway, at the address that the caller used.
+    """
+
+    def __init__(
+        self, callers: Callers, leader: LeaderProbe, url: str, advertise: Sequence[str]
+    ) -> None:
+        self._callers = callers
+        self._client = callers.own.client
+        self._leader = leader
+        self._url = url
+        self._advertise = tuple(dict.fromkeys(advertise))
+        self._member_id = _id_of(advertise[0] if advertise else f"{socket.gethostname()} {url}")
+
+    def header(self, revision: int) -> Message:
+        """Return the header of a response at ``revision``."""
+        return messages.ResponseHeader(
+            cluster_id=_id_of(self._client.cluster),
+            member_id=self._member_id,
+            revision=revision,
+            raft_term=_TERM,
+        )
+
+    def handlers(self) -> Handlers:
+        """Return the handlers of the Cluster and Maintenance services."""
+        return {
+            "/etcdserverpb.Cluster/MemberList": self._member_list,
+            "/etcdserverpb.Maintenance/Status": self._status,
+            "/etcdserverpb.Maintenance/Alarm": self._alarm,
+        }
+
+    def pages(self) -> Pages:
+        """Return the pages, which need no authentication."""
+        return {"/version": self._version, "/health": self._health}
+
+    async def _member_list(self, call: Call, _request: Message) -> Message:
+        # No authentication, as in etcd: some clients read the list before they log in.
+        members = {_id_of(url): url for url in self._advertise}
+        if not members:
+            scheme = "https" if call.connection.tls else "http"
+            authority = _usable_authority(call.authority)
+            members[self._member_id] = f"{scheme}://{authority}" if authority else self._url
+        return messages.MemberListResponse(
+            header=self.header(0),
+            members=[
+                messages.Member(
+                    ID=member, name=url.partition("://")[2], peerURLs=[url], clientURLs=[url]
+                )
+                for member, url in members.items()
+            ],
+        )
+
+    async def _status(self, call: Call, _request: Message) -> Message:
+        async with self._callers.of(call) as caller:
+            if not self._leader.has_leader:
+                return messages.StatusResponse(
+                    header=self.header(0), version=ETCD_VERSION, raftTerm=_TERM, errors=[NO_LEADER]
+                )
+            status = await caller.kv.status()
+        return messages.StatusResponse(
+            header=self.header(status.revision),
+            version=ETCD_VERSION,
+            dbSize=status.state_bytes,
+            dbSizeInUse=status.state_bytes,
+            leader=self._member_id,
+            raftIndex=status.slot,
+            raftAppliedIndex=status.slot,
+            raftTerm=_TERM,
+        )
+
+    async def _alarm(self, call: Call, request: Message) -> Message:
+        # A full quota needs no alarm: writes succeed again as soon as there is room.
+        if request.action == messages.AlarmRequest.ACTIVATE:
+            raise RpcError(Code.UNIMPLEMENTED, "paxos: alarms cannot be activated")
+        async with self._callers.of(call):
+            return messages.AlarmResponse(header=self.header(0))
+
+    async def _version(self, _call: Call) -> tuple[int, Mapping[str, Any]]:
+        return 200, {"etcdserver": ETCD_VERSION, "etcdcluster": "3.5.0"}
+
+    async def _health(self, _call: Call) -> tuple[int, Mapping[str, Any]]:
+        if await self._leader.probe():
+            return 200, {"health": "true", "reason": ""}
+        return 503, {"health": "false", "reason": "RAFT NO LEADER"}
+
+
+def _usable_authority(authority: str) -> str:
+    """Return ``authority`` if it is ``host:port``, else "". etcd's Go client may send a label."""
+    host, _, port = authority.rpartition(":")
+    is_address = host and port.isdecimal() and not set(host) & set("/#;= ")
+    return authority if is_address else ""
+
+
+@cache
+def _id_of(name: str) -> int:
+    """Return a stable ID of 63 bits, which also fits a signed integer, or 0 for an empty name."""
+    return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8]) >> 1 if name else 0

@@ -1,0 +1,186 @@
+"""The KV service: conversion between etcd's messages and the store's requests and results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from paxos.gateway.callers import Callers
+from paxos.gateway.wire import messages
+from paxos.gateway.wire.rpc import Call, Handlers, Message
+from statemachines.edge_config.kv.types import (
+    Compare,
+    DeleteRange,
+    DeleteResult,
+    KeyNotFound,
+    KeyValue,
+    Put,
+    PutResult,
+    Range,
+    RangeResult,
+    Txn,
+    TxnResult,
+)
+
+Header: TypeAlias = Callable[[int], Message]
+"""Builds the ``ResponseHeader`` for a revision."""
+
+# The field that holds the operand, by compare target.
+_OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
+
+
+def handlers(callers: Callers, header: Header) -> Handlers:
+    """Return the handlers of the KV service."""
+
+    async def range_(call: Call, request: Message) -> Message:
+        async with callers.of(call) as caller:
+            result = await caller.kv.range(_range(request), serializable=request.serializable)
+        return _range_response(result, header)
+
+    async def put(call: Call, request: Message) -> Message:
+        async with callers.of(call) as caller:
+            return _put_response(await caller.kv.put(_put(request)), header)
+
+    async def delete_range(call: Call, request: Message) -> Message:
+        async with callers.of(call) as caller:
+            return _delete_response(await caller.kv.delete(_delete(request)), header)
+
+    async def txn(call: Call, request: Message) -> Message:
+        async with callers.of(call) as caller:
+            return _txn_response(await caller.kv.txn(_txn(request)), header)
+
+    async def compact(call: Call, request: Message) -> Message:
+        async with callers.of(call) as caller:
+            revision = await caller.kv.compact(request.revision)
+        return messages.CompactionResponse(header=header(revision))
+
+    return {
+        "/etcdserverpb.KV/Range": range_,
+        "/etcdserverpb.KV/Put": put,
+        "/etcdserverpb.KV/DeleteRange": delete_range,
+        "/etcdserverpb.KV/Txn": txn,
+        "/etcdserverpb.KV/Compact": compact,
+    }
+
+
+def key_value(item: KeyValue) -> Message:
+    """Return the message for a key and its value."""
+    return messages.KeyValue(
+        key=item.key,
+        value=item.value,
+        create_revision=item.create_revision,
+        mod_revision=item.mod_revision,
+        version=item.version,
+        lease=item.lease,
+    )
+
+
+# --- requests ---
+
+
+def _range(request: Message) -> Range:
+    return Range(
+        request.key,
+        request.range_end,
+        limit=request.limit,
+        revision=request.revision,
+        sort_order=request.sort_order,
+        sort_target=request.sort_target,
+        keys_only=request.keys_only,
+        count_only=request.count_only,
+        min_mod_revision=request.min_mod_revision,
+        max_mod_revision=request.max_mod_revision,
+        min_create_revision=request.min_create_revision,
+        max_create_revision=request.max_create_revision,
+    )
+
+
+def _put(request: Message) -> Put:
+    return Put(
+        request.key,
+        request.value,
+        lease=request.lease,
+        prev_kv=request.prev_kv,
+        ignore_value=request.ignore_value,
+        ignore_lease=request.ignore_lease,
+    )
+
+
+def _delete(request: Message) -> DeleteRange:
+    return DeleteRange(request.key, request.range_end, prev_kv=request.prev_kv)
+
+
+def _txn(request: Message) -> Txn:
+    return Txn(
+        tuple(map(_compare, request.compare)),
+        tuple(map(_operation, request.success)),
+        tuple(map(_operation, request.failure)),
+    )
+
+
+def _compare(request: Message) -> Compare:
+    # An unset operand counts as zero, as in etcd. The store rejects an unknown target.
+    is_known = 0 <= request.target < len(_OPERANDS)
+    operand = getattr(request, _OPERANDS[request.target]) if is_known else 0
+    return Compare(request.key, request.range_end, request.target, request.result, operand)
+
+
+def _operation(request: Message) -> Range | Put | DeleteRange | Txn:
+    match request.WhichOneof("request"):
+        case "request_range":
+            return _range(request.request_range)
+        case "request_put":
+            return _put(request.request_put)
+        case "request_delete_range":
+            return _delete(request.request_delete_range)
+        case "request_txn":
+            return _txn(request.request_txn)
+        case _:
+            raise KeyNotFound("a transaction has an empty operation")  # etcd's error for this
+
+
+# --- responses ---
+
+
+def _range_response(result: RangeResult, header: Header) -> Message:
+    return messages.RangeResponse(
+        header=header(result.revision),
+        kvs=map(key_value, result.kvs),
+        more=result.more,
+        count=result.count,
+    )
+
+
+def _put_response(result: PutResult, header: Header) -> Message:
+    previous = None if result.prev_kv is None else key_value(result.prev_kv)
+    return messages.PutResponse(header=header(result.revision), prev_kv=previous)
+
+
+def _delete_response(result: DeleteResult, header: Header) -> Message:
+    return messages.DeleteRangeResponse(
+        header=header(result.revision),
+        deleted=result.deleted,
+        prev_kvs=map(key_value, result.prev_kvs),
+    )
+
+
+def _txn_response(result: TxnResult, header: Header) -> Message:
+    return messages.TxnResponse(
+        header=header(result.revision),
+        succeeded=result.succeeded,
+        responses=[_operation_response(each, header) for each in result.results],
+    )
+
+
+def _operation_response(
+    result: RangeResult | PutResult | DeleteResult | TxnResult, header: Header
+) -> Message:
+    match result:
+        case RangeResult():
+            return messages.ResponseOp(response_range=_range_response(result, header))
+        case PutResult():
+            return messages.ResponseOp(response_put=_put_response(result, header))
+        case DeleteResult():
+            return messages.ResponseOp(response_delete_range=_delete_response(result, header))
+        case TxnResult():
+            return messages.ResponseOp(response_txn=_txn_response(result, header))

@@ -1,0 +1,171 @@
+"""The queue of a lock or an election: the keys under ``NAME/``, ordered by creation revision.
+
+This is the layout of etcd's client-side recipes, so both kinds of client exclude each other. All
+waiters of one identity share one copy of a queue, which follows the changes under the prefix. A
+handover therefore takes constant work, however many callers wait.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import groupby
+
+import trio
+
+from paxos.errors import ConnectionDenied, RequestRefused
+from statemachines.edge_config.kv.client import KvClient
+from statemachines.edge_config.kv.types import Event, KeyCompacted, KeyValue, Range
+
+RETRY_S = 0.5
+"""The pause before a request is repeated while the cluster is unavailable."""
+
+
+def key_range(name: bytes) -> tuple[bytes, bytes]:
+    """Return the first key and the end of the range that holds the queue ``name``."""
+    return name + b"/", name + b"0"
+
+
+class Queue:
+    """A copy of one queue.
+
+    Attributes:
+        entries: The keys, oldest first.
+        revision: The revision that the copy reflects, or 0 before it is loaded.
+    """
+
+    def __init__(self, kv: KvClient, name: bytes) -> None:
+        self._kv = kv
+        self._range = key_range(name)
+        self.entries: OrderedDict[bytes, KeyValue] = OrderedDict()
+        self.revision = 0
+
+    @property
+    def first(self) -> KeyValue | None:
+        """The entry of the lock's holder or the election's leader."""
+        return next(iter(self.entries.values()), None)
+
+    async def advance(self) -> Iterator[list[bytes] | None]:
+        """Wait for changes, through outages too, and return an iterator that applies them.
+
+        Each step applies one revision and yields the keys that it changed, or None if the whole
+        copy was reloaded.
+        """
+        while True:
+            try:
+                if not self.revision:
+                    await self._load()
+                    return iter([None])
+                changes = await self._kv.changes(*self._range, self.revision, wait=True)
+                return self._apply(changes.events, changes.through)
+            except KeyCompacted:
+                self.revision = 0
+            except ConnectionDenied:
+                raise
+            except RequestRefused:
+                await trio.sleep(RETRY_S)
+
+    async def _load(self) -> None:
+        result = await self._kv.range(Range(*self._range))
+        ordered = sorted(result.kvs, key=lambda each: each.create_revision)
+        self.entries = OrderedDict((each.key, each) for each in ordered)
+        self.revision = result.revision
+
+    def _apply(self, events: tuple[Event, ...], through: int) -> Iterator[list[bytes]]:
+        for revision, group in groupby(events, lambda event: event.kv.mod_revision):
+            changed = sorted(group, key=lambda event: event.kv.key)
+            for event in changed:
+                if event.deleted:
+                    self.entries.pop(event.kv.key, None)
+                else:
+                    self.entries[event.kv.key] = event.kv
+            self.revision = revision
+            yield [event.kv.key for event in changed]
+        self.revision = max(self.revision, through)
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    key: bytes
+    created: int
+    done: trio.Event = field(default_factory=trio.Event)
+    first_at: int | None = None
+
+
+class _SharedQueue:
+    """A queue and the calls that wait in it."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.waiters: dict[bytes, list[_Waiter]] = {}
+        self.following = trio.CancelScope()
+        self.error: Exception | None = None
+
+    async def follow(self) -> None:
+        with self.following:
+            try:
+                while True:
+                    for changed in await self.queue.advance():
+                        for key in self.waiters if changed is None else changed:
+                            self.wake(key)
+                        if first := self.queue.first:
+                            self.wake(first.key)
+            except Exception as error:  # noqa: BLE001 - every waiter raises it
+                self.error = error
+                for waiters in self.waiters.values():
+                    for waiter in waiters:
+                        waiter.done.set()
+
+    def wake(self, key: bytes) -> None:
+        """Wake the waiters for ``key`` if it is first or was deleted."""
+        queue = self.queue
+        entry = queue.entries.get(key)
+        for waiter in self.waiters.get(key, ()):
+            if queue.revision < waiter.created:
+                continue
+            if entry is None or entry.create_revision != waiter.created:
+                waiter.first_at = None
+                waiter.done.set()
+            elif entry is queue.first:
+                waiter.first_at = queue.revision
+                waiter.done.set()
+
+
+class Queues:
+    """The queues in which this gateway's callers wait.
+
+    Args:
+        nursery: Runs one task per queue and identity.
+    """
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        self._shared: dict[tuple[KvClient, bytes], _SharedQueue] = {}
+
+    async def wait(self, kv: KvClient, name: bytes, key: bytes, created: int) -> int | None:
+        """Wait until ``key``, which was created at revision ``created``, is first in its queue.
+
+        Returns:
+            A revision at which the key was first, or None if it was deleted.
+        """
+        shared = self._shared.get((kv, name))
+        if shared is None or shared.error is not None:
+            shared = self._shared[kv, name] = _SharedQueue(Queue(kv, name))
+            self._nursery.start_soon(shared.follow)
+        waiter = _Waiter(key, created)
+        shared.waiters.setdefault(key, []).append(waiter)
+        try:
+            shared.wake(key)
+            await waiter.done.wait()
+        finally:
+            shared.waiters[key].remove(waiter)
+            if not shared.waiters[key]:
+                del shared.waiters[key]
+            if not shared.waiters:
+                shared.following.cancel()
+                if self._shared.get((kv, name)) is shared:
+                    del self._shared[kv, name]
+        if waiter.first_at is None and shared.error is not None:
+            raise shared.error
+        return waiter.first_at

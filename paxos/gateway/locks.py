@@ -1,0 +1,220 @@
+"""The Lock and Election services."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import NamedTuple
+
+import trio
+
+from paxos.client.undoable import CLEANUP_S
+from paxos.core.errors import PaxosError
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import ConnectionDenied, OutcomeUnknown, RequestRefused
+from paxos.gateway.callers import Callers
+from paxos.gateway.errors import LEASE_NOT_FOUND
+from paxos.gateway.kv import Header, key_value
+from paxos.gateway.lock_queue import RETRY_S, Queue, Queues, key_range
+from paxos.gateway.wire import messages
+from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError, Send
+from paxos.logging.setup import logger
+from statemachines.edge_config.kv.client import KvClient
+from statemachines.edge_config.kv.types import (
+    Compare,
+    CompareResult,
+    CompareTarget,
+    DeleteRange,
+    LeaseNotFound,
+    Put,
+    Range,
+    SortOrder,
+    SortTarget,
+    Txn,
+)
+
+DEFAULT_TTL_S = 60
+"""The TTL of the lease that is granted for a request without one, as in etcd."""
+
+_CREATE, _MOD = CompareTarget.CREATE, CompareTarget.MOD
+_EQUAL, _GREATER = CompareResult.EQUAL, CompareResult.GREATER
+
+
+def handlers(callers: Callers, header: Header, nursery: trio.Nursery) -> Handlers:
+    """Return the handlers of both services. Their background tasks run in ``nursery``."""
+    service = _Service(callers, header, nursery)
+    return {
+        "/v3lockpb.Lock/Lock": service.lock,
+        "/v3lockpb.Lock/Unlock": service.unlock,
+        "/v3electionpb.Election/Campaign": service.campaign,
+        "/v3electionpb.Election/Proclaim": service.proclaim,
+        "/v3electionpb.Election/Leader": service.leader,
+        "/v3electionpb.Election/Observe": service.observe,
+        "/v3electionpb.Election/Resign": service.resign,
+    }
+
+
+class _Entry(NamedTuple):
+    """A call's key in a queue, with the revisions of its creation and of this call's write."""
+
+    name: bytes
+    key: bytes
+    lease: int
+    created: int
+    written: int
+
+    def withdrawal(self) -> Txn:
+        """Return the transaction that removes the key of a call that did not get the lock.
+
+        Calls with the same lease share a key, for example when a client retries through another
+        gateway. The key must stay if one of the others may have been told that it holds the lock:
+        a later call, which has rewritten the key, or an earlier one, if the key is first.
+        """
+        delete = (DeleteRange(self.key),)
+        is_latest = Compare(self.key, b"", _MOD, _EQUAL, self.written)
+        if self.created == self.written:
+            return Txn((is_latest,), delete, ())
+        is_first = Compare(*key_range(self.name), _CREATE, _GREATER, self.created - 1)
+        return Txn((is_latest,), (Txn((is_first,), (), delete),), ())
+
+
+class _Service:
+    """The handlers. Errors have the code UNKNOWN, as in etcd, where a client runs these calls."""
+
+    def __init__(self, callers: Callers, header: Header, nursery: trio.Nursery) -> None:
+        self._callers = callers
+        self._header = header
+        self._nursery = nursery
+        self._queues = Queues(nursery)
+
+    async def lock(self, call: Call, request: Message) -> Message:
+        entry, revision = await self._acquire(call, request, b"", "mutex")
+        return messages.LockResponse(header=self._header(revision), key=entry.key)
+
+    async def unlock(self, call: Call, request: Message) -> Message:
+        async with self._callers.of(call) as caller:
+            result = await caller.kv.delete(DeleteRange(request.key))
+        return messages.UnlockResponse(header=self._header(result.revision))
+
+    async def campaign(self, call: Call, request: Message) -> Message:
+        entry, revision = await self._acquire(call, request, request.value, "election")
+        leader = messages.LeaderKey(
+            name=entry.name, key=entry.key, rev=entry.created, lease=entry.lease
+        )
+        return messages.CampaignResponse(header=self._header(revision), leader=leader)
+
+    async def proclaim(self, call: Call, request: Message) -> Message:
+        leader = _leader_of(request)
+        put = Put(leader.key, request.value, ignore_lease=True)
+        exists = Compare(leader.key, b"", _CREATE, _GREATER, 0)
+        async with self._callers.of(call) as caller:
+            result = await caller.kv.txn(Txn((_is_current(leader), exists), (put,), ()))
+        if not result.succeeded:
+            raise RpcError(Code.UNKNOWN, "election: not leader")
+        return messages.ProclaimResponse(header=self._header(result.revision))
+
+    async def resign(self, call: Call, request: Message) -> Message:
+        leader = _leader_of(request)
+        async with self._callers.of(call) as caller:
+            result = await caller.kv.txn(
+                Txn((_is_current(leader),), (DeleteRange(leader.key),), ())
+            )
+        return messages.ResignResponse(header=self._header(result.revision))
+
+    async def leader(self, call: Call, request: Message) -> Message:
+        oldest = Range(
+            *key_range(request.name),
+            limit=1,
+            sort_order=SortOrder.ASCEND,
+            sort_target=SortTarget.CREATE,
+        )
+        async with self._callers.of(call) as caller:
+            result = await caller.kv.range(oldest)
+        if not result.kvs:
+            raise RpcError(Code.UNKNOWN, "election: no leader")
+        return messages.LeaderResponse(
+            header=self._header(result.revision), kv=key_value(result.kvs[0])
+        )
+
+    async def observe(self, call: Call, requests: AsyncIterator[Message], send: Send) -> None:
+        request = await anext(requests, None)
+        if request is None:
+            raise RpcError(Code.INVALID_ARGUMENT, "paxos: Observe needs a request with a name")
+        async with self._callers.of(call) as caller:
+            queue, reported = Queue(caller.kv, request.name), None
+            while True:
+                for _ in await queue.advance():
+                    first = queue.first
+                    if first is not None and first != reported:
+                        reported, header = first, self._header(queue.revision)
+                        await send(messages.LeaderResponse(header=header, kv=key_value(first)))
+
+    async def _acquire(
+        self, call: Call, request: Message, value: bytes, kind: str
+    ) -> tuple[_Entry, int]:
+        """Join a queue. Return the entry once it is first, with a revision at which it was."""
+        async with self._callers.of(call) as caller:
+            lease = request.lease or (await caller.kv.grant(DEFAULT_TTL_S))[1]
+            # Shielded, because only the response tells what a cancelled call must remove.
+            with trio.CancelScope(shield=True):
+                entry = await _enqueue(caller.kv, request.name, lease, value)
+            try:
+                revision = await self._queues.wait(caller.kv, entry.name, entry.key, entry.created)
+            except GeneratorExit:
+                raise
+            except BaseException:
+                await self._withdraw(call, caller.kv, entry)
+                raise
+        if revision is None:
+            raise RpcError(Code.UNKNOWN, f"{kind}: session is expired")
+        return entry, max(revision, entry.written)
+
+    async def _withdraw(self, call: Call, kv: KvClient, entry: _Entry) -> None:
+        """Remove an abandoned key. It would block the queue for as long as its lease is renewed."""
+        with trio.move_on_after(CLEANUP_S, shield=True):
+            try:
+                await kv.txn(entry.withdrawal())
+            except (PaxosError, CommandFailed) as error:
+                logger().debug("a cancelled lock request is removed later", why=str(error))
+            else:
+                return
+        self._nursery.start_soon(self._withdraw_later, call, entry)
+
+    async def _withdraw_later(self, call: Call, entry: _Entry) -> None:
+        try:
+            async with self._callers.of(call) as caller:
+                while True:
+                    try:
+                        await caller.kv.txn(entry.withdrawal())
+                    except ConnectionDenied:
+                        raise
+                    except (RequestRefused, OutcomeUnknown):
+                        await trio.sleep(RETRY_S)
+                    else:
+                        return
+        except (PaxosError, CommandFailed, RpcError) as error:
+            logger().warning(
+                "a cancelled lock request stays in its queue until its lease ends",
+                key=entry.key,
+                why=str(error),
+            )
+
+
+async def _enqueue(kv: KvClient, name: bytes, lease: int, value: bytes) -> _Entry:
+    """Write the key of ``lease``. A key that already exists keeps its place in the queue."""
+    key = b"%s/%x" % (name, lease)
+    try:
+        result = await kv.put(Put(key, value, lease=lease, prev_kv=True))
+    except LeaseNotFound:
+        raise RpcError(Code.UNKNOWN, LEASE_NOT_FOUND) from None
+    created = result.revision if result.prev_kv is None else result.prev_kv.create_revision
+    return _Entry(name, key, lease, created, result.revision)
+
+
+def _leader_of(request: Message) -> Message:
+    if not request.HasField("leader"):
+        raise RpcError(Code.UNKNOWN, '"leader" field must be provided')
+    return request.leader
+
+
+def _is_current(leader: Message) -> Compare:
+    return Compare(leader.key, b"", _CREATE, _EQUAL, leader.rev)

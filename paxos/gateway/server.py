@@ -1,0 +1,151 @@
+"""The assembly of a gateway: its listener, its services, and the rules that apply to every call."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
+from typing import Any
+
+import trio
+
+from paxos.client.client import Client
+from paxos.cluster import ClusterFile
+from paxos.connect import TIMEOUT_S
+from paxos.core.config import FEATURE_KV
+from paxos.core.errors import PaxosError
+from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
+from paxos.exception_groups import plain_errors
+from paxos.gateway import kv, leases, locks
+from paxos.gateway.callers import open_callers
+from paxos.gateway.cluster import Cluster
+from paxos.gateway.errors import to_rpc_error
+from paxos.gateway.leader_probe import LeaderProbe
+from paxos.gateway.wire.rpc import Call, Message, Stream, Unary
+from paxos.gateway.wire.server import serve
+from paxos.logging.rate_limit import LogRateLimiter
+from paxos.logging.setup import logger
+from statemachines.edge_config.kv.types import QuotaExceeded
+from transports import address
+
+BACKLOG = 1024
+"""The length of the listen queue. After a restart, all clients reconnect at once."""
+
+STARTUP_CHECK_S = 1.0
+"""How long a starting gateway waits for the feature level. It also starts without an answer."""
+
+DRAIN_S = 2.0
+"""How long a stopping gateway waits for the calls in flight."""
+
+
+class FeatureLevelTooLow(PaxosError):
+    """The cluster's feature level does not include the commands that the gateway sends."""
+
+
+@asynccontextmanager
+async def open_gateway(
+    target: ClusterFile | Sequence[str],
+    listen: str = "127.0.0.1:0",
+    *,
+    advertise: Sequence[str] = (),
+    timeout_s: float = TIMEOUT_S,
+) -> AsyncIterator[str]:
+    """Run a gateway for the duration of the context, and yield its URL.
+
+    Args:
+        target: The cluster file, or the URLs of replicas or of an edge. They may be down.
+        listen: The ``host:port`` to listen on.
+        advertise: The URLs for the member list; see ``Cluster``.
+        timeout_s: The timeout of each request to the cluster.
+
+    Raises:
+        ConfigurationInvalid: The security settings are unusable.
+        FeatureLevelTooLow: The cluster needs ``paxos upgrade``.
+        TransportError: The gateway cannot listen on ``listen``.
+    """
+    where = address.parse(f"http://{listen}", "http")
+    with plain_errors():
+        async with open_callers(target, timeout_s=timeout_s) as callers:
+            await _check_feature_level(callers.own.client)
+            scheme = "http" if callers.tls is None else "https"
+            with await address.bind(f"{scheme}://{where}", where, BACKLOG) as listener:
+                url = address.bound_url(scheme, listener)
+                async with trio.open_nursery() as nursery:
+                    leader = LeaderProbe(callers.own.client)
+                    cluster = Cluster(callers, leader, url, advertise)
+                    services = {
+                        **kv.handlers(callers, cluster.header),
+                        **leases.handlers(callers, cluster.header),
+                        **locks.handlers(callers, cluster.header, nursery),
+                        **cluster.handlers(),
+                        **callers.handlers(),
+                    }
+                    rules = _CallRules(leader)
+                    handlers = {path: partial(rules.run, each) for path, each in services.items()}
+                    secure = None if callers.tls is None else callers.tls.accept
+                    stop, serving = trio.Event(), trio.CancelScope(shield=True)
+
+                    async def run() -> None:
+                        with serving:
+                            pages = cluster.pages()
+                            await serve([listener], handlers, pages, secure=secure, stop=stop)
+                        nursery.cancel_scope.cancel()
+
+                    nursery.start_soon(leader.run)
+                    nursery.start_soon(run)
+                    try:
+                        yield url
+                    finally:
+                        # Closing at once would leave the outcome of the writes in flight unknown.
+                        stop.set()
+                        serving.deadline = trio.current_time() + DRAIN_S
+
+
+async def _check_feature_level(client: Client) -> None:
+    statuses = (await client.status(timeout=STARTUP_CHECK_S)).values()
+    # An edge serves only reads, which work at any level.
+    replicas = [each for each in statuses if each["reachable"] and not each.get("is_edge")]
+    # Any other node may lag behind an upgrade.
+    for status in replicas:
+        level = status["configuration"]["feature"]
+        if status["role"] == "leader" and level < FEATURE_KV:
+            raise FeatureLevelTooLow(
+                f"the cluster is at feature level {level}, but the gateway needs level {FEATURE_KV}"
+            )
+
+
+class _CallRules:
+    """Applies ``hasleader`` metadata and the error mapping to every call."""
+
+    def __init__(self, leader: LeaderProbe) -> None:
+        self._leader = leader
+        self._warnings = LogRateLimiter(logger())
+
+    async def run(self, handler: Unary | Stream, call: Call, *arguments: Any) -> Message:
+        try:
+            if call.metadata.get("hasleader") != "true":
+                return await handler(call, *arguments)
+            # A unary call is only checked before it starts, because it may be a write.
+            self._leader.require()
+            with self._leader.required() if len(arguments) > 1 else nullcontext():
+                return await handler(call, *arguments)
+        except Exception as error:
+            causes = list(_leaves(error))
+            statuses = [to_rpc_error(each) for each in causes]
+            if statuses[0] is None or None in statuses:
+                raise  # a bug, which the server logs
+            self._log(causes[0])
+            raise statuses[0] from None
+
+    def _log(self, error: Exception) -> None:
+        """Log the details that etcd's error text has no room for."""
+        if isinstance(error, RequestForbidden | RequestRefused | OutcomeUnknown | QuotaExceeded):
+            now = trio.current_time()
+            self._warnings.tell(now)
+            self._warnings.warn("a call failed", type(error).__name__, now, detail=str(error))
+
+
+def _leaves(error: Exception) -> list[Exception]:
+    if isinstance(error, ExceptionGroup):
+        return [leaf for each in error.exceptions for leaf in _leaves(each)]
+    return [error]
