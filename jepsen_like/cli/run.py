@@ -12,10 +12,12 @@ import shlex
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
@@ -47,6 +49,8 @@ Examples:
   python -m jepsen_like run --workload config --nemesis churn,kill --time 60 --out run-4
   # disk corruption
   python -m jepsen_like run --workload append --nemesis damage --time 60 --out run-5
+  # keys, transactions and watches through two etcd gateways, which are killed too
+  python -m jepsen_like run --workload config --gateways 2 --out run-6
   # your own state machine instead of the built-in counter
   python -m jepsen_like run --workload counter --machine mine.machines:Counter --out run-3
   # check a saved history again
@@ -210,6 +214,14 @@ class Kinds(ParamType[tuple[str, ...]]):
     " namespaces, which need root and iptables.",
 )
 @click.option(
+    "--gateways",
+    type=click.IntRange(0, 9),
+    default=0,
+    metavar="N",
+    help="Run N `paxos gateway` processes, and send the workload (config, register or kv) to them"
+    " over etcd's JSON API. Adds kill-gateway to the default faults.",
+)
+@click.option(
     "--machine",
     metavar="MODULE:CLASS",
     help="Replace the workload's state machine with this one. Both must give the same responses.",
@@ -239,9 +251,13 @@ def run_command(
     from jepsen_like.live.plan import Plan
 
     _refuse_what_would_fail_later(workload, machine, out, no_report)
+    if chosen["gateways"]:
+        workload = _for_gateways(workload)
+        if click.get_current_context().get_parameter_source("kinds") is ParameterSource.DEFAULT:
+            chosen["kinds"] += ("kill-gateway",)
     kinds = chosen["kinds"]
     network = network_for(kinds, chosen["network"])
-    unfit = refusal(kinds, network, nodes) or misfit(workload, kinds, network)
+    unfit = refusal(kinds, network, nodes) or misfit(workload, kinds, network, chosen["gateways"])
     if unfit:
         raise click.BadParameter(unfit, param_hint="--nemesis")
     plan = Plan(
@@ -254,6 +270,19 @@ def run_command(
     out.mkdir(parents=True, exist_ok=True)
     run = _execute(plan, out, as_json)
     return _conclude(run, out, not no_report, as_json)
+
+
+def _for_gateways(workload: Workload) -> Workload:
+    """Return the workload with the state machine that gateways use, or reject it."""
+    from jepsen_like.live import etcd_operations
+
+    if workload not in (WORKLOADS[name] for name in etcd_operations.WORKLOADS):
+        raise click.BadParameter(
+            f"the workload {workload.name!r} cannot run through gateways; choose from"
+            f" {', '.join(etcd_operations.WORKLOADS)}",
+            param_hint="--gateways",
+        )
+    return replace(workload, machine=etcd_operations.MACHINE)
 
 
 def _refuse_what_would_fail_later(
@@ -372,6 +401,7 @@ def _replay_line(plan: Plan) -> str:
         "timeout_s": plan.timeout_s,
         "transport": plan.transport,
         "network": plan.network,
+        "gateways": plan.gateways,
     }
     for option in run_command.params:
         value = chosen.get(str(option.name))

@@ -118,7 +118,8 @@ def judge(run: Run, check_seconds: float = CHECK_SECONDS) -> Judged:
             missing += load.plan.workload.lacking(entries)
         else:
             name = load.plan.workload.name
-            missing += [f"{name}: {each}" for each in shortfalls(evidence, BESIDE)]
+            gaps = shortfalls(evidence, BESIDE) + load.plan.workload.lacking(entries)
+            missing += [f"{name}: {each}" for each in gaps]
     if run.trouble:
         missing.insert(0, run.trouble)
     impossible = [f"invalid response: {each}" for load in run.loads for each in load.senseless]
@@ -233,6 +234,7 @@ def result_document(run: Run, judged: Judged) -> dict[str, Any]:
         "workload": plan.workload.name,
         "model": plan.workload.model,
         "machine": plan.machine,
+        "gateways": plan.gateways,
         "seed": plan.seed,
         "seconds": round(run.seconds, 3),
         "operations": counts.operations,

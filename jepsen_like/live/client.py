@@ -75,12 +75,12 @@ class ClientAsker:
             answer = await self._answer(client, request, wishes.get("max_age"))
         except RequestFailed as failure:
             reason = failure.reason
-            return _ending(op, lambda: self._workload.refusal(op.f, reason))
+            return ending_of(op, lambda: self._workload.refusal(op.f, reason))
         except OutcomeUnknown as unknown:
             return Ending("info", op.value, unknown.reason or "outcome unknown")
         except RequestRefused as refused:
             return Ending("fail", op.value, refused.reason or "refused")
-        ending = _ending(op, lambda: self._workload.reply(op.f, op.value, answer.data))
+        ending = ending_of(op, lambda: self._workload.reply(op.f, op.value, answer.data))
         if ending.type == "ok" and answer.age is not None:
             return ending._replace(value=ending.value | {"age": answer.age})
         return ending
@@ -102,7 +102,8 @@ WATCH_TIMEOUT_S = 1.0
 """Time that a watch waits for an event before its process moves on."""
 
 
-def _ending(op: Op, reply: Callable[[], Reply]) -> Ending:
+def ending_of(op: Op, reply: Callable[[], Reply]) -> Ending:
+    """Return the outcome of an operation, given a function that decodes its response."""
     try:
         happened, value, error = reply()
     except AnswerSenseless as senseless:

@@ -21,6 +21,7 @@ import trio
 
 import transports
 from jepsen_like.live.edges import LiveEdges, open_edges
+from jepsen_like.live.gateways import LiveGateways, open_gateways
 from jepsen_like.live.namespaces import open_namespaces
 from jepsen_like.live.network import Direct, Network, Party, node_party, site_party
 from jepsen_like.live.proxy import open_proxy
@@ -105,6 +106,7 @@ class LiveCluster:
         self.network_kind: NetworkKind = network_kind
         self.sites: tuple[Party, ...] = tuple(site_party(site) for site in range(sites))
         self.edges: LiveEdges | None = None
+        self.gateways: LiveGateways | None = None
         self._present: dict[NodeId, NodeEntry] = {entry.id: entry for entry in file.nodes}
         self._files = files  # each node's cluster file
         self._homes: dict[NodeId, Path] = {}  # directories created for nodes that joined
@@ -342,6 +344,7 @@ async def open_cluster(
     timing: Timing | None = None,
     rng: random.Random | None = None,
     with_edges: bool = False,
+    gateways: int = 0,
 ) -> AsyncIterator[LiveCluster]:
     """Bootstrap a cluster and run its nodes for the duration of the context.
 
@@ -358,6 +361,7 @@ async def open_cluster(
         timing: The timing settings, or None for the defaults.
         rng: Randomness for network delay and loss.
         with_edges: Whether each site has an edge.
+        gateways: Number of etcd gateways.
 
     Raises:
         NotHere: This machine does not support the network type.
@@ -405,6 +409,13 @@ async def open_cluster(
             doors = [_SiteTransport(cluster, site).doors for site in cluster.sites]
             opening = open_edges(file, doors, logs / "edges", reaper.guard)
             cluster.edges = await stack.enter_async_context(opening)
+        if gateways:
+            # Nodes that join later have no links, so a direct network is used without a proxy.
+            linked = () if network == "direct" else cluster.sites
+            doors = [_SiteTransport(cluster, site).doors for site in linked]
+            cluster.gateways = await stack.enter_async_context(
+                open_gateways(gateways, file, doors, logs / "gateways", reaper.guard)
+            )
         yield cluster
 
 

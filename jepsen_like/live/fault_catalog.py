@@ -14,7 +14,7 @@ from jepsen_like.live.link_faults import BadWeather, ClientCut, EdgeReboot, Part
 from jepsen_like.live.member_faults import Churn
 from jepsen_like.live.network import Cut, Weather
 from jepsen_like.live.partitions import shapes_for
-from jepsen_like.live.process_faults import Kill, KillAll, Pause, RestartStorm
+from jepsen_like.live.process_faults import Kill, KillAll, KillGateway, Pause, RestartStorm
 from jepsen_like.sim.partitions import ONE_WAY
 from jepsen_like.workload.base import Workload
 
@@ -77,6 +77,7 @@ def _damage(*aims: Aim) -> Draw:
 DRAWS: Mapping[str, Sequence[Draw]] = {
     "kill": (lambda rng, nodes: Kill("leader"), _kill_any),
     "kill-all": (lambda rng, nodes: KillAll(),),
+    "kill-gateway": (lambda rng, nodes: KillGateway(),),
     "restart-storm": (lambda rng, nodes: RestartStorm(_target(rng), rng.randint(2, 4)),),
     "pause": (lambda rng, nodes: Pause(_target(rng)),),
     "failed-sync": (lambda rng, nodes: FailedSync(_target(rng)),),
@@ -120,6 +121,7 @@ LANES: Mapping[str, Sequence[str]] = {
     "links": ("partition", "delay", "loss", "bandwidth", "client-cut", "edge-reboot"),
     "inside": ("disk-full", "slow-sync", "clock-jump", "clock-rate"),
     "years": ("churn", "damage"),
+    "gateways": ("kill-gateway",),
 }
 """The grouping of fault types into lanes.
 
@@ -129,6 +131,7 @@ Faults in the same lane run sequentially, and different lanes run concurrently.
 LENGTHS_S: Mapping[str, tuple[float, float]] = {
     "kill": (0.1, 0.6),
     "kill-all": (0.1, 0.4),
+    "kill-gateway": (0.1, 0.6),
     "restart-storm": (0.0, 0.1),
     "pause": (0.4, 1.4),
     "failed-sync": (0.1, 0.6),
@@ -144,6 +147,7 @@ PERIODS_S: Mapping[str, tuple[float, float]] = {
     "links": (3.5, 6.0),
     "inside": (2.0, 4.0),
     "years": (0.8, 1.6),
+    "gateways": (2.0, 4.0),
 }
 """(minimum, maximum) time between the starts of two faults in each lane.
 
@@ -184,12 +188,14 @@ def refusal(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) 
     return ""
 
 
-def misfit(workload: Workload, kinds: Sequence[str], network: NetworkKind) -> str:
+def misfit(workload: Workload, kinds: Sequence[str], network: NetworkKind, gateways: int) -> str:
     """Explain why the workload does not suit these faults or the network, or return ""."""
     if workload.is_timed and "clock-rate" in kinds:
         return f"{workload.name!r} checks timing, which 'clock-rate' distorts; omit that fault"
     if workload.asks != "edges" and "edge-reboot" in kinds:
         return "'edge-reboot' needs edges: use --workload edges"
+    if not gateways and "kill-gateway" in kinds:
+        return "'kill-gateway' needs gateways: add --gateways 2"
     if workload.asks == "edges" and network != "proxy":
         return "edges need the proxy network: omit --network, 'churn' and 'damage'"
     return ""

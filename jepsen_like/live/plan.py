@@ -57,6 +57,7 @@ class Plan:
         timeout_s: The operation timeout. See ``timeout_of``.
         transport: The transport for nodes and clients.
         network: How network faults are injected: by a proxy or in network namespaces.
+        gateways: Number of etcd gateways that the load uses, or 0 for the native client.
     """
 
     workload: Workload
@@ -72,6 +73,7 @@ class Plan:
     timeout_s: float = 4.0
     transport: Literal["tcp", "ws"] = "tcp"
     network: Literal["proxy", "namespaces"] = "proxy"
+    gateways: int = 0
 
     @property
     def calm_s(self) -> float:

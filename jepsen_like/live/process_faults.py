@@ -41,6 +41,29 @@ class KillAll:
         return await _killed(stage, await stage.hold_all(self.kind))
 
 
+@dataclass(frozen=True, slots=True)
+class KillGateway:
+    """Sends SIGKILL to an etcd gateway, and restarts it when the fault ends."""
+
+    kind: ClassVar[str] = "kill-gateway"
+
+    async def begin(self, stage: Stage) -> Spell | None:
+        """Inject the fault."""
+        gateways = stage.cluster.gateways
+        if gateways is None:
+            return None
+        gateway = stage.rng.choice(gateways.processes.running)
+        spell = Spell(self.kind, f"gateway {gateway}", ())
+        await stage.strike_under_load(spell)
+        spell.effects = int(await gateways.kill(gateway))
+
+        async def end() -> None:
+            await gateways.processes.start(gateway)
+
+        spell.end = end
+        return spell
+
+
 async def _killed(stage: Stage, spell: Spell | None) -> Spell | None:
     if spell is None:
         return None

@@ -15,18 +15,22 @@ from contextlib import (
     AsyncExitStack,
     ExitStack,
     asynccontextmanager,
+    closing,
     contextmanager,
 )
 from functools import partial
 from pathlib import Path
+from random import Random
 
 import trio
 
 from jepsen_like.checkers.staleness import ARRIVED
-from jepsen_like.live.client import ClientAsker, hosted_as
+from jepsen_like.live.client import Asker, ClientAsker, hosted_as
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster, open_cluster
-from jepsen_like.live.driver import Driver
+from jepsen_like.live.driver import Connect, Driver
+from jepsen_like.live.etcd_client import EtcdAsker, OpenWatch
 from jepsen_like.live.fault_catalog import needs_node_program, network_for
+from jepsen_like.live.gateways import LiveGateways
 from jepsen_like.live.generator import TimeLimit
 from jepsen_like.live.nemesis import Nemesis
 from jepsen_like.live.plan import FINAL_TIMEOUT_S, HEAL_TIMEOUT_S, Plan
@@ -63,32 +67,49 @@ class Load:
         self._clock = clock
         self._left = plan.load()
         self._driver: Driver | None = None
+        self._watch = OpenWatch()
 
     async def start(self, cluster: LiveCluster, nursery: trio.Nursery) -> None:
         """Open the clients."""
         plan = self.plan
-
-        @asynccontextmanager
-        async def connect(thread: int) -> AsyncIterator[ClientAsker]:
-            def patience() -> float | None:
-                return plan.timeout_of(thread) if self.among_faults else None
-
-            near = None
-            if plan.workload.asks == "replicas":
-                near = cluster.nodes[thread // SITES % len(cluster.nodes)]
-            openings: list[AbstractAsyncContextManager[Client]] = [
-                cluster.open_client(thread % SITES, timeout=plan.timeout_s, near=near)
-            ]
-            for url in cluster.edges.urls if cluster.edges else ():
-                openings.append(service.open_client([url], timeout=plan.timeout_s))
-            async with AsyncExitStack() as stack:
-                client, *edges = [await stack.enter_async_context(each) for each in openings]
-                yield ClientAsker(client, plan.workload, patience, edges)
-
+        connect: Connect = partial(self._native_client, cluster)
+        if cluster.gateways:
+            choices = plan.rng(f"gateways {plan.workload.name}")
+            connect = partial(self._etcd_client, cluster.gateways, choices)
         rng = plan.rng(f"load {plan.workload.name}")
         self._driver = Driver(plan.workload, plan.threads, connect, self.recorder, self._clock, rng)
         self.senseless = self._driver.senseless
         await self._driver.run(nursery)
+
+    def close(self) -> None:
+        """Close the history file and the watch stream."""
+        self._watch.close()
+        self.recorder.close()
+
+    def _timeout_s(self, thread: int) -> float:
+        return self.plan.timeout_of(thread) if self.among_faults else self.plan.timeout_s
+
+    @asynccontextmanager
+    async def _native_client(self, cluster: LiveCluster, thread: int) -> AsyncIterator[Asker]:
+        plan, near = self.plan, None
+        if plan.workload.asks == "replicas":
+            near = cluster.nodes[thread // SITES % len(cluster.nodes)]
+        openings: list[AbstractAsyncContextManager[Client]] = [
+            cluster.open_client(thread % SITES, timeout=plan.timeout_s, near=near)
+        ]
+        for url in cluster.edges.urls if cluster.edges else ():
+            openings.append(service.open_client([url], timeout=plan.timeout_s))
+        async with AsyncExitStack() as stack:
+            client, *edges = [await stack.enter_async_context(each) for each in openings]
+            yield ClientAsker(client, plan.workload, partial(self._timeout_s, thread), edges)
+
+    @asynccontextmanager
+    async def _etcd_client(
+        self, gateways: LiveGateways, rng: Random, thread: int
+    ) -> AsyncIterator[Asker]:
+        timeout_s = partial(self._timeout_s, thread)
+        with closing(EtcdAsker(gateways.addresses, self._watch, timeout_s, rng)) as asker:
+            yield asker
 
     async def go_on(self, seconds: float) -> None:
         """Run the load for ``seconds``, then wait for the operations in flight."""
@@ -147,7 +168,7 @@ class Run:
         """
         with ExitStack() as stack:
             for load in self.loads:
-                stack.callback(load.recorder.close)
+                stack.callback(load.close)
             try:
                 with plain_errors():
                     async with trio.open_nursery() as nursery:
@@ -176,12 +197,13 @@ class Run:
             open_cluster(
                 self._directory,
                 replicas=plan.replicas,
-                machines={hosted_as(plan.workload): plan.machine},
+                machines={"config" if plan.gateways else hosted_as(plan.workload): plan.machine},
                 program="node" if needs_node_program(plan.kinds) else "serve",
                 network=network_for(plan.kinds, plan.network),
                 transport=plan.transport,
                 sites=SITES,
                 with_edges=plan.workload.asks == "edges",
+                gateways=plan.gateways,
             ) as cluster,
             trio.open_nursery() as nursery,
         ):
@@ -244,6 +266,8 @@ class Run:
         self.findings += cluster.ended_alone.values()
         if cluster.edges:
             self.findings += cluster.edges.ended_alone
+        if cluster.gateways:
+            self.findings += cluster.gateways.unexpected_exits
         try:
             await cluster.wait_equal(HEAL_TIMEOUT_S)
         except ClusterFailed as failure:

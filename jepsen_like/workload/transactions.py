@@ -7,9 +7,11 @@ resumes where the previous watch ended, even if that one ran in another process 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import Random
 from typing import Any, NoReturn
 
+from jepsen_like.history import Entry
 from jepsen_like.workload.base import (
     ANSWERED,
     AnswerSenseless,
@@ -162,6 +164,11 @@ def _observed(f: str, value: Any) -> bool:
     return f == "watch" and bool(value["events"])
 
 
+def _lacking(history: Sequence[Entry]) -> list[str]:
+    watches = (entry for entry in history if entry.type == "ok" and entry.f == "watch")
+    return [] if any(each.value["events"] for each in watches) else ["no watch delivered an event"]
+
+
 TRANSACTIONS = Workload(
     name="transactions",
     summary="multi-key transactions, reads and watches",
@@ -176,4 +183,5 @@ TRANSACTIONS = Workload(
     final=("read", list(NAMES)),
     settled=was_done,
     keyed=False,
+    lacking=_lacking,
 )

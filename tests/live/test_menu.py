@@ -90,6 +90,7 @@ def test_network_of_a_run_whose_nodes_come_and_go_is_direct_unless_one_was_asked
 
 def test_faults_inside_nodes_alone_need_the_program_with_fault_points() -> None:
     plain = ("kill", "kill-all", "restart-storm", "pause", *LANES["links"], *LANES["years"])
+    plain += tuple(LANES["gateways"])
     assert not needs_node_program(plain)
     for kind in set(KINDS) - set(plain):
         assert needs_node_program(["kill", kind])

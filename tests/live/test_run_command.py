@@ -56,6 +56,8 @@ def result(directory: Path) -> dict[str, Any]:
         ),
         (("--workload", "register", "--nemesis", "damage", "--nodes", "2"), "needs 3 nodes"),
         (("--workload", "register", "--nemesis", "edge-reboot"), "use --workload edges"),
+        (("--workload", "register", "--nemesis", "kill-gateway"), "add --gateways 2"),
+        (("--workload", "queue", "--gateways", "2"), "'queue' cannot run through gateways"),
         (("--workload", "edges", "--nemesis", "churn"), "edges need the proxy network"),
         (("--workload", "ages", "--nemesis", "clock-rate"), "'ages' checks timing"),
         (("--workload", "register", "--time", "1"), "--time"),

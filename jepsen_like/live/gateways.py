@@ -1,0 +1,89 @@
+"""The ``paxos gateway`` processes of a live run, which are spread over the client sites."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import trio
+
+from jepsen_like.live.site_files import write_site_file
+from paxos.cluster import ClusterFile
+from paxos.exception_groups import plain_errors
+from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
+
+HOST = "127.0.0.1"
+PROGRAM = (sys.executable, "-m", "paxos.cli", "gateway")
+
+
+class LiveGateways:
+    """The gateways of a run, numbered from 0. Created by ``open_gateways``."""
+
+    def __init__(self, processes: ReplicaProcesses, ports: Sequence[int]) -> None:
+        self.processes = processes
+        self.addresses = [(HOST, port) for port in ports]
+        self._exits: list[str] = []
+
+    async def kill(self, gateway: int) -> bool:
+        """Send SIGKILL to a gateway. Return False, and record the exit, if it had already ended."""
+        (status,) = await self.processes.kill(gateway)
+        if status != -signal.SIGKILL:
+            self._exits.append(self._describe_exit(gateway, status))
+        return status == -signal.SIGKILL
+
+    @property
+    def unexpected_exits(self) -> list[str]:
+        """The exit status and log tail of each gateway that exited without being killed."""
+        return self._exits + [
+            self._describe_exit(gateway, status)
+            for gateway in self.processes.running
+            if (status := self.processes.ended(gateway)) is not None
+        ]
+
+    def _describe_exit(self, gateway: int, status: int) -> str:
+        log = self.processes.log_tail(gateway)
+        return f"gateway {gateway} exited unexpectedly with status {status}\n{log}"
+
+
+@asynccontextmanager
+async def open_gateways(
+    count: int,
+    file: ClusterFile,
+    doors: Sequence[Mapping[str, str]],
+    logs: Path,
+    started: Callable[[int], None],
+) -> AsyncIterator[LiveGateways]:
+    """Run gateways for the duration of the context.
+
+    Args:
+        count: The number of gateways.
+        file: The cluster file.
+        doors: For each site, a map from each node URL to the proxy URL of that site's link. If it
+            is empty, the gateways connect to the nodes directly.
+        logs: The directory for the gateways' logs.
+        started: Called with the PID of each new process.
+
+    Raises:
+        ReplicaProcessFailed: A gateway did not start.
+    """
+    first = free_base_port(count)
+    ports = range(first, first + count)
+    site_files = [file.path.with_name(f"site-{site}.toml") for site in range(len(doors))]
+    files = site_files or [file.path]
+
+    def command_for(gateway: int) -> list[str]:
+        config = files[gateway % len(files)]
+        return [*PROGRAM, "--config", str(config), "--listen", f"{HOST}:{ports[gateway]}"]
+
+    await trio.Path(logs).mkdir()
+    with plain_errors():
+        async with trio.open_nursery() as nursery:
+            for path, site_doors in zip(site_files, doors, strict=True):
+                await write_site_file(path, file, site_doors, nursery)
+            async with replica_processes(command_for, logs, started=started) as processes:
+                await processes.start_all(range(count))
+                yield LiveGateways(processes, ports)
+            nursery.cancel_scope.cancel()
