@@ -77,6 +77,7 @@ def test_backup_taken_by_endpoints_is_restored_like_another_cluster(
     assert paxos("scrub", str(new / "node-1")).exit_code == 0
 
 
+@pytest.mark.slow
 def test_recovery_is_refused_while_a_quorum_is_left_and_without_the_right_id(
     tmp_path: Path,
 ) -> None:
@@ -143,6 +144,7 @@ def test_scrub_needs_either_a_directory_or_a_node(tmp_path: Path) -> None:
     assert str(tmp_path) in told.stderr
 
 
+@pytest.mark.slow
 def test_upgrade_asks_every_member_and_refuses_while_one_is_silent(tmp_path: Path) -> None:
     with replicas(tmp_path / "c") as cluster:
         cluster.start(1, 2)

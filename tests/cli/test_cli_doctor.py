@@ -20,6 +20,7 @@ def test_doctor_before_the_first_start_looks_at_this_machine(tmp_path: Path) -> 
     assert "no replica responded" in seen.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_doctor_of_a_cluster_without_a_voter_names_it_and_ends_with_1(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=3) as cluster:
@@ -69,6 +70,7 @@ def test_doctor_reports_a_local_certificate_that_is_unusable(secure_file, monkey
     assert "node 3: its certificate was revoked" in seen.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_doctor_ignores_the_files_of_a_node_that_left(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", "tcp", 3, "segments", "--secure") as cluster:

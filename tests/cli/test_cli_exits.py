@@ -158,6 +158,7 @@ def answer_no_command(channel: Channel, greeted: set[int], store: EdgeConfig | N
             channel.send_nowait([codec.encode(ReadAnswer(message.number, status, 1, data))])
 
 
+@pytest.mark.slow
 def test_config_put_without_an_answer_ends_unknown_with_status_3() -> None:
     ended = against_a_silent_replica("config", "put", "k", "v", "--json", store=EdgeConfig())
     assert ended.exit_code == 3, ended.output
@@ -166,6 +167,7 @@ def test_config_put_without_an_answer_ends_unknown_with_status_3() -> None:
     assert "before you retry" in " ".join(ended.stderr.split())
 
 
+@pytest.mark.slow
 def test_config_get_without_an_answer_is_refused_because_a_read_has_no_effect() -> None:
     ended = against_a_silent_replica("config", "get", "k")
     assert ended.exit_code == 1, ended.output

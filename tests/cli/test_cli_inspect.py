@@ -48,6 +48,7 @@ def test_inspect_of_a_sound_log_exits_0_and_says_what_is_in_it(
     assert for_people.stdout.endswith("sound: no durable write is lost\n")
 
 
+@pytest.mark.slow
 def test_inspect_of_a_directory_in_use_says_by_which_process(tcp_cluster: Replicas) -> None:
     told = paxos("inspect", str(tcp_cluster.data(1)), "--json")
     assert objects(told)[0]["in_use_by"] == tcp_cluster.running[1].pid

@@ -55,6 +55,7 @@ def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
     return process.returncode, output, errors
 
 
+@pytest.mark.slow
 def test_command_runs_with_the_token_and_its_status_is_ours(
     cluster: Replicas, begin: Begin
 ) -> None:
@@ -66,6 +67,7 @@ def test_command_runs_with_the_token_and_its_status_is_ours(
     assert killed[0] == 128 + signal.SIGKILL
 
 
+@pytest.mark.slow
 def test_second_one_waits_or_ends_with_status_1(cluster: Replicas, begin: Begin) -> None:
     first = begin(cluster, "turns", "--json")
     assert first.stdout is not None
@@ -101,6 +103,7 @@ def test_wrong_usage_is_told_before_anything_is_locked(cluster: Replicas) -> Non
         assert text in found.output
 
 
+@pytest.mark.slow
 def test_command_and_its_children_are_ended_once_the_lock_is_lost(
     tmp_path: Path, begin: Begin
 ) -> None:

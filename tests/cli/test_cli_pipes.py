@@ -35,6 +35,7 @@ def command(cluster: Replicas, *arguments: str) -> Iterator[subprocess.Popen[byt
             process.kill()
 
 
+@pytest.mark.slow
 def test_watch_shows_a_change_at_once_and_ends_with_130_when_interrupted(
     tcp_cluster: Replicas,
 ) -> None:

@@ -25,6 +25,7 @@ def _state(pid: int) -> str:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
 
 
+@pytest.mark.slow
 def test_processes_that_were_started_end_with_the_context(cluster: Replicas) -> None:
     async def act() -> None:
         async with replica_processes(
@@ -56,6 +57,7 @@ def test_processes_that_were_started_end_with_the_context(cluster: Replicas) -> 
     assert processes_that_name(str(cluster.config)) == []
 
 
+@pytest.mark.slow
 def test_process_that_does_not_start_is_reported_with_what_it_said(cluster: Replicas) -> None:
     shutil.rmtree(cluster.data(2))
 

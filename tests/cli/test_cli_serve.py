@@ -37,6 +37,7 @@ def serve(cluster: Replicas, node: int) -> tuple[int, str]:
     return cluster.wait_end(node), cluster.log(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "ws"])
 def test_serve_once_it_answers_prints_one_ready_line(tmp_path: Path, transport: str) -> None:
     with replicas(tmp_path / "c", transport) as cluster:
@@ -91,6 +92,7 @@ def test_serve_started_again_continues_from_its_log(tmp_path: Path) -> None:
         assert cluster("config", "get", "k").stdout == "v\n"
 
 
+@pytest.mark.slow
 def test_serve_on_a_port_in_use_exits_2_and_names_the_address(tmp_path: Path) -> None:
     cluster = founded(tmp_path)
     port = int(cluster.url(1).rpartition(":")[2])
@@ -132,6 +134,7 @@ def test_serve_without_its_directory_exits_2_and_names_it(tmp_path: Path) -> Non
     assert "Traceback" not in said
 
 
+@pytest.mark.slow
 def test_serve_of_a_node_that_runs_already_exits_2_and_leaves_it_alone(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.start(1)
@@ -145,6 +148,7 @@ def test_serve_of_a_node_that_runs_already_exits_2_and_leaves_it_alone(tmp_path:
             cluster.running[1] = first
 
 
+@pytest.mark.slow
 def test_serve_of_a_node_the_file_has_not_exits_2_and_names_those_it_has(tmp_path: Path) -> None:
     cluster = founded(tmp_path)
     status, said = serve(cluster, 7)
@@ -211,6 +215,7 @@ def test_serve_on_a_log_damaged_in_the_middle_is_mended_from_its_peers(tmp_path:
         wait_until(lambda: not cluster.status()[1]["unknown"], "no slot is in doubt any more")
 
 
+@pytest.mark.slow
 def test_serve_on_a_damaged_log_exits_5_and_says_where(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.start(1)

@@ -120,6 +120,7 @@ def test_replica_whose_log_nobody_reads_serves_on_and_stops_when_told(tmp_path, 
         process.stderr.close()
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_worker_whose_output_is_full_goes_on_with_its_tasks(task_cluster):
     command = [sys.executable, "-m", "paxos.cli", "worker", "--node", "unheard", "--exec", "cat"]

@@ -11,6 +11,7 @@ from tests.cli.replicas import Replicas, objects, paxos, replicas
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.slow
 def test_status_of_a_cluster_at_rest_shows_one_leader_and_equal_digests(
     cluster: Replicas,
 ) -> None:
@@ -39,6 +40,7 @@ def test_status_for_people_has_a_line_for_each_replica(tcp_cluster: Replicas) ->
     ]
 
 
+@pytest.mark.slow
 def test_status_with_a_replica_down_shows_it_unreachable_and_exits_0(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=3) as cluster:
         cluster.start(1, 2)

@@ -120,6 +120,7 @@ def test_no_process_runs_beside_the_next_holder(
         assert holder.wait(30) == 3
 
 
+@pytest.mark.slow
 def test_command_ends_when_the_holder_is_killed(begin: Begin, tmp_path: Path) -> None:
     holder = lock(begin, tmp_path, PIPELINE)
     started(tmp_path)

@@ -45,6 +45,7 @@ def wait_state(cluster: Replicas, name: str, *states: str) -> dict[str, Any]:
 # --- submit --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_task_that_is_submitted_and_waited_for_prints_its_result(
     task_cluster: Replicas, name: str
 ) -> None:
@@ -222,6 +223,7 @@ def test_task_with_a_deadline_in_the_past_is_refused(task_cluster: Replicas, nam
 # --- what becomes of tasks ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_task_that_fails_for_good_is_dead_until_it_is_begun_anew(
     task_cluster: Replicas, name: str, tmp_path: Path
 ) -> None:
@@ -291,6 +293,7 @@ def test_task_list_filters_and_cuts_and_counts(task_cluster: Replicas, name: str
     assert task_cluster("task", "list", "--kind", name, "--state", "dead", "--ids").stdout == ""
 
 
+@pytest.mark.slow
 def test_task_list_live_shows_each_change_below_the_one_before(
     task_cluster: Replicas, name: str
 ) -> None:

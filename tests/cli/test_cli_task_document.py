@@ -158,6 +158,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from([*EVERYTHING, "payload_base64", "other"]), _JSON))
 def test_any_json_object_is_a_task_or_refused(entry: dict[str, Any]) -> None:
     with contextlib.suppress(RequestInvalid):

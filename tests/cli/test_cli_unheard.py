@@ -74,6 +74,7 @@ def test_change_that_is_refused_keeps_its_status_whatever_the_output(tcp_cluster
     assert run(FULL, "status", "--endpoints", "tcp://127.0.0.1:1")[0] == 4
 
 
+@pytest.mark.slow
 def test_several_changes_are_all_made_though_the_first_answer_is_lost(tcp_cluster):
     config = {"PAXOS_CONFIG": str(tcp_cluster.config)}
     names = [f"unheard-several-{number}" for number in range(3)]
@@ -90,6 +91,7 @@ def test_read_whose_answer_cannot_be_written_does_not_say_that_there_is_no_such_
     assert run(FULL, "config", "get", "unheard/read", **config)[0] == 6
 
 
+@pytest.mark.slow
 def test_names_that_the_encoding_of_the_locale_lacks_are_no_trouble(tcp_cluster):
     encoding = {"PYTHONIOENCODING": "ascii", "PAXOS_CONFIG": str(tcp_cluster.config)}
     assert run("", "config", "put", "unheard/Zürich", "18 °C", **encoding)[0] == 0

@@ -62,6 +62,7 @@ def of_node(cluster: Replicas, name: str) -> dict[str, Any]:
 # --- what a program is told, and may take --------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_program_of_a_task_is_told_what_it_runs(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
@@ -272,6 +273,7 @@ def test_worker_with_bad_input_exits_2_and_names_it(arguments: list[str], culpri
     assert "Traceback" not in refused.output
 
 
+@pytest.mark.slow
 def test_worker_with_an_outbox_that_is_not_its_own_ends_and_says_whose_it_is(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:
@@ -309,6 +311,7 @@ def ended(cluster: Replicas, said: Path, node: str, *options: str) -> Worker:
 # --- nodes ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_node_list_shows_what_a_node_said_of_itself(
     task_cluster: Replicas, tmp_path: Path, node: str
 ) -> None:

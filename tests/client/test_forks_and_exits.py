@@ -15,6 +15,7 @@ from paxos.testing.processes import free_base_port
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_client_after_a_fork_connects_anew_or_says_why_not_and_every_process_ends(
     served: Path,
@@ -87,6 +88,7 @@ with paxos.blocking.open_node(sys.argv[1], 1) as node:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("transport", ["tcp", "ws"])
 def test_node_with_a_forked_child_can_be_reopened(transport: str, tmp_path: Path) -> None:

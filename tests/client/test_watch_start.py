@@ -41,6 +41,7 @@ def test_task_watch_reports_a_submission_just_after_the_call(way: str) -> None:
     WAYS[way](scenario, lambda module: module.open_local({"tasks": TaskLog}, replicas=1))
 
 
+@pytest.mark.slow
 def test_watch_whose_start_fails_raises_at_its_iteration_and_can_be_retried() -> None:
     async def main() -> None:
         cluster = paxos.memory_cluster(1)

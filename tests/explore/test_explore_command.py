@@ -27,8 +27,9 @@ def explore(monkeypatch, capsys):
 @pytest.mark.parametrize(
     "options",
     [
-        "--voters 2 --quorums 1 2",
-        "--proposers 1 --ballots 1 --crashes 1",
+        "--proposers 1 --ballots 1",
+        pytest.param("--voters 2 --quorums 1 2", marks=pytest.mark.slow),
+        pytest.param("--proposers 1 --ballots 1 --crashes 1", marks=pytest.mark.slow),
         "--voters 1 --proposers 1 --ballots 1 --change-to 2 --alpha 1 --slots 2",
         pytest.param("", marks=pytest.mark.slow, id="default"),
     ],

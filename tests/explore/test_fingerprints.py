@@ -59,6 +59,7 @@ def test_fingerprint_of_an_unknown_type_is_an_error(value):
         Fingerprints().of(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_node_that_is_rebuilt_before_each_step_behaves_like_one_that_is_not(seed):
     rng, table = Random(seed), Fingerprints()

@@ -56,6 +56,7 @@ def test_symmetries_fix_proposers_and_preserve_both_configurations():
     assert {old.node: new.node for old, new in names.items()} == {1: 1, 2: 2, 3: 4, 4: 3, 5: 5}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "bounds",
     [

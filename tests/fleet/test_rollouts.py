@@ -288,6 +288,7 @@ async def test_rollout_by_hand_waits_for_a_person_after_each_stage(
     assert rollout.phase == "done"
 
 
+@pytest.mark.slow
 @trio_test
 async def test_rollout_waits_for_edges_that_lack_the_change_unless_told_otherwise(
     autojump_clock: MockClock,
@@ -516,6 +517,7 @@ class People:
             self.there.pop(key, None)
 
 
+@pytest.mark.slow
 @given(
     st.lists(EDITS, max_size=8),
     st.lists(st.none() | EDITS | st.sampled_from(["dies", "is cut off", "hears nothing"])),
@@ -626,7 +628,7 @@ def play(seed: int) -> None:
     trio.run(scenario, clock=MockClock(autojump_threshold=0))
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_drivers_beside_each_other_and_people_who_edit_never_lose_a_value() -> None:
     for seed in range(60):
         play(seed)

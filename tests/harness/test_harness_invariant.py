@@ -61,6 +61,7 @@ def failure_of(**arguments: object) -> PromiseBroken:
     return found.value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("invariant", "name", "said"),
     [
@@ -78,11 +79,13 @@ def test_invariant_that_does_not_hold_is_found_and_told_in_one_step(
     assert len(failure_text.steps(found.run).splitlines()) == 1
 
 
+@pytest.mark.slow
 def test_invariant_that_changes_the_state_is_told() -> None:
     found = failure_of(invariant=lambda bank: bank.balances.setdefault("cy", 1))
     assert found.run.promise == properties.INVARIANT_CHANGES_NOTHING
 
 
+@pytest.mark.slow
 def test_commands_are_told_whole_or_in_the_words_of_the_machine() -> None:
     plain = failure_of(invariant=no_money_is_made)
     assert str(transfer("ann", "ann")) in " ".join(str(plain).split())
@@ -93,12 +96,14 @@ def test_commands_are_told_whole_or_in_the_words_of_the_machine() -> None:
     assert 'c1 submits "ann pays ann"' in str(words)
 
 
-test_counter_whose_invariant_holds_keeps_every_promise = cluster_test(
-    planted.Counter,
-    commands=st.sampled_from([b"add", b"fail"]),
-    queries=st.just(b"total"),
-    invariant=lambda counter: counter.total >= 0,
-    examples=20,
+test_counter_whose_invariant_holds_keeps_every_promise = pytest.mark.slow(
+    cluster_test(
+        planted.Counter,
+        commands=st.sampled_from([b"add", b"fail"]),
+        queries=st.just(b"total"),
+        invariant=lambda counter: counter.total >= 0,
+        examples=20,
+    )
 )
 
 

@@ -79,6 +79,7 @@ def test_planted_bug_is_found_and_told_in_a_short_story_that_replays(
         assert str(replayed.value).splitlines() == told[:-1]
 
 
+@pytest.mark.slow
 def test_lost_update_on_snapshot_is_told_in_three_steps() -> None:
     test = drawn_test(planted.LosesAnUpdateOnSnapshot)
     test.options = Options(seed=1)

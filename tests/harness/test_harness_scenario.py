@@ -38,6 +38,7 @@ def test_scenario_as_a_token_reads_back_equal(scenario: Scenario) -> None:
     assert read_scenario(scenario.token()) == scenario
 
 
+@pytest.mark.slow
 @given(DRAWN)
 def test_scenario_as_a_document_reads_back_equal(scenario: Scenario) -> None:
     assert read_scenario(json.dumps(scenario.document())) == scenario
@@ -109,6 +110,7 @@ def test_file_that_holds_no_scenario_is_refused(tmp_path: Path) -> None:
         read_scenario(str(path))
 
 
+@pytest.mark.slow
 @given(scenarios(st.just(b"add"), nodes_max=2, clients_max=1, faults=()))
 def test_drawn_scenario_keeps_within_what_was_asked_for(scenario: Scenario) -> None:
     assert scenario.nodes <= 2

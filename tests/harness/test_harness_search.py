@@ -33,6 +33,7 @@ def test_search_with_one_seed_twice_does_the_same_and_with_another_something_els
     assert tallies[0] == tallies[1] != tallies[2]
 
 
+@pytest.mark.slow
 def test_search_with_a_budget_of_examples_tries_no_more() -> None:
     test = counter_test(examples=500)
     test.options = Options(seed=1, budget=Budget(examples=5))
@@ -69,6 +70,7 @@ def test_budget_that_makes_no_sense_is_refused(text: str) -> None:
         read_budget(text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("test", "why"),
     [
@@ -86,6 +88,7 @@ def test_run_that_proves_nothing_fails_as_unknown(test: ClusterTest, why: str) -
     assert why in str(failed.value)
 
 
+@pytest.mark.slow
 def test_run_without_faults_asks_for_none() -> None:
     test = counter_test(faults=())
     test.options = Options(seed=3, budget=Budget(examples=6))
@@ -133,6 +136,7 @@ def test_replay_of_a_scenario_that_breaks_nothing_tells_its_story(
     )
 
 
+@pytest.mark.slow
 def test_failure_outside_pytest_is_an_assertion_error_with_the_story() -> None:
     test = ClusterTest(planted.QueryCounts, ADD, st.just(b"total"), elsewhere=False)
     test.options = Options(seed=1)

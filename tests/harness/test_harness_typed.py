@@ -88,6 +88,7 @@ class Everything(typed.Command[Shop, None], name="All"):
         return None
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(values_of(Everything))
 def test_derived_request_of_every_supported_type_can_be_sent(request_: Everything) -> None:
@@ -141,6 +142,7 @@ def test_instance_in_place_of_a_factory_is_refused() -> None:
 # --- reports --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_report_shows_the_request_and_the_field_that_changed() -> None:
     commands = st.sampled_from([Add("a"), Take("a", 2)])
     found = failure_of(typed_shop.fails_after_a_change, commands)
@@ -190,7 +192,7 @@ def test_result_is_decoded_and_malformed_data_stays_bytes() -> None:
     assert display.state(b"\xc1") == r"b'\xc1'"
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_command_that_reads_the_date_is_found_in_another_process() -> None:
     found = failure_of(typed_shop.reads_the_clock, elsewhere=True)
     assert found.run.text.startswith("command 1, Year(), gives 20")
@@ -216,6 +218,7 @@ def no_negative_stock(shop: typed_shop.TakesTwice) -> None:
     assert all(item.count >= 0 for item in shop.items.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "invariant",
     [
@@ -232,6 +235,7 @@ def test_invariant_that_a_timer_violates_is_found(invariant) -> None:
     assert len(found.run.scenario.steps) == 2
 
 
+@pytest.mark.slow
 def test_invariant_that_expects_the_state_is_told_how_to_get_it() -> None:
     found = failure_of(typed_shop.machine, invariant=lambda shop: shop.items, faults=())
     assert "annotate the parameter as Shop" in found.run.text
@@ -240,6 +244,7 @@ def test_invariant_that_expects_the_state_is_told_how_to_get_it() -> None:
 # --- unexpected exceptions ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "text", "source", "steps"),
     [
@@ -271,6 +276,7 @@ class Crashes(planted.Counter):
 ADD_OR_CRASH = st.sampled_from([b"add", b"crash"])
 
 
+@pytest.mark.slow
 def test_crash_of_a_hand_written_machine_warns_once_even_if_warnings_are_errors() -> None:
     with warnings.catch_warnings(record=True) as shown:
         warnings.simplefilter("error")
@@ -292,6 +298,7 @@ def test_option_overrides_the_default_for_either_kind_of_machine() -> None:
 # --- the conformance suite ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_suite_accepts_typed_requests_and_names_the_field() -> None:
     name = "tests.harness.typed_shop:"

@@ -141,7 +141,7 @@ def test_sound_upgrades_pass_under_generated_faults() -> None:
     search(releases.Tenths, COMMANDS, st.just(b""), upgrade_from=Meter, elsewhere=True)
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_rename_is_found_although_the_given_strategy_has_only_the_new_name() -> None:
     with pytest.raises(PromiseBroken) as found:
         search(releases.renamed, st.just(releases.AddStock("a")), upgrade_from=first, faults=())
@@ -176,6 +176,7 @@ class NeedsItsMigration(releases.Tenths):
         self.steps = {2: 10}
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_plain_tests_of_a_versioned_machine_run_its_newest_version() -> None:
     test = search(NeedsItsMigration, COMMANDS, examples=6, faults=(), fail_on_exception=True)

@@ -64,6 +64,7 @@ def test_history_of_transactions_and_watches_on_a_sound_machine_is_explained(
     assert refused
 
 
+@pytest.mark.slow
 def test_history_of_a_sound_task_log_and_failing_clients_is_explained(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["tasks"])
     entries, driver = record(plan, tmp_path / "h.jsonl", trouble=0.05)
@@ -77,6 +78,7 @@ def test_history_of_a_sound_task_log_and_failing_clients_is_explained(tmp_path: 
     assert unfinished(entries) == []
 
 
+@pytest.mark.slow
 def test_history_of_a_lock_on_a_sound_machine_is_fenced(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["locks"])
     entries, driver = record(plan, tmp_path / "h.jsonl", trouble=0.05)
@@ -86,6 +88,7 @@ def test_history_of_a_lock_on_a_sound_machine_is_fenced(tmp_path: Path) -> None:
     assert count(entries, plan.workload).observed > 80
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "judge"), [("leases", check_leases), ("elections", check_elections)]
 )
@@ -95,6 +98,7 @@ def test_history_of_holders_on_a_sound_machine_is_explained(name, judge, tmp_pat
     assert (told.verdict, driver.senseless) == ("yes", []), told.reason
 
 
+@pytest.mark.slow
 def test_history_of_a_lock_that_looks_at_no_token_is_refuted(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["locks"], "tests.live.broken_machines:Unfenced")
     entries, _ = record(plan, tmp_path / "h.jsonl")
@@ -112,12 +116,14 @@ def test_history_of_a_lock_that_nobody_wrote_under_shows_nothing(tmp_path: Path)
     ]
 
 
+@pytest.mark.slow
 def test_history_in_its_file_is_the_one_in_memory(tmp_path: Path) -> None:
     path = tmp_path / "h.jsonl"
     entries, _ = record(plan_of(WORKLOADS["register"]), path, trouble=0.05)
     assert read_history(path) == entries
 
 
+@pytest.mark.slow
 def test_process_after_an_unknown_outcome_is_not_used_again(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["register"])
     entries, _ = record(plan, tmp_path / "h.jsonl", trouble=0.1)
@@ -136,6 +142,7 @@ def test_process_after_an_unknown_outcome_is_not_used_again(tmp_path: Path) -> N
     assert max(int(process) for process in gone) > plan.threads
 
 
+@pytest.mark.slow
 def test_load_that_is_over_leaves_nothing_under_way_for_what_follows(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["register"])
     entries, _ = record(plan, tmp_path / "h.jsonl", trouble=0.2)
@@ -157,12 +164,14 @@ def test_compare_and_set_answered_no_fails_without_error_and_others_with(
     assert {entry.error for entry in failed if entry.f == "read"} == {"no answer came in time"}
 
 
+@pytest.mark.slow
 def test_entries_in_the_order_of_the_file_never_go_back_in_time(tmp_path: Path) -> None:
     entries, _ = record(plan_of(WORKLOADS["counter"]), tmp_path / "h.jsonl", trouble=0.1)
     times = [entry.time for entry in entries]
     assert times == sorted(times)
 
 
+@pytest.mark.slow
 def test_operations_of_one_key_stay_below_their_bound(tmp_path: Path) -> None:
     plan = replace(plan_of(WORKLOADS["register"]), key_operations=50)
     entries, _ = record(plan, tmp_path / "h.jsonl", trouble=0.1)

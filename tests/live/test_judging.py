@@ -173,6 +173,7 @@ def test_result_of_a_run_names_what_its_contract_asks_for(tmp_path: Path) -> Non
     }
 
 
+@pytest.mark.slow
 def test_report_of_a_refuted_run_points_at_the_impossible_answer(tmp_path: Path) -> None:
     run = good_run(tmp_path / "run")
     forget(run)

@@ -77,6 +77,7 @@ def test_run_asked_for_what_there_is_not_is_refused(
     assert not (tmp_path / "out").exists()
 
 
+@pytest.mark.slow
 def test_run_into_a_directory_that_is_not_empty_is_refused(tmp_path: Path) -> None:
     (tmp_path / "history.jsonl").write_text("precious\n")
     ended = run("--workload", "register", "--out", tmp_path)
@@ -233,6 +234,7 @@ def test_run_of_a_counter_that_forgets_is_refuted(tmp_path: Path) -> None:
     assert check(read_history(out / "history.jsonl"), "counter").verdict == "no"
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_run_ended_by_a_signal_leaves_its_history_and_no_process(tmp_path: Path) -> None:
     out = tmp_path / "out"

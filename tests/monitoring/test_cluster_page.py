@@ -144,6 +144,7 @@ async def test_page_is_told_first_that_states_differ(free_ports: list[int]) -> N
     assert told["configurations"] == told["tasks"] == {}
 
 
+@pytest.mark.slow
 @needs_browser
 async def test_browser_shows_the_page_and_texts_of_users_as_text(
     free_ports: list[int], tmp_path: Path

@@ -151,6 +151,7 @@ async def test_exception_of_a_snapshot_is_shown_only_to_administrators(tmp_path:
         assert SECRET not in await trouble(eves)
 
 
+@pytest.mark.slow
 @needs_browser
 async def test_browser_says_that_values_are_hidden(tmp_path: Path) -> None:
     file, port = found(tmp_path)

@@ -72,6 +72,7 @@ def test_idle_interval_is_zero_only_since_every_node_has_been_running():
     assert series["per_s"][-3:] == [None, 0, 0]
 
 
+@pytest.mark.slow
 async def test_metrics_count_requests_errors_and_leader_changes(free_ports):
     async with cluster(free_ports[0]) as nodes, httpx.AsyncClient() as http:
 

@@ -66,6 +66,7 @@ def test_unified_diff_of_somebody_else_is_found_by_whatever_test_sees_it(tmp_pat
     assert (mutant["id"], mutant["state"], done.return_value) == ("theirs", "found", 0)
 
 
+@pytest.mark.slow
 def test_mutants_of_which_none_can_run_end_with_2(tmp_path: Path) -> None:
     (tmp_path / "x1.toml").write_text('id = "X1"\ntitle = "t"\nwaits_for = "leases"\n')
     done = run("--from", str(tmp_path))
@@ -73,6 +74,7 @@ def test_mutants_of_which_none_can_run_end_with_2(tmp_path: Path) -> None:
     assert done.return_value == 2
 
 
+@pytest.mark.slow
 def test_mutant_that_no_longer_applies_ends_with_3(tmp_path: Path) -> None:
     (tmp_path / "x1.toml").write_text(COMMENT.replace('old = "class', 'old = "no class'))
     done = run("--from", str(tmp_path))

@@ -128,6 +128,7 @@ async def test_backup_without_a_leader_is_refused_unless_a_node_is_named(tmp_pat
     assert (await backed_up(cluster, tmp_path / "b", node=2)).through == THROUGH
 
 
+@pytest.mark.slow
 async def test_backup_is_taken_elsewhere_if_a_node_is_behind_for_good(tmp_path: Path) -> None:
     cluster = Giving()
     polls = round(PATIENCE_S / POLL_S)

@@ -90,6 +90,7 @@ async def confirmed(made, nodes):
             )
 
 
+@pytest.mark.slow
 def test_all_nodes_restarted_together_refuse_changed_logic(tmp_path):
     made = shop.found(tmp_path, replicas=3)
     shop.write(made, commands=[Restock("b", 0)])

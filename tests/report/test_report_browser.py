@@ -138,6 +138,7 @@ def test_page_of_a_hundred_thousand_operations_in_a_browser_is_small_and_quick(
     assert milliseconds < 30_000  # it takes one or two: this is a page that stalls
 
 
+@pytest.mark.slow
 def test_page_with_hostile_texts_in_a_browser_shows_them_and_runs_nothing(
     browser: Browser,
 ) -> None:

@@ -92,8 +92,8 @@ async def test_oversized_error_text_is_truncated(where: str, short_lived_path: P
                 await ask("sized", b"-9000000")
 
 
+@pytest.mark.slow
 @everywhere
-@pytest.mark.costly
 async def test_batch_of_large_results_arrives_whole_over_one_connection(
     where: str, short_lived_path: Path
 ) -> None:

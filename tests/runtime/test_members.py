@@ -142,6 +142,7 @@ async def test_removed_node_may_be_wiped_at_once_and_is_told_why_it_is_refused(
         await years.cluster.caught_up()
 
 
+@pytest.mark.slow
 async def test_all_founding_nodes_replaced_one_by_one_keep_every_acknowledged_command(
     memory_cluster: Any, ledger_name: str
 ) -> None:

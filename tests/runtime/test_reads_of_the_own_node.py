@@ -70,6 +70,7 @@ async def test_steady_reads_keep_the_state_young_so_that_none_has_to_wait() -> N
             await trio.sleep(0.05)
 
 
+@pytest.mark.slow
 async def test_node_that_is_cut_off_answers_until_its_state_is_too_old() -> None:
     async with three_programs() as ((_, node, _), cut_off):
         await node.client.read(NAME, b"", max_age=5)
@@ -95,6 +96,7 @@ async def test_refusals_and_mistakes_are_told_as_over_a_connection() -> None:
         await node.client.read(NAME, b"", max_age=60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_no_answer_is_older_than_it_says_while_nodes_are_cut_off(seed: int) -> None:
     rng, acknowledged, answers = Random(seed), [], []

@@ -47,6 +47,7 @@ def client_of(file: ClusterFile, **options: Any) -> Any:
     return paxos.open_client(file, **options)
 
 
+@pytest.mark.slow
 async def test_clients_of_two_secure_clusters_each_show_their_own_certificate(
     tmp_path: Path,
 ) -> None:

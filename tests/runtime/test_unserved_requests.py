@@ -81,6 +81,7 @@ def secure(
     )
 
 
+@pytest.mark.slow
 async def test_revoked_certificate_ends_a_watch_and_a_lock_wait_with_the_reason(
     secure: cluster_file.ClusterFile,
 ) -> None:

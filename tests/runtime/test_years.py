@@ -31,6 +31,7 @@ def commands(count: int) -> list[bytes]:
     return [b"c%d" % number for number in range(count)]
 
 
+@pytest.mark.slow
 async def test_snapshots_are_taken_at_equal_slots_and_the_log_is_compacted(
     memory_cluster: Any, ledger_name: str
 ) -> None:

@@ -197,7 +197,7 @@ def test_snapshot_is_synced_while_it_is_written_and_not_only_at_its_end() -> Non
     writer.abandon()
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_any_failed_sync_while_saving_ends_the_log_and_loses_nothing() -> None:
     failed = 0
     for nth in range(1, 9):

@@ -59,6 +59,7 @@ def test_command_on_a_terminal_shows_what_it_has_and_obeys_no_text(show, line):
     assert not OBEYED.search(terminal.sent), terminal.sent
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_status_with_a_replica_down_is_read_at_a_glance(show, cluster, kind):
     terminal = show("status", KINDS[kind])
@@ -70,6 +71,7 @@ def test_status_with_a_replica_down_is_read_at_a_glance(show, cluster, kind):
     assert terminal.colours("leader") == ({"green"} if kind == "colours" else {"default"})
 
 
+@pytest.mark.slow
 def test_backup_and_scrub_draw_a_bar_and_end_with_their_result(show, tmp_path):
     assert "backed up" in show(f"backup {tmp_path / 'file'}").unwrapped
     assert "sound" in show(f"backup --verify {tmp_path / 'file'}").unwrapped
