@@ -10,9 +10,11 @@ import re
 import shlex
 from itertools import takewhile
 
-from paxos.core.acl import ADMINISTER, Grant, grant_fault
+from paxos.core.acl import ADMINISTER, IMPERSONATE, MEMBER, PATH_CHARS_MAX, Grant, grant_fault
 
-_ADVICE = re.compile(r"(.*?; an administrator can )(allow it|grant some): paxos access grant (.+)")
+_ADVICE = re.compile(
+    r"(.*?; an administrator can )(allow it|grant some): paxos access grant (.+)", re.DOTALL
+)
 
 
 def with_valid_advice(reason: str) -> str:
@@ -21,7 +23,7 @@ def with_valid_advice(reason: str) -> str:
     missing = _parsed(found[3]) if found else None
     if found is None or missing is None:
         return reason
-    grant, action = _grantable(missing), found[2]
+    grant, action = grantable(missing), found[2]
     if grant.right != ADMINISTER and grant.path != missing.path.removesuffix("/"):
         action = "allow a parent path"
     return f"{found[1]}{action}: {grant_command(grant)}"
@@ -53,12 +55,16 @@ def _parsed(arguments: str) -> Grant | None:
     return None
 
 
-def _grantable(missing: Grant) -> Grant:
+def grantable(missing: Grant) -> Grant:
     """Return the narrowest valid grant that covers ``missing``."""
     if missing.right == ADMINISTER:
         return Grant(missing.who, ADMINISTER)
+    if missing.right in (IMPERSONATE, MEMBER):
+        return missing
+    root = "/" if missing.path.startswith("/") else ""
+    below = missing.path[: PATH_CHARS_MAX + 1].removeprefix(root).split("/")
     # The command line rejects a * segment, because it looks like a wildcard.
-    segments = list(takewhile(lambda each: each not in ("", "*"), missing.path.split("/")))
-    while segments and grant_fault(missing._replace(path="/".join(segments))):
+    segments = list(takewhile(lambda each: each not in ("", "*"), below))
+    while segments and grant_fault(missing._replace(path=root + "/".join(segments))):
         segments.pop()
-    return missing._replace(path="/".join(segments))
+    return missing._replace(path=root + "/".join(segments) if segments else "")

@@ -19,7 +19,7 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from paxos.core.config import FEATURE, FEATURE_OWNERS
+from paxos.core.config import FEATURE, FEATURE_KV, FEATURE_OWNERS
 from paxos.core.errors import ensure
 from paxos.core.ids import SessionId, Slot
 from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
@@ -31,7 +31,16 @@ It also names the ACL's snapshot section.
 """
 
 ADMINISTER = "administer"
-"""Permission to change the ACL and the members, and to take snapshots. It implies all others."""
+"""Permission to change the ACL and the members, and to take snapshots.
+
+It implies ``PLAIN_RIGHTS``.
+"""
+
+IMPERSONATE = "impersonate"
+"""The kind of grant that lets a gateway send requests in the names of its callers.
+
+The grant's path holds a client name, a group or ``EVERYONE``. It needs ``FEATURE_KV``.
+"""
 
 MEMBER = "member"
 """The kind of grant that adds a client to a group and gives it the group's permissions.
@@ -47,6 +56,12 @@ The grant's path holds the hash of the token.
 
 PROVED_BY = "\t"
 """Separates a name from the hash of the token that authenticated it, in permission checks."""
+
+THROUGH = PROVED_BY * 2
+"""Separates a name from the gateway that impersonates it, in permission checks.
+
+Earlier releases read the rest as a token hash that cannot exist, so they deny every request.
+"""
 
 PLAIN_RIGHTS = ("read", "write", "lease", "submit", "claim")
 """The permissions that apply within state machines."""
@@ -86,11 +101,13 @@ class Grant(NamedTuple):
 
     Attributes:
         who: A client name, a group (``GROUP`` followed by its name), or ``EVERYONE``.
-        right: The permission: one of ``PLAIN_RIGHTS``, ``ADMINISTER``, ``MEMBER`` or ``BEARER``.
-        machine: The state machine that the grant applies to, or empty for all. Always empty for
-            ``ADMINISTER``, ``MEMBER`` and ``BEARER``.
+        right: The permission: one of ``PLAIN_RIGHTS``, ``ADMINISTER``, ``MEMBER``, ``BEARER`` or
+            ``IMPERSONATE``.
+        machine: The state machine that the grant applies to, or empty for all. Only
+            ``PLAIN_RIGHTS`` can have one.
         path: The grant covers this path and everything below it, by whole segments. Empty covers
-            all paths. For ``MEMBER`` this is the group, and for ``BEARER`` the token hash.
+            all paths. For ``MEMBER`` this is the group, for ``BEARER`` the token hash, and for
+            ``IMPERSONATE`` the callers.
     """
 
     who: str
@@ -165,17 +182,49 @@ class AccessControlList:
     def speaks_for(self, name: str) -> tuple[str, ...]:
         """Return the principals whose grants apply: the name, ``EVERYONE`` and its groups.
 
-        The result is empty for an unauthenticated client, and for one whose token was revoked.
+        The result is empty for an unauthenticated client, for one whose token was revoked, and for
+        a gateway that may not impersonate the name.
         """
-        if PROVED_BY in name:
+        if THROUGH in name:
+            name, _, gateway = name.partition(THROUGH)
+            if self.impersonation(gateway, name) is None:
+                return ()
+        elif PROVED_BY in name:
             name, _, token = name.partition(PROVED_BY)
             if self.tokens.get(token) != name:
                 return ()
         return (name, EVERYONE, *self._groups.get(name, ())) if name else ()
 
     def administers(self, name: str) -> bool:
-        """Whether a client is an administrator."""
+        """Whether a client may change the ACL and the members, and take snapshots.
+
+        A gateway never may on behalf of a caller, or it could extend its own grants.
+        """
+        if THROUGH in name:
+            return False
         return any(Grant(who, ADMINISTER) in self.grants for who in self.speaks_for(name))
+
+    def impersonation(self, gateway: str, name: str) -> Grant | None:
+        """Return a grant that lets ``gateway`` impersonate ``name``, or None.
+
+        An administrator is covered only by a grant that names it.
+        """
+        covering = (name,) if self.administers(name) else self.speaks_for(name)
+        for who in self.speaks_for(gateway):
+            paths = self._paths.get((who, IMPERSONATE, ""), {})
+            for each in covering:
+                if each in paths:
+                    return paths[each]
+        return None
+
+    def check_impersonation(self, gateway: str, name: str) -> None:
+        """Check that ``gateway`` may impersonate ``name``.
+
+        Raises:
+            NotAllowed: It may not.
+        """
+        if self.grants and self.impersonation(gateway, name) is None:
+            raise refusal(gateway, Grant(gateway, IMPERSONATE, "", name))
 
     def why(self, name: str, machine: str, need: Need) -> Grant | None:
         """Return a grant that satisfies ``need``, or None if access is denied."""
@@ -202,7 +251,7 @@ class AccessControlList:
             CommandFailed: The changes are invalid.
             NotAllowed: The client may not change the ACL.
         """
-        changes = list(_changes(command))
+        changes = list(_changes(command, self.feature))
         if self.grants and not self.administers(name):
             raise refusal(name, Grant(name, ADMINISTER))
         if not self.grants and changes[0] != (_GRANT, Grant(name, ADMINISTER)):
@@ -236,11 +285,21 @@ class AccessControlList:
             )
 
     def query(self, name: str, query: bytes) -> bytes:
-        """Return the whole ACL, or only the caller's grants if the query is ``mine``.
+        """Return the whole ACL, unless the query is one of these, which need no permission.
+
+        - ``mine`` returns the caller's grants.
+        - ``token``, a tab and a token hash returns the token's name, or nothing if it is invalid.
+        - ``impersonate``, a tab and a name returns nothing if the caller may impersonate the name.
 
         Raises:
-            NotAllowed: The client may not read the whole ACL.
+            NotAllowed: The client may not read the whole ACL, or may not impersonate the name.
         """
+        kind, _, argument = query.decode(errors="replace").partition("\t")
+        if kind == BEARER:
+            return self.tokens.get(argument, "").encode()
+        if kind == IMPERSONATE:
+            self.check_impersonation(name, plain(argument))
+            return b""
         if query == b"mine":
             whom = self.speaks_for(name)
             mine = sorted(grant for grant in self.grants if grant.who in whom)
@@ -343,6 +402,7 @@ def _covering(paths: Mapping[str, Grant], path: str | None) -> Grant | None:
     """Return the grant for ``path`` or its nearest ancestor, or any grant if ``path`` is None."""
     if path is None:
         return next(iter(paths.values()))
+    path = path[: PATH_CHARS_MAX + 1]  # no grant is longer, and the loop takes quadratic time
     while path not in paths:
         if not path:
             return None
@@ -351,7 +411,7 @@ def _covering(paths: Mapping[str, Grant], path: str | None) -> Grant | None:
 
 
 def plain(name: str) -> str:
-    """Return a name without its token hash."""
+    """Return a name without its token hash or gateway."""
     return name.partition(PROVED_BY)[0]
 
 
@@ -428,7 +488,7 @@ def _text(lines: Iterable[Iterable[str]]) -> bytes:
     return "\n".join(map("\t".join, lines)).encode()
 
 
-def _changes(command: bytes) -> Iterator[tuple[str, Grant]]:
+def _changes(command: bytes, feature: int) -> Iterator[tuple[str, Grant]]:
     lines = command.decode(errors="replace").split("\n")
     if len(lines) > CHANGES_MAX:
         raise CommandFailed(f"too many changes at once: the limit is {CHANGES_MAX}")
@@ -437,28 +497,34 @@ def _changes(command: bytes) -> Iterator[tuple[str, Grant]]:
         if verb not in (_GRANT, _REVOKE) or len(fields) != len(Grant._fields):
             raise CommandFailed("malformed: not a change of rights")
         grant = Grant(*fields)
-        fault = grant_fault(grant)
+        fault = grant_fault(grant, feature)
         if fault:
             raise CommandFailed(fault)
         yield verb, grant
 
 
-def grant_fault(grant: Grant) -> str:
-    """Return why the grant is invalid, or an empty string if it is valid."""
+def grant_fault(grant: Grant, feature: int = FEATURE) -> str:
+    """Return why the grant is invalid at a feature level, or an empty string if it is valid."""
     who, right, machine, path = grant
     group = who.removeprefix(GROUP)
     if who != EVERYONE and not is_name(group):
         return f"{who!r} is no name: give that in a certificate, group:NAME or everyone"
     if right == BEARER and is_name(who) and len(path) == TOKEN_HASH_CHARS and not machine:
         return ""
-    if right not in (*PLAIN_RIGHTS, ADMINISTER, MEMBER):
-        every = ", ".join((*PLAIN_RIGHTS, ADMINISTER))
+    rights = (*PLAIN_RIGHTS, ADMINISTER, *([IMPERSONATE] if feature >= FEATURE_KV else []))
+    if right not in (*rights, MEMBER):
+        every = ", ".join(rights)
         return f"there is no right {right!r}: there are {every} and {MEMBER}"
+    if right == IMPERSONATE:
+        if machine or not (path == EVERYONE or is_name(path.removeprefix(GROUP))):
+            return "impersonate takes a name, group:NAME or everyone, and no state machine"
+        return ""
     if right == MEMBER and (not is_name(who) or not is_name(path) or machine):
         return "names are members of groups: write the name, member, and the group"
     if right == ADMINISTER and (machine or path):
         return f"to {ADMINISTER} is a right in the whole cluster: leave out where"
-    if path.strip("/") != path or "//" in path or len(path) > PATH_CHARS_MAX or _has_controls(path):
+    trimmed = path.rstrip("/") if feature >= FEATURE_KV else path.strip("/")
+    if trimmed != path or "//" in path or len(path) > PATH_CHARS_MAX or _has_controls(path):
         return f"no right counts below {path!r}: a path is segments between single slashes"
     return ""
 

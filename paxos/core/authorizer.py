@@ -12,6 +12,8 @@ from collections.abc import Iterable, Mapping
 
 from paxos.core.acl import (
     ACCESS,
+    ADMINISTER,
+    THROUGH,
     AccessControlList,
     Grant,
     hidden_refusal,
@@ -26,6 +28,7 @@ from paxos.core.state_machine import Guarded, Need, Ownership, SharedUse, StateM
 
 _WHOLE_COMMAND = (Need("write"),)
 _WHOLE_QUERY = (Need("read"),)
+_ADMINISTER = Need(ADMINISTER)
 
 
 class Authorizer:
@@ -85,6 +88,9 @@ class Authorizer:
     ) -> None:
         if machine == ACCESS:
             return  # the ACL checks its own commands and queries
+        if THROUGH in name:  # checked first, because ownership compares only the caller's name
+            caller, _, gateway = name.partition(THROUGH)
+            self.rights.check_impersonation(gateway, caller)
         for need in needs:
             if isinstance(need, Ownership):
                 if not self._owns(name, machine, need):
@@ -98,7 +104,7 @@ class Authorizer:
     def _owns(self, name: str, machine: str, ownership: Ownership) -> bool:
         rights = self.rights
         if ownership.owner:
-            if ownership.owner == plain(name) or rights.administers(name):
+            if ownership.owner == plain(name) or rights.why(name, machine, _ADMINISTER):
                 return True
             if not isinstance(ownership, SharedUse) or rights.feature < FEATURE_SHARED_USE:
                 return False

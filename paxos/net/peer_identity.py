@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-from paxos.core.acl import PROVED_BY, is_name
+from paxos.core.acl import PROVED_BY, THROUGH, is_name
 
 SCHEME = "paxos"
 NAME_CHARS_MAX = 64
@@ -34,6 +34,8 @@ class Role(Enum):
     ADMINISTRATOR = "administrator"
     PROXY = "proxy"
     """A reverse proxy in front of nodes. To clients it acts as a node, and to nodes as a client."""
+    GATEWAY = "gateway"
+    """An etcd gateway. It is a client that may name a caller; see ``security.impersonation``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,7 @@ class Identity:
         fault: Why the certificate is not accepted, or empty if it is.
         token: The hash of the token, if one was presented instead of a certificate.
         expiring_ca: The name of the CA whose certificate expires at ``ends``, if any.
+        gateway: The name of the gateway that impersonates this identity, if any.
     """
 
     role: Role | None
@@ -55,6 +58,7 @@ class Identity:
     fault: str = ""
     token: str = ""
     expiring_ca: str = ""
+    gateway: str = ""
 
     def __str__(self) -> str:
         return f"{self.role.value} {self.name}" if self.role else self.name
@@ -64,7 +68,8 @@ class Identity:
         """The name that ACL grants refer to, or empty if there is none.
 
         Only a node's name includes its role. If the client presented a token, the token's hash is
-        appended, so that the ACL can check whether the token is still valid.
+        appended, so that the ACL can check whether the token is still valid. The name of a gateway
+        is appended for the same reason.
         """
         if self.role is None:
             return ""
@@ -72,12 +77,18 @@ class Identity:
             return node_name(self.name)
         if self.token:
             return f"{self.name}{PROVED_BY}{self.token}"
-        # A name from an external CA can be any text, including one that imitates a node's.
-        return self.name if is_name(self.name) and not self.name.startswith(_NODE) else ""
+        if not is_client_name(self.name):
+            return ""
+        return f"{self.name}{THROUGH}{self.gateway}" if self.gateway else self.name
 
     def is_node(self, node: int) -> bool:
         """Return whether this is the identity of ``node``."""
         return self.role is Role.NODE and self.name == str(node)
+
+
+def is_client_name(name: str) -> bool:
+    """Whether a client may have this name. An external CA or a gateway could imitate a node's."""
+    return is_name(name) and not name.startswith(_NODE)
 
 
 def node_name(node: int | str) -> str:
@@ -123,7 +134,7 @@ def parse_identity(text: str) -> tuple[Role, str]:
         return role, check_name(role, name) if name or role is Role.NODE else ""
     except (ValueError, IndexError) as error:
         raise ValueError(
-            'write "node 3", or one of "client", "worker", "administrator" and "proxy"'
+            'write "node 3", or one of "client", "worker", "administrator", "proxy" and "gateway"'
         ) from error
 
 

@@ -188,7 +188,7 @@ def test_change_over_a_limit_is_refused() -> None:
         (Grant("bob", "member", "config", "a"), "names are members of groups"),
         (Grant("bob", "token", "", "a"), "there is no right 'token'"),
         (Grant("bob", ADMINISTER, "", "a"), "is a right in the whole cluster"),
-        (Grant("bob", "read", "config", "/a"), "segments between single slashes"),
+        (Grant("bob", "read", "config", "/a/"), "segments between single slashes"),
         (Grant("bob", "read", "config", "a//b"), "segments between single slashes"),
         (Grant("bob", "read", "config", "a\n"), "segments between single slashes"),
     ],

@@ -20,19 +20,22 @@ from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line, print_table, warn
 from paxos.client.access import Access
-from paxos.client.grant_advice import grant_command
+from paxos.client.grant_advice import grant_command, grantable
 from paxos.core.acl import (
     ACCESS,
     ADMINISTER,
     BEARER,
     EVERYONE,
     GROUP,
+    IMPERSONATE,
     MEMBER,
     PLAIN_RIGHTS,
     Grant,
     grant_fault,
 )
+from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Need
+from paxos.net.peer_identity import is_client_name
 from paxos.security.tokens import hash_of, new_token
 
 T = TypeVar("T")
@@ -56,7 +59,8 @@ def access() -> None:
 
     Permissions are granted to the names in certificates, so they require a cluster with mutual TLS
     (`paxos init --secure`). While the ACL is empty, every client that can connect has full access.
-    The permissions are read, write, lease, submit, claim, and administer, which implies all others.
+    The permissions are read, write, lease, submit, claim, and administer, which implies them all.
+    A gateway needs impersonate to act for callers that present a certificate.
     """
 
 
@@ -80,8 +84,11 @@ def _meant(who: str, rights: str, path: str, machine: str) -> list[Grant]:
     return grants
 
 
-def _refuse_slips(target: Target, who: str, path: str, machine: str) -> None:
+def _refuse_slips(target: Target, grant: Grant) -> None:
     """Reject a grant that the cluster would accept but that would not have the intended effect."""
+    who, right, machine, path = grant
+    if right == IMPERSONATE and path != EVERYONE and not is_client_name(path.removeprefix(GROUP)):
+        raise click.UsageError(f"a gateway cannot impersonate a node ({path}): name a client")
     if "*" in path.split("/"):
         raise click.UsageError(
             "a path has no wildcards, and covers everything below it: remove * and what follows"
@@ -108,6 +115,8 @@ def _refuse_slips(target: Target, who: str, path: str, machine: str) -> None:
         ),
         ("add a member to that group", "paxos access grant cam-3 member cameras"),
         ("grant to every client with a certificate", "paxos access grant everyone read public"),
+        ("allow keys that start with a slash", "paxos access grant pg read,write,lease /service"),
+        ("let a gateway act for a group", "paxos access grant gw-1 impersonate group:apps"),
     ],
 )
 @who_argument
@@ -120,14 +129,19 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
 
     WHO is the name in a certificate, a node such as "node 3", group:NAME, or everyone. RIGHT is a
     permission: read, write, lease, submit, claim or administer. PATH is a key, a key prefix made of
-    whole segments, or a task kind. Without PATH, the grant applies everywhere.
+    whole segments, or a task kind. Without PATH, the grant applies everywhere. A leading slash is
+    part of the key: /a and a are different paths.
+
+    With the permission impersonate, WHO is a gateway, and PATH names the callers that it may act
+    for: a name, group:NAME, or everyone. An administrator must be named individually.
 
     Your first grant must make you an administrator. That first command also grants all other
     permissions to everyone, so that running clients keep working. Revoke those once you have
     granted what each client needs.
     """
     grants = _meant(who, rights, path, machine)
-    _refuse_slips(target, who, path, machine)
+    for each in grants:
+        _refuse_slips(target, each)
 
     async def change(rights: Access) -> list[Grant]:
         told = await rights.everything()
@@ -140,7 +154,8 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str) -> 
                 f"{Grant(told.me, ADMINISTER)}",
             )
         kept = [Grant(EVERYONE, right) for right in PLAIN_RIGHTS] if first else []
-        await rights.grant(*grants, *kept)
+        with _upgrade_needed(grants):
+            await rights.grant(*grants, *kept)
         return kept
 
     kept = _ask(target, change)
@@ -279,18 +294,26 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
     Exits with status 1 if WHO does not have the permission RIGHT. Any client may check its own
     permissions.
     """
-    (asked,) = _meant(who, right, path, machine)
+    # Any key can be checked, including one that no grant can name, such as a//b.
+    is_key = right in PLAIN_RIGHTS
+    (asked,) = _meant(who, right, "" if is_key else path, machine)
+    if is_key:
+        asked = asked._replace(path=path.removesuffix("/"))
+    elif right == IMPERSONATE:
+        _refuse_slips(target, asked)
 
     async def find() -> tuple[bool, Grant | None]:
         async with open_client(target) as client:
             with _names_needed():
                 told = await Access(client).mine()
-                if told.me != who or not told.rights.grants:
+                if told.me != who or not told.rights.grants or asked.right == IMPERSONATE:
                     told = await Access(client).everything()
             told.rights.feature = (await client.governing()).configuration.feature
         if target.file is not None:
             machines = target.file.machines
             told.rights.task_logs = [name for name in machines if machines[name] == _TASK_LOG]
+        if asked.right == IMPERSONATE:
+            return bool(told.rights.grants), told.rights.impersonation(who, asked.path)
         need = Need(asked.right, asked.path)
         return bool(told.rights.grants), told.rights.why(who, machine, need)
 
@@ -305,7 +328,7 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str) ->
     elif allowed:
         print_line("yes: the ACL is empty, so every client has full access")
     else:
-        print_line(f"no: {grant_command(asked)} would allow it")
+        print_line(f"no: {grant_command(grantable(asked))} would allow it")
     if not allowed:
         sys.exit(Exit.REFUSED)
 
@@ -355,6 +378,22 @@ def _names_needed() -> Iterator[None]:
             "names",
             "ACLs require certificates (`paxos init --secure`) and this release on every node.",
         ) from error
+
+
+@contextmanager
+def _upgrade_needed(grants: Iterable[Grant]) -> Iterator[None]:
+    """Translate the error from a cluster whose feature level is too low for one of ``grants``."""
+    try:
+        yield
+    except CommandFailed as error:
+        for each in grants:
+            if str(error) == grant_fault(each, FEATURE_KV - 1):
+                raise CommandError(
+                    Exit.REFUSED,
+                    f"refused: the grant `{each}` needs feature level {FEATURE_KV}",
+                    "Upgrade every node, then run `paxos upgrade`.",
+                ) from error
+        raise
 
 
 def _fields(grant: Grant) -> dict[str, str]:
