@@ -14,7 +14,7 @@ import calendar
 import os
 import shutil
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -157,7 +157,12 @@ class Authority:
         return (directory / DIRECTORY if directory else self.directory) / _file_name(role, name)
 
     def issue(
-        self, role: Role, name: str, days: float = certificates.DAYS, directory: Path | None = None
+        self,
+        role: Role,
+        name: str,
+        days: float = certificates.DAYS,
+        directory: Path | None = None,
+        hosts: Sequence[str] = (),
     ) -> Issued:
         """Issue a certificate and key, replacing any existing file for the same identity.
 
@@ -166,22 +171,29 @@ class Authority:
             name: The name of the identity.
             days: The validity period.
             directory: The directory of another cluster file to write to, or None for this one.
+            hosts: A gateway's DNS names and IP addresses. The default is those in the file that is
+                replaced, or else the loopback addresses.
 
         Raises:
             AuthorityRefused: The CA's private key is missing.
             MakingUnavailable: The ``cryptography`` package is not installed.
-            ValueError: The name is invalid.
+            ValueError: The name or a host is invalid.
             OSError: A file could not be read or written.
         """
         check_name(role, name)
         self.require_key()
         authority = (self.directory / _AUTHORITY).read_bytes()
         key = (self.directory / _AUTHORITY_KEY).read_bytes()
-        made = certificates.issue(authority, key, self._cluster, role, name, days)
+        path = self.path(role, name, directory)
+        if role is Role.GATEWAY and not hosts:
+            hosts = certificates.LOOPBACK_HOSTS
+            if path.exists():
+                hosts = certificates.hosts_in(path.read_bytes())
+        made = certificates.issue(authority, key, self._cluster, role, name, days, hosts)
         ends = time.strftime(_TIME, time.gmtime(made.ends))
         # Write the register first, because only registered certificates can be revoked.
         _append(self.directory / _ISSUED, f"{made.serial} {ends} {role.value} {name}\n")
-        _write(self.path(role, name, directory), made.certificate + made.key)
+        _write(path, made.certificate + made.key)
         return Issued(role, name, made.serial, made.ends, revoked=False)
 
     def issued(self) -> list[Issued]:

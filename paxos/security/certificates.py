@@ -7,6 +7,9 @@ using the certificates requires only the standard library.
 from __future__ import annotations
 
 import datetime
+import ipaddress
+import re
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from paxos.core.errors import ConfigurationInvalid
@@ -15,6 +18,11 @@ from paxos.net.peer_identity import Role, uri
 AUTHORITY_DAYS = 3650
 DAYS = 365
 """The default validity period of an issued certificate."""
+
+LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
+"""The host names in a gateway's certificate if none are given."""
+
+_DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}", re.ASCII | re.I).fullmatch
 
 _CLOCKS_DIFFER = datetime.timedelta(hours=1)
 """Certificates are backdated by this much to tolerate clock skew."""
@@ -55,7 +63,13 @@ def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> Made:
 
 
 def issue(
-    authority: bytes, authority_key: bytes, cluster: str, role: Role, name: str, days: float = DAYS
+    authority: bytes,
+    authority_key: bytes,
+    cluster: str,
+    role: Role,
+    name: str,
+    days: float = DAYS,
+    hosts: Iterable[str] = (),
 ) -> Made:
     """Generate a key and issue a certificate for ``name``.
 
@@ -66,17 +80,22 @@ def issue(
         role: The role of the identity.
         name: The name of the identity. For a node, this is its ID.
         days: The validity period. Tests use a negative value to get an expired certificate.
+        hosts: The DNS names and IP addresses at which clients reach a gateway.
+
+    Raises:
+        ValueError: A host is invalid.
     """
     c = _cryptography()
     above = c.x509.load_pem_x509_certificate(authority)
     signing = c.serialization.load_pem_private_key(authority_key, None)
     key = c.ec.generate_private_key(c.ec.SECP256R1())
     sign = dict.fromkeys(_USES, False) | {"digital_signature": True}
-    # Only nodes and proxies may act as TLS servers, so that a client cannot impersonate one.
+    # A client's certificate is not valid for a TLS server, so that a client cannot pose as one.
     uses = [c.oid.ExtendedKeyUsageOID.CLIENT_AUTH]
-    if role in (Role.NODE, Role.PROXY):
+    if role in (Role.NODE, Role.PROXY, Role.GATEWAY):
         uses.append(c.oid.ExtendedKeyUsageOID.SERVER_AUTH)
     identity = c.x509.UniformResourceIdentifier(uri(cluster, role, name))
+    names = [identity, *(_host_name(c, check_host(each)) for each in hosts)]
     subject = _name(c, f"{role.value} {name}")
     builder = (
         # A certificate never outlives the CA, so its expiry warning also covers the CA's expiry.
@@ -84,13 +103,46 @@ def issue(
         .add_extension(c.x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(c.x509.KeyUsage(**sign), critical=True)
         .add_extension(c.x509.ExtendedKeyUsage(uses), critical=False)
-        .add_extension(c.x509.SubjectAlternativeName([identity]), critical=False)
+        .add_extension(c.x509.SubjectAlternativeName(names), critical=False)
         .add_extension(
             c.x509.AuthorityKeyIdentifier.from_issuer_public_key(signing.public_key()),
             critical=False,
         )
     )
     return _sign(c, builder, key, signing)
+
+
+def check_host(host: str) -> str:
+    """Validate a DNS name or an IP address, and return it.
+
+    Raises:
+        ValueError: It is neither.
+    """
+    if _address(host) is None and not _DNS_NAME(host):
+        raise ValueError(
+            f"{host!r} is not a DNS name or an IP address: give the host without a scheme or port"
+        )
+    return host
+
+
+def hosts_in(certificate: bytes) -> list[str]:
+    """Return the DNS names and IP addresses in a certificate from ``issue``, in PEM format."""
+    x509 = _cryptography().x509
+    extensions = x509.load_pem_x509_certificate(certificate).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return [str(each.value) for each in names if isinstance(each, x509.DNSName | x509.IPAddress)]
+
+
+def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        return ipaddress.ip_address(host)
+    except ValueError:
+        return None
+
+
+def _host_name(c: Any, host: str) -> Any:
+    address = _address(host)
+    return c.x509.DNSName(host) if address is None else c.x509.IPAddress(address)
 
 
 _USES = (

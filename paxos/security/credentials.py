@@ -14,6 +14,7 @@ import math
 import ssl
 import time
 from collections.abc import Iterable, Mapping
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -23,6 +24,7 @@ from weakref import WeakSet
 
 from paxos.net import handshake
 from paxos.net.peer_identity import Identity, Role, identify
+from paxos.security import impersonation
 from paxos.security.chain import validate
 from paxos.security.contexts import load_contexts
 from paxos.security.reloading import Reloading
@@ -46,8 +48,8 @@ listening: dict[str, Credentials] = {}
 """The credentials of each TLS listener in this process, by URL."""
 
 
-class Expelled(Protocol):
-    """A channel that can be closed when its peer's credentials become invalid."""
+class Revocable(Protocol):
+    """A connection that can be closed when its peer's credentials become invalid."""
 
     @property
     def who(self) -> Identity:
@@ -57,11 +59,15 @@ class Expelled(Protocol):
     def closed(self) -> bool:
         """See ``paxos.transport.Channel``."""
 
+    def expel(self, why: str) -> None:
+        """Close the connection and wake its reader."""
+
+
+class Expelled(Revocable, Protocol):
+    """A channel that can be closed when its peer's credentials become invalid."""
+
     def send_nowait(self, frames: Iterable[bytes]) -> None:
         """See ``paxos.transport.Channel``."""
-
-    def expel(self, why: str) -> None:
-        """Close the channel and wake its poller."""
 
 
 class Credentials:
@@ -78,6 +84,7 @@ class Credentials:
     """
 
     tokens: Mapping[str, str] = MappingProxyType({})
+    _caller = ""
 
     def __init__(self, files: CredentialFiles) -> None:
         self._files = files
@@ -85,11 +92,17 @@ class Credentials:
         paths = (files.certificate, files.key, files.authority)
         self._tls = Reloading(paths, partial(load_contexts, files))
         self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
-        self._channels: WeakSet[Expelled] = WeakSet()
+        self._channels: WeakSet[Revocable] = WeakSet()
         self._checked = self._revoked.value, self._trusted, self.tokens
         """The revocation list, CAs and tokens against which all channels were last checked."""
         self._next_expiry = math.inf
         """When the first certificate of a channel expires, in seconds since the Unix epoch."""
+
+    def acting_for(self, caller: str) -> Credentials:
+        """Return credentials with which a gateway dials for ``caller``. They share these files."""
+        other = copy(self)
+        other._caller = caller
+        return other
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
         """Return the TLS context for a new connection."""
@@ -105,7 +118,7 @@ class Credentials:
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
         """Return the peer's identity, validated against the current time, files and tokens.
 
-        ``certificate`` is the result of ``peer_certificate`` or of ``shown_token``.
+        ``certificate`` is the result of ``peer_certificate``, ``shown_token`` or ``with_caller``.
         """
         if not certificate:
             return Identity(None, "unknown client", math.inf, "peer presented no certificate")
@@ -117,7 +130,7 @@ class Credentials:
                 return Identity(None, "unknown client", math.inf, why)
             return Identity(Role.CLIENT, name, math.inf, token=token)
         self._refresh()
-        return self._peer(certificate)
+        return impersonation.impersonated(self._peer(certificate), certificate)
 
     def shown_token(self, frame: bytes) -> Mapping[str, Any]:
         """Return a stand-in certificate if a connection's first frame is a token, else ``{}``."""
@@ -137,7 +150,14 @@ class Credentials:
         return handshake.encode(handshake.Rejected(why))
 
     def watch(self, channel: Expelled) -> None:
-        """Register a channel to be checked by ``end_revoked`` for as long as it exists."""
+        """Track a new channel or, if these credentials are from ``acting_for``, name the caller."""
+        if self._caller:
+            channel.send_nowait([impersonation.frame_of(self._caller)])
+        else:
+            self.track(channel)
+
+    def track(self, channel: Revocable) -> None:
+        """Register a connection to be checked by ``end_revoked`` for as long as it exists."""
         self._channels.add(channel)
         self._next_expiry = min(self._next_expiry, channel.who.ends)
 
@@ -160,6 +180,11 @@ class Credentials:
         """The identity of this process's certificate."""
         self._refresh()
         return self._identity(self._tls.value.own)
+
+    @property
+    def files(self) -> CredentialFiles:
+        """The files that these credentials are loaded from."""
+        return self._files
 
     @property
     def lets_in_plain(self) -> bool:

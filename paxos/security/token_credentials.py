@@ -10,6 +10,7 @@ import math
 import ssl
 import time
 from collections.abc import Mapping
+from copy import copy
 from functools import partial
 from typing import Any
 
@@ -41,6 +42,12 @@ class TokenCredentials(Credentials):
         trust = partial(load_trust, files, ssl.PROTOCOL_TLS_CLIENT)
         self._trust = Reloading([files.authority], trust)
         self._revoked = Reloading([files.revoked], partial(read_revoked, files.revoked))
+
+    def with_token(self, token: str) -> TokenCredentials:
+        """Return credentials that present another token. They share these files."""
+        other = copy(self)
+        other._token = token
+        return other
 
     def context(self, *, listening: bool) -> ssl.SSLContext:
         """Return the TLS context for a new connection."""

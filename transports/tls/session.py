@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from paxos.net.peer_identity import Role
 from paxos.security import credentials as credentials_module
 from paxos.security.chain import peer_certificate
+from paxos.security.impersonation import with_caller
 from paxos.security.token_credentials import TokenCredentials
 from paxos.transport import Channel, ChannelClosed, Unproven
 from transports.rejection_log import note_refusal
@@ -124,7 +125,8 @@ class Session:
     def authenticate(self, channel: Channel, frames: list[bytes]) -> list[bytes]:
         """Check a connection's first frame against the peer's identity, and return the frames.
 
-        A leading token frame authenticates the peer, and is not returned.
+        A leading token frame authenticates the peer, and a gateway's leading frame may name its
+        caller. Neither is returned.
 
         Raises:
             Unproven: The check failed. The peer was sent the reason, and the channel is closed.
@@ -139,6 +141,9 @@ class Session:
             self._certificate = self._credentials.shown_token(frames[0])
             if self._certificate:
                 return self.authenticate(channel, frames[1:])
+        elif named := with_caller(self._certificate, frames[0]):
+            self._certificate = named
+            return self.authenticate(channel, frames[1:])
         self._is_checked = True
         why = self._credentials.impostor(frames[0], self.who)
         if not why:

@@ -60,10 +60,7 @@ async def client_handshake(url: str, stream: trio.SocketStream, session: Session
 
 
 async def watch_certificates(credentials: Credentials, url: str) -> None:
-    """Close connections with invalid certificates, and warn before the local certificate expires.
-
-    This runs for as long as a node listens on ``url``.
-    """
+    """Run ``monitor_certificates`` for as long as a node listens on ``url``."""
     from paxos.logging.setup import logger  # lazy, for faster client startup
 
     listening[url] = credentials
@@ -73,17 +70,24 @@ async def watch_certificates(credentials: Credentials, url: str) -> None:
             url=url,
             advice="once all nodes have certificates, remove `plain = true` from [tls]",
         )
-    tell_at = 0.0
     try:
-        while True:
-            credentials.end_revoked()
-            text = warning(credentials.own, time.time())
-            if text and trio.current_time() >= tell_at:
-                tell_at = trio.current_time() + TELL_INTERVAL_S
-                logger().warning("certificate ends soon", what=text)
-            await trio.sleep(LOOK_INTERVAL_S)
+        await monitor_certificates(credentials)
     finally:
         del listening[url]
+
+
+async def monitor_certificates(credentials: Credentials) -> None:
+    """Close connections with invalid certificates, and warn before the local one expires."""
+    from paxos.logging.setup import logger  # lazy, for faster client startup
+
+    tell_at = 0.0
+    while True:
+        credentials.end_revoked()
+        text = warning(credentials.own, time.time())
+        if text and trio.current_time() >= tell_at:
+            tell_at = trio.current_time() + TELL_INTERVAL_S
+            logger().warning("certificate ends soon", what=text)
+        await trio.sleep(LOOK_INTERVAL_S)
 
 
 class TlsStream(trio.abc.Stream):

@@ -30,7 +30,7 @@ from paxos.security.authority import (
     Issued,
     settings_for,
 )
-from paxos.security.certificates import DAYS
+from paxos.security.certificates import DAYS, check_host
 from paxos.security.credentials import ENDS_SOON_S, day
 
 EXAMPLES = [
@@ -50,8 +50,8 @@ def cert() -> None:
 
     These commands use the private certificate authority (CA) that `paxos init --secure` or `paxos
     cert found` created. Run them on the machine that has the CA key: tls/authority.key, next to
-    cluster.toml. A certificate identifies a node, a client, a worker, an administrator, or a proxy
-    in front of nodes.
+    cluster.toml. A certificate identifies a node, a client, a worker, an administrator, a proxy
+    in front of nodes, or an etcd gateway.
     """
 
 
@@ -118,27 +118,50 @@ days_option = click.option(
             "issue a certificate for a node that joined without one",
             "paxos cert issue node 4 ./node-4",
         ),
+        (
+            "issue a certificate for an etcd gateway",
+            "paxos cert issue gateway gw-1 ./gw-1 --host etcd.example.com",
+        ),
     ],
 )
 @_whom
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    metavar="HOST",
+    help="For a gateway: a DNS name or IP address at which clients reach it. Can be repeated. "
+    "Default: the hosts of the certificate that is replaced, or else localhost, 127.0.0.1 and ::1.",
+)
 @days_option
 @config_option()
 @json_option
 def issue(
-    *, role: str, name: str, directory: Path, days: int, config_file: Path, as_json: bool
+    *,
+    role: str,
+    name: str,
+    directory: Path,
+    hosts: tuple[str, ...],
+    days: int,
+    config_file: Path,
+    as_json: bool,
 ) -> None:
     """Issue a certificate for NAME into DIR.
 
     Copy DIR to the machine that needs it, and use DIR/cluster.toml as the cluster file there. If
     DIR already contains a cluster.toml, only the certificate is written.
     """
+    if hosts and Role(role) is not Role.GATEWAY:
+        raise click.UsageError("--host is only for a gateway: other roles are identified by name")
     cluster = read_cluster(config_file)
     authority = Authority(config_file.parent, cluster.cluster)
     with _exit_statuses():
+        for host in hosts:
+            check_host(host)
         if not (directory / FILE_NAME).exists():
             _hand_over(cluster, authority, directory, Role(role), name)
-        made = authority.issue(Role(role), name, days, directory)
+        made = authority.issue(Role(role), name, days, directory, hosts)
     _report(made, authority.path(made.role, name, directory), as_json)
 
 
@@ -206,7 +229,7 @@ def renew(*, directory: Path | None, days: int, config_file: Path, as_json: bool
 def revoke(*, role: str, name: str, config_file: Path, as_json: bool) -> None:
     """Revoke all certificates of NAME.
 
-    Adds the certificates to tls/revoked.txt. Copy that file to every node's machine: each node
+    Adds the certificates to tls/revoked.txt. Copy that file to every node and gateway: each
     reads its own copy, and closes affected connections within seconds. Certificates issued to NAME
     later are valid.
     """
@@ -226,7 +249,7 @@ def revoke(*, role: str, name: str, config_file: Path, as_json: bool) -> None:
         else:
             print_line(f"revoked: {each} (was valid until {day(each.ends)})")
     if not as_json:
-        print_line(f"copy {authority.revoked} to the machine of every node")
+        print_line(f"copy {authority.revoked} to the machine of every node and gateway")
 
 
 @cert.command(

@@ -1,0 +1,59 @@
+"""Impersonation: a gateway connects to a node in the name of a caller that it has authenticated.
+
+The gateway presents its own certificate, and names the caller in the connection's first frame. Two
+independent checks limit this. Here, the certificate must have the role ``gateway``, and the name
+must be a client's. In ``paxos.core.acl``, each request needs an ``impersonate`` grant.
+
+Earlier releases refuse both the role and the frame, which is not a handshake.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from paxos.net.peer_identity import Identity, Role, is_client_name
+
+_MARK = b"paxos caller "
+_CALLER = "paxos caller"
+"""The key that ``with_caller`` adds to a certificate."""
+
+NAMES_BYTES_MAX = 1_000
+"""The limit for the names of the caller and the gateway together. Both are one text in the log."""
+
+
+def frame_of(caller: str) -> bytes:
+    """Return the frame that names a caller."""
+    return _MARK + caller.encode()
+
+
+def with_caller(certificate: Mapping[str, Any], frame: bytes) -> Mapping[str, Any]:
+    """Return ``certificate`` extended by the caller that ``frame`` names.
+
+    Return ``{}`` if the frame is of another kind, or if the peer has no certificate or has already
+    named a caller.
+    """
+    if not frame.startswith(_MARK) or _CALLER in certificate or "notAfter" not in certificate:
+        return {}
+    return {**certificate, _CALLER: frame[len(_MARK) :].decode(errors="replace")}
+
+
+def impersonated(peer: Identity, certificate: Mapping[str, Any]) -> Identity:
+    """Return the caller that ``peer`` has named, or ``peer`` itself if it has named none."""
+    caller = certificate.get(_CALLER)
+    if caller is None or peer.fault:
+        return peer
+    if fault := impersonation_fault(peer, caller):
+        return Identity(None, str(peer), peer.ends, fault)
+    return Identity(Role.CLIENT, caller, peer.ends, gateway=peer.name)
+
+
+def impersonation_fault(gateway: Identity, caller: str) -> str:
+    """Return why ``gateway`` cannot name ``caller``, regardless of the ACL, or "" if it can."""
+    if gateway.role is not Role.GATEWAY or not gateway.proved_name:
+        return "its certificate is not a gateway's, so it cannot act for a caller"
+    if not is_client_name(caller):
+        return "a gateway can act only for a client, not for a node or a group"
+    if len((caller + gateway.name).encode()) > NAMES_BYTES_MAX:
+        return f"the names of the caller and the gateway exceed {NAMES_BYTES_MAX} bytes together"
+    return ""
