@@ -1,19 +1,68 @@
-"""Authentication of the gateway's callers, and one client of the cluster per identity."""
+"""Authentication of the gateway's callers, and one client of the cluster per identity.
+
+The gateway authorizes nothing itself. It connects to the replicas with the caller's token, or in
+the name of the caller's certificate (``paxos.security.impersonation``), and they enforce the ACL.
+
+It does check a token or name over its own connection first, and again every second. A failed login
+therefore costs a read instead of a TLS handshake, takes no place in the table of identities, and
+cannot make the replicas rate-limit the gateway's address.
+"""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
-from typing import Any
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
 
-from paxos.client.client import Client
-from paxos.cluster import ClusterFile
-from paxos.connect import open_client
-from paxos.core.errors import ConfigurationInvalid
-from paxos.gateway.wire.rpc import Call, Code, Handlers, RpcError
+import trio
 from statemachines.edge_config.kv.client import KvClient
-from transports.tls_only import is_encrypted
+
+import transports
+from paxos.client.client import Client, LevelName
+from paxos.cluster import ClusterFile
+from paxos.connect import TransportFor, open_client
+from paxos.core.acl import ACCESS, BEARER, IMPERSONATE
+from paxos.errors import RequestFailed, RequestForbidden, RequestRefused
+from paxos.exception_groups import plain_errors
+from paxos.gateway.tls import GatewayTls, tls_of
+from paxos.gateway.wire import messages
+from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError
+from paxos.logging.rate_limit import LogRateLimiter
+from paxos.logging.setup import logger
+from paxos.net.peer_identity import Identity
+from paxos.security.credentials import Credentials
+from paxos.security.impersonation import impersonation_fault
+from paxos.security.token_credentials import TokenCredentials
+from paxos.security.tokens import hash_of
+from transports.tls.stream import monitor_certificates
+from transports.tls_only import tls_only
+
+IDENTITIES_MAX = 256
+"""The limit for identities with a client. Each uses one of a replica's client connections."""
+
+IDLE_S = 60.0
+"""An identity's client is closed after this long without a call."""
+
+RECHECK_S = 1.0
+"""The interval between checks that an identity's token or ``impersonate`` grant still exists."""
+
+GRACE_S = 0.5
+"""How long the calls of a revoked identity have to report their outcome before they are ended."""
+
+LOGINS_MAX = 16
+"""The limit for concurrent checks of new credentials, so that they cannot crowd out other reads."""
+
+FAILED_LOGIN_S = 0.1
+"""The delay after a failed login. A connection attempts one login at a time."""
+
+# Clients match these texts. The first makes them continue without a token, and the last two make
+# them log in again.
+NOT_ENABLED = "etcdserver: authentication is not enabled"
+LOGIN_FAILED = "etcdserver: authentication failed, invalid user ID or password"
+NO_CREDENTIALS = "etcdserver: user name is empty"
+INVALID_TOKEN = "etcdserver: invalid auth token"  # noqa: S105 - an error text
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,46 +80,273 @@ class Caller:
     kv: KvClient
 
 
+class _Proof(NamedTuple):
+    """A token's hash (``BEARER``) or a certificate's name (``IMPERSONATE``), as an ACL query."""
+
+    kind: str
+    value: str
+
+
+@dataclass(slots=True, eq=False)
+class _Entry:
+    """An identity in the table, and its calls in progress."""
+
+    idle_since: float
+    ready: trio.Event = field(default_factory=trio.Event)
+    caller: Caller | None = None
+    calls: set[trio.CancelScope] = field(default_factory=set)
+    running: trio.CancelScope = field(default_factory=trio.CancelScope)
+    revoked: RpcError | None = None
+
+
 @asynccontextmanager
 async def open_callers(
     target: ClusterFile | Sequence[str], *, timeout_s: float
 ) -> AsyncIterator[Callers]:
-    """Connect to a cluster on behalf of the gateway's callers.
+    """Prepare to serve callers from a cluster. Nothing connects before the first request.
 
     Args:
         target: The cluster file, or the URLs of replicas or of an edge.
         timeout_s: The timeout of each request to the cluster.
 
     Raises:
-        ConfigurationInvalid: The cluster uses TLS.
+        ConfigurationInvalid: The cluster uses TLS, and the gateway's certificate is unusable.
     """
-    if target.tls if isinstance(target, ClusterFile) else any(map(is_encrypted, target)):
-        raise ConfigurationInvalid("the gateway does not support clusters that use TLS")
-    async with open_client(target, timeout=timeout_s) as client:
-        yield Callers(Caller("", client, KvClient(client)))
+    tls = tls_of(target)
+    own = transports.transport_for if tls is None else _transports(target, tls)
+    with plain_errors():
+        async with (
+            open_client(target, timeout=timeout_s, transport_for=own) as client,
+            trio.open_nursery() as nursery,
+        ):
+            if tls is not None:
+                nursery.start_soon(monitor_certificates, tls)
+            caller = Caller("" if tls is None else tls.own.name, client, KvClient(client))
+            yield Callers(caller, tls, target, timeout_s, nursery)
+            nursery.cancel_scope.cancel()
+
+
+def _transports(target: ClusterFile | Sequence[str], credentials: Credentials) -> TransportFor:
+    """Return transports that always use TLS and present ``credentials``."""
+    proxy = target.serving.connect_proxy if isinstance(target, ClusterFile) else ""
+    return tls_only(partial(transports.transport_for, credentials=lambda: credentials, proxy=proxy))
 
 
 class Callers:
-    """The callers of one gateway.
+    """The callers of one gateway. Use ``open_callers`` to create it.
 
     Attributes:
-        own: The gateway's own client, for health checks. It must never serve a caller's data.
+        own: The gateway's own client. In a secure cluster, it must never serve a caller's data.
         tls: The server side of TLS, or None if the gateway serves plaintext.
     """
 
-    def __init__(self, own: Caller) -> None:
+    def __init__(
+        self,
+        own: Caller,
+        tls: GatewayTls | None,
+        target: ClusterFile | Sequence[str],
+        timeout_s: float,
+        nursery: trio.Nursery,
+    ) -> None:
         self.own = own
-        self.tls = None
-
-    @asynccontextmanager
-    async def of(self, call: Call) -> AsyncIterator[Caller]:
-        """Authenticate ``call``, and yield its caller."""
-        yield self.own
+        self.tls = tls
+        self._target = target
+        self._timeout_s = timeout_s
+        self._nursery = nursery
+        self._tokens = None if tls is None else TokenCredentials(tls.files, "")
+        self._entries: dict[_Proof, _Entry] = {}
+        self._logins = trio.Semaphore(LOGINS_MAX)
+        self._repeats = LogRateLimiter(logger())
 
     def handlers(self) -> Handlers:
         """Return the handler of ``Authenticate``."""
         return {"/etcdserverpb.Auth/Authenticate": self._authenticate}
 
-    async def _authenticate(self, call: Call, request: Any) -> Any:
-        # Clients continue without a token when they see this text.
-        raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
+    @asynccontextmanager
+    async def of(self, call: Call) -> AsyncIterator[Caller]:
+        """Authenticate ``call``, and yield its caller.
+
+        Raises:
+            RpcError: The credentials are missing or invalid. If they become invalid within the
+                context, its body is cancelled.
+            RequestRefused: The cluster is unavailable, so new credentials cannot be checked.
+        """
+        if self.tls is None:
+            yield self.own
+            return
+        token = _token_of(call)
+        proof = self._proof(call, token)
+        entry = self._entries.get(proof) or await self._admit(call, proof, token)
+        scope = trio.CancelScope()
+        entry.calls.add(scope)
+        try:
+            with scope:
+                if entry.caller is None:
+                    await entry.ready.wait()
+                assert entry.caller is not None
+                yield entry.caller
+                return
+        except RequestForbidden:
+            # Replicas report revoked credentials like a missing grant, but clients must know which.
+            await self._recheck(proof, entry, "linearizable")
+            if entry.revoked is None:
+                raise
+        except RequestRefused:
+            if entry.revoked is None:
+                raise
+        finally:
+            entry.calls.remove(scope)
+            entry.idle_since = trio.current_time()
+        assert entry.revoked is not None
+        raise RpcError(entry.revoked.code, entry.revoked.message)
+
+    # --- logins ---
+
+    async def _authenticate(self, call: Call, request: Message) -> Message:
+        if self.tls is None:
+            raise RpcError(Code.FAILED_PRECONDITION, NOT_ENABLED)
+        _certificate_of(call)
+        async with self._login(call):
+            proof = _Proof(BEARER, hash_of(request.password))
+            name = await self._token_name(proof, "linearizable")
+            if not name or name != request.name:
+                raise RpcError(Code.INVALID_ARGUMENT, LOGIN_FAILED)
+        # Any gateway can pass the token itself on, so no gateway has to remember this login.
+        return messages.AuthenticateResponse(
+            header=messages.ResponseHeader(), token=request.password
+        )
+
+    def _proof(self, call: Call, token: str) -> _Proof:
+        """Return what a call presents. A token takes precedence over a certificate, as in etcd."""
+        who = _certificate_of(call)
+        if token:
+            return _Proof(BEARER, hash_of(token))
+        if who is None:
+            raise RpcError(Code.INVALID_ARGUMENT, NO_CREDENTIALS)
+        return _Proof(IMPERSONATE, who.proved_name)
+
+    @asynccontextmanager
+    async def _login(self, call: Call) -> AsyncIterator[None]:
+        """Limit the rate of a credential check, and log its failure."""
+        async with call.connection.state.setdefault(Callers, trio.Lock()):
+            try:
+                async with self._logins:
+                    yield
+            except RpcError as error:
+                # The user name is not logged, because it may be a token in the wrong field.
+                self._warn("login failed", error.message, remote=call.connection.remote)
+                await trio.sleep(FAILED_LOGIN_S)
+                raise
+
+    async def _token_name(self, proof: _Proof, level: LevelName) -> str:
+        """Return the name of a token, or "" if it is invalid."""
+        query = "\t".join(proof).encode()
+        return (await self.own.client.read(ACCESS, query, level=level))[1].decode()
+
+    async def _check(self, proof: _Proof, level: LevelName) -> str:
+        """Return the caller's name if the replicas accept ``proof``.
+
+        A local read keeps working without a quorum. It may be stale, so a denial is confirmed.
+
+        Raises:
+            RpcError: They do not.
+        """
+        assert self.tls is not None
+        if proof.kind == BEARER:
+            if name := await self._token_name(proof, level):
+                return name
+            denial = RpcError(Code.UNAUTHENTICATED, INVALID_TOKEN)
+        elif fault := impersonation_fault(self.tls.own, proof.value):
+            raise RpcError(Code.PERMISSION_DENIED, fault)
+        else:
+            try:
+                await self.own.client.read(ACCESS, "\t".join(proof).encode(), level=level)
+            except RequestForbidden as error:
+                denial = RpcError(Code.PERMISSION_DENIED, error.reason)
+            else:
+                return proof.value
+        if level == "linearizable":
+            raise denial
+        return await self._check(proof, "linearizable")
+
+    # --- the table of identities ---
+
+    async def _admit(self, call: Call, proof: _Proof, token: str) -> _Entry:
+        """Check new credentials, and start a client for them."""
+        assert self.tls is not None and self._tokens is not None
+        async with self._login(call):
+            if proof in self._entries:  # an earlier call was waiting for the same check
+                return self._entries[proof]
+            name = await self._check(proof, "local")
+        if proof not in self._entries:
+            self._make_room()
+            credentials = self._tokens.with_token(token) if token else self.tls.acting_for(name)
+            entry = self._entries[proof] = _Entry(trio.current_time())
+            self._nursery.start_soon(self._run, proof, entry, name, credentials)
+        return self._entries[proof]
+
+    def _make_room(self) -> None:
+        if len(self._entries) < IDENTITIES_MAX:
+            return
+        idle = [(each.idle_since, proof) for proof, each in self._entries.items() if not each.calls]
+        if not idle:
+            why = f"the gateway serves {IDENTITIES_MAX} identities, its limit: use another gateway"
+            self._warn("caller refused", why)
+            raise RpcError(Code.RESOURCE_EXHAUSTED, why)
+        self._entries.pop(min(idle)[1]).running.cancel()
+
+    async def _run(self, proof: _Proof, entry: _Entry, name: str, credentials: Credentials) -> None:
+        """Keep an identity's client open until it is idle, evicted or revoked."""
+        found = _transports(self._target, credentials)
+        async with open_client(
+            self._target, timeout=self._timeout_s, transport_for=found
+        ) as client:
+            entry.caller = Caller(name, client, KvClient(client))
+            entry.ready.set()
+            with entry.running:
+                while entry.calls or trio.current_time() < entry.idle_since + IDLE_S:
+                    await trio.sleep(RECHECK_S)
+                    await self._recheck(proof, entry, "local")
+            if self._entries.get(proof) is entry:
+                del self._entries[proof]
+
+    async def _recheck(self, proof: _Proof, entry: _Entry, level: LevelName) -> None:
+        """End an identity's client and calls if its credentials have been revoked."""
+        try:
+            # Without an answer, the identity stays. The replicas still check its every request.
+            with suppress(RequestRefused, RequestFailed):
+                await self._check(proof, level)
+        except RpcError as error:
+            if self._entries.get(proof) is not entry:
+                return
+            del self._entries[proof]
+            assert entry.caller is not None
+            self._warn("caller revoked", error.message, caller=entry.caller.name)
+            entry.revoked = error
+            # Closing the client ends a write in flight with an unknown outcome, which is accurate.
+            entry.running.cancel()
+            for scope in entry.calls:
+                scope.deadline = trio.current_time() + GRACE_S
+
+    def _warn(self, event: str, why: str, **fields: str) -> None:
+        now = trio.current_time()
+        self._repeats.tell(now)
+        self._repeats.warn(event, why, now, **fields)
+
+
+def _token_of(call: Call) -> str:
+    """Return the token in a call's metadata, under either of the names that etcd accepts."""
+    text = call.metadata.get("token") or call.metadata.get("authorization", "")
+    return text.removeprefix("Bearer ")
+
+
+def _certificate_of(call: Call) -> Identity | None:
+    """Return the identity in the connection's client certificate, if it has one.
+
+    Raises:
+        RpcError: The certificate is not accepted.
+    """
+    who: Identity | None = call.connection.peer
+    if who is not None and who.fault:
+        raise RpcError(Code.UNAUTHENTICATED, f"{who}: {who.fault}")
+    return who

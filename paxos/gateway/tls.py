@@ -1,0 +1,155 @@
+"""The gateway's TLS: its own certificate, and the handshake with each etcd client.
+
+Certificates are validated and reloaded by ``paxos.security``, exactly as on a node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ssl
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NoReturn
+
+import trio
+
+import transports
+from paxos.cluster import ClusterFile
+from paxos.net.peer_identity import Identity, Role
+from paxos.security.credentials import Credentials
+from paxos.security.settings import CredentialFiles, CredentialsInvalid
+from paxos.transport import Unproven
+from transports.address import remote_of
+from transports.rejection_log import note_refusal
+from transports.tls.session import FIRST_BYTE, NOT_TLS, Session
+from transports.tls.stream import READ_BYTES, TlsStream
+from transports.tls_only import is_encrypted
+
+_ADVICE = "run `paxos cert issue gateway NAME DIR --host HOST`, and use DIR/cluster.toml"
+
+_NOT_TLS_TEXT = b"this gateway requires TLS: connect with https://\n"
+_NOT_TLS_RESPONSE = (
+    b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%b"
+    % (len(_NOT_TLS_TEXT), _NOT_TLS_TEXT)
+)
+
+_DRAIN_S = 1.0
+"""How long a refused client has to read the reason before its connection is closed."""
+
+
+def tls_of(target: ClusterFile | Sequence[str]) -> GatewayTls | None:
+    """Load the gateway's certificate, or return None if the target does not use TLS.
+
+    A cluster that still accepts plaintext (``plain = true``) counts as secure. Otherwise, callers
+    could get the permissions of the certificate in its cluster file.
+
+    Raises:
+        CredentialsInvalid: The target uses TLS, and no gateway certificate is configured.
+    """
+    if isinstance(target, ClusterFile) and target.tls is not None:
+        return GatewayTls(target.tls.files(target.path, target.cluster, None))
+    urls = target.urls.values() if isinstance(target, ClusterFile) else target
+    if not any(map(is_encrypted, urls)):
+        return None
+    shown = transports.shown()
+    if shown is None:
+        raise CredentialsInvalid(
+            f"the cluster uses TLS, so the gateway needs a certificate: {_ADVICE}"
+        )
+    return GatewayTls(shown.files)
+
+
+class GatewayTls(Credentials):
+    """The certificate that a gateway presents to both its callers and the nodes.
+
+    Raises:
+        CredentialsInvalid: The files are invalid, or the certificate is not a gateway's.
+    """
+
+    def __init__(self, files: CredentialFiles) -> None:
+        # Check the role first, because its absence explains a missing serverAuth key usage.
+        own = Credentials(files).own
+        if own.fault:
+            raise CredentialsInvalid(f"{files.certificate}: {own}: {own.fault}; {_ADVICE}")
+        if own.role is not Role.GATEWAY:
+            raise CredentialsInvalid(
+                f"{files.certificate}: this is the certificate of {own}, but a gateway needs its"
+                f" own: {_ADVICE}"
+            )
+        super().__init__(replace(files, listens=True))
+
+    def context(self, *, listening: bool) -> ssl.SSLContext:
+        """Return the TLS context for a new connection."""
+        context = super().context(listening=listening)
+        if listening:
+            context.verify_mode = ssl.CERT_OPTIONAL  # a token arrives later, with each call
+            context.set_alpn_protocols(["h2", "http/1.1"])
+        return context
+
+    async def accept(self, stream: trio.SocketStream) -> tuple[trio.abc.Stream, Identity | None]:
+        """Run the server side of the handshake. The caller must limit its duration.
+
+        Returns:
+            The decrypted stream, and the identity in the client's certificate, if it sent one. An
+            identity with a ``fault`` is returned too, so that its calls can fail with the reason.
+
+        Raises:
+            trio.BrokenResourceError: The handshake failed.
+        """
+        remote = remote_of(stream.socket)
+        came = bytes(await stream.receive_some(READ_BYTES))
+        if came and not came.startswith(FIRST_BYTE):
+            await _refuse(stream, remote, NOT_TLS, _NOT_TLS_RESPONSE)
+        session = Session(self, listening=True)
+        while came:
+            try:
+                is_complete = session.shake_hands(came)
+            except Unproven as error:
+                await _refuse(stream, remote, str(error), session.leaving.read())
+            await stream.send_all(session.leaving.read())
+            if is_complete:
+                break
+            came = bytes(await stream.receive_some(READ_BYTES))
+        else:
+            raise trio.BrokenResourceError("the client disconnected during the TLS handshake")
+        secured = _CallerStream(stream, session)
+        if not session.tls.getpeercert():
+            return secured, None
+        who = session.who
+        if who.fault:
+            note_refusal(remote, f"{who}: {who.fault}")
+        else:
+            self.track(secured)
+        return secured, who
+
+
+class _CallerStream(TlsStream):
+    """A connection that ``Credentials.end_revoked`` closes when its certificate becomes invalid."""
+
+    def __init__(self, stream: trio.SocketStream, session: Session) -> None:
+        super().__init__(stream, session)
+        self._socket = stream.socket
+        self._heard = True  # a server has its peer's verdict once the handshake is complete
+
+    @property
+    def who(self) -> Identity:
+        return self._session.who
+
+    @property
+    def closed(self) -> bool:
+        return self._socket.fileno() == -1
+
+    def expel(self, why: str) -> None:
+        note_refusal(remote_of(self._socket), why)
+        self._socket.close()
+
+
+async def _refuse(stream: trio.SocketStream, remote: str, why: str, answer: bytes) -> NoReturn:
+    """Send the reason and drain the input, because closing at once could discard the reason."""
+    note_refusal(remote, why)
+    with contextlib.suppress(trio.BrokenResourceError), trio.move_on_after(_DRAIN_S):
+        await stream.send_all(answer)
+        await stream.send_eof()
+        while await stream.receive_some(READ_BYTES):
+            pass
+    raise trio.BrokenResourceError(why)
