@@ -9,6 +9,7 @@ the session appears expired.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import takewhile
 
 from paxos.core.acl import (
     ACCESS,
@@ -21,10 +22,18 @@ from paxos.core.acl import (
     plain,
     refusal,
 )
-from paxos.core.config import FEATURE_HIDDEN_PATHS, FEATURE_OWNERS, FEATURE_SHARED_USE
+from paxos.core.config import FEATURE_HIDDEN_PATHS, FEATURE_KV, FEATURE_OWNERS, FEATURE_SHARED_USE
 from paxos.core.ids import SessionId
 from paxos.core.sessions import Session, SessionTable
-from paxos.core.state_machine import Guarded, Need, Ownership, SharedUse, StateMachine, StoredNeed
+from paxos.core.state_machine import (
+    FromFeature,
+    Guarded,
+    Need,
+    Ownership,
+    SharedUse,
+    StateMachine,
+    StoredNeed,
+)
 
 _WHOLE_COMMAND = (Need("write"),)
 _WHOLE_QUERY = (Need("read"),)
@@ -68,7 +77,10 @@ class Authorizer:
             CommandFailed: The command is malformed.
         """
         guarded = self._guarded.get(machine)
+        needs: Iterable[Need | Ownership]
         needs = _WHOLE_COMMAND if guarded is None else guarded.command_needs(command)
+        if self.rights.feature < FEATURE_KV:
+            needs = takewhile(lambda need: not isinstance(need, FromFeature), needs)
         # A command's refusal is replicated state, so its text depends on the feature level.
         self._check(name, machine, needs, hides=self.rights.feature >= FEATURE_HIDDEN_PATHS)
 

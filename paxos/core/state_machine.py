@@ -242,6 +242,20 @@ class SharedUse(Ownership):
     __slots__ = ()
 
 
+class FromFeature(Ownership):
+    """The type of ``FROM_FEATURE_KV``."""
+
+    __slots__ = ()
+
+
+FROM_FEATURE_KV = FromFeature("", "")
+"""Marks a command that ``apply`` must reject below feature level 7. For built-in state machines.
+
+Below that level, the needs that follow it are not checked. The command then fails as malformed, as
+it does on the nodes of earlier releases, instead of being denied on only some replicas.
+"""
+
+
 @runtime_checkable
 class Guarded(Protocol):
     """Optional interface for a state machine with path-level ACLs.

@@ -17,7 +17,7 @@ from paxos.core.acl import (
 from paxos.core.authorizer import Authorizer
 from paxos.core.config import FEATURE_KV
 from paxos.core.sessions import SessionTable
-from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
+from paxos.core.state_machine import FROM_FEATURE_KV, CommandFailed, Need, Ownership, Stamp
 
 AT = Stamp(1, 0, 0)
 ADMIN = Grant("admin", "administer")
@@ -191,3 +191,24 @@ def test_ownership_follows_the_callers_name_only_through_a_trusted_gateway():
         authorizer.check_command(via("alice"), "m", b"gw")
     with pytest.raises(NotAllowed, match="other may not impersonate alice"):
         authorizer.check_query(via("alice", "other"), "m", b"alice")
+
+
+class Newer:
+    """A state machine whose requests exist only from level 7 on."""
+
+    def command_needs(self, command):
+        return [FROM_FEATURE_KV, Need("read", command.decode())]
+
+    query_needs = command_needs
+
+
+def test_command_of_level_7_is_left_to_its_machine_below_that_level_but_a_query_is_not():
+    authorizer = Authorizer({"m": Newer()}, SessionTable(1))
+    authorizer.rights.apply("admin", change("grant", [ADMIN, ALICE]), AT)
+    authorizer.check_command("alice", "m", b"a")
+    with pytest.raises(NotAllowed):
+        authorizer.check_command("alice", "m", b"b")
+    authorizer.rights.feature = FEATURE_KV - 1
+    authorizer.check_command("alice", "m", b"b")
+    with pytest.raises(NotAllowed):
+        authorizer.check_query("alice", "m", b"b")
