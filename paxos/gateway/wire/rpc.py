@@ -50,11 +50,13 @@ class Connection:
         tls: Whether the connection is encrypted.
         peer: What the TLS handshake proved about the client, or None.
         state: Data that the handlers keep for the lifetime of the connection.
+        remote: The client's IP address.
     """
 
     tls: bool = False
     peer: Any = None
     state: dict[Any, Any] = field(default_factory=dict)
+    remote: str = ""
 
 
 @dataclass(slots=True, eq=False)

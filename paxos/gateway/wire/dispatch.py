@@ -1,0 +1,307 @@
+"""The routing of requests to handlers, and the course of a gRPC or JSON call."""
+
+from __future__ import annotations
+
+import math
+import traceback
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import cast
+
+import trio
+
+from paxos.gateway.wire import grpc_format, json_format
+from paxos.gateway.wire.exchange import Exchange, Headers
+from paxos.gateway.wire.methods import BY_PATH, BY_ROUTE, PARTIAL_SERVICES, Method
+from paxos.gateway.wire.rpc import (
+    Call,
+    Code,
+    Handlers,
+    Message,
+    Page,
+    Pages,
+    RpcError,
+    Stream,
+    Unary,
+)
+from paxos.logging.setup import logger
+
+_GRPC: Headers = ((b"content-type", b"application/grpc"),)
+_GRPC_OK: Headers = ((b"grpc-status", b"0"),)
+_JSON: Headers = ((b"content-type", b"application/json"),)
+_TEXT: Headers = ((b"content-type", b"text/plain; charset=utf-8"),)
+_GRPC_TYPES = frozenset({"application/grpc", "application/grpc+proto"})
+
+
+async def answer(handlers: Handlers, pages: Pages, exchange: Exchange) -> None:
+    """Read a request, run its handler and send the response."""
+    path = exchange.path
+    if exchange.headers.get("content-type", "").partition(";")[0] in _GRPC_TYPES:
+        if not exchange.has_trailers:
+            _reject(exchange, HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, ": gRPC requires HTTP/2")
+        elif _allows(exchange, "POST"):
+            await _GrpcCall(exchange, BY_PATH.get(path)).run(handlers)
+    elif path in pages:
+        if _allows(exchange, "GET"):
+            await _show(exchange, pages[path])
+    elif path not in BY_ROUTE and not path.startswith(PARTIAL_SERVICES):
+        _reject(exchange, HTTPStatus.NOT_FOUND)
+    elif _is_cross_origin(exchange):
+        _reject(exchange, HTTPStatus.FORBIDDEN, ": cross-origin requests are not allowed")
+    elif _allows(exchange, "POST"):
+        await _JsonCall(exchange, BY_ROUTE.get(path)).run(handlers)
+    await exchange.flush()
+
+
+def _is_cross_origin(exchange: Exchange) -> bool:
+    """Whether a browser sent this for another site. Any web page can POST to a loopback port."""
+    origin = exchange.headers.get("origin")
+    return origin is not None and origin.partition("://")[2] != exchange.authority
+
+
+def _allows(exchange: Exchange, verb: str) -> bool:
+    """Return whether the request has this HTTP method, and reject it otherwise."""
+    if exchange.verb != verb:
+        _reject(exchange, HTTPStatus.METHOD_NOT_ALLOWED, headers=((b"allow", verb.encode()),))
+    return exchange.verb == verb
+
+
+def _reject(exchange: Exchange, status: HTTPStatus, why: str = "", headers: Headers = ()) -> None:
+    _respond(exchange, status, _TEXT + headers, f"{status.phrase}{why}\n".encode())
+
+
+def _respond(exchange: Exchange, status: int, headers: Headers, body: bytes) -> None:
+    exchange.start(status, (*headers, (b"content-length", b"%d" % len(body))))
+    if exchange.verb != "HEAD":
+        exchange.write(body)
+    exchange.finish()
+
+
+async def _show(exchange: Exchange, page: Page) -> None:
+    with exchange.scope:
+        try:
+            status, content = await page(_call_of(exchange, exchange.headers))
+            body = json_format.dump(content)
+        except Exception as raised:  # noqa: BLE001 - logged; only this request fails
+            error = _status_of(exchange, raised)
+            status, body = json_format.http_status(error), json_format.unary_error(error)
+        _respond(exchange, status, _JSON, body)
+
+
+def _call_of(exchange: Exchange, metadata: Mapping[str, str]) -> Call:
+    return Call(exchange.link.connection, exchange.authority, metadata)
+
+
+def _status_of(exchange: Exchange, raised: Exception) -> RpcError:
+    """Return the status for an exception of a handler, and log it if it is unexpected."""
+    first = raised
+    if isinstance(raised, ExceptionGroup) and raised.split(RpcError)[1] is None:
+        while isinstance(first, ExceptionGroup):
+            first = first.exceptions[0]
+    if isinstance(first, RpcError):
+        return first
+    trace = "".join(traceback.format_exception(raised)).rstrip()
+    remote = exchange.link.connection.remote
+    logger().error("call failed", method=exchange.path, remote=remote, exception=trace)
+    return RpcError(Code.INTERNAL, "internal error in the gateway; see its log")
+
+
+class _Call(ABC):
+    """A call in progress. It is also the iterator over the requests of a stream."""
+
+    def __init__(
+        self,
+        exchange: Exchange,
+        method: Method | None,
+        splitter: grpc_format.Splitter | json_format.Splitter,
+        metadata: Mapping[str, str],
+    ) -> None:
+        self._exchange = exchange
+        self._method = method
+        self._splitter = splitter
+        self._metadata = metadata
+        self._only_request: Message | None = None
+
+    async def run(self, handlers: Handlers) -> None:
+        """Run the handler, and queue the end of the response."""
+        exchange = self._exchange
+        # Errors are caught outside the scope, which first removes its cancellation from a group.
+        try:
+            timeout_s = grpc_format.parse_timeout(exchange.headers.get("grpc-timeout"))
+            if timeout_s < math.inf:
+                exchange.scope.deadline = trio.current_time() + timeout_s
+            with exchange.scope:
+                await self._handle(handlers)
+                return
+            if exchange.is_endless and exchange.link.stop.is_set():
+                raise _stopping()
+            raise RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+        except Exception as raised:  # noqa: BLE001 - logged; only this call fails
+            self._fail(_status_of(exchange, raised))
+
+    async def _handle(self, handlers: Handlers) -> None:
+        exchange, method = self._exchange, self._method
+        if method is None or method.path not in handlers:
+            raise RpcError(Code.UNIMPLEMENTED, f"the gateway does not implement {exchange.path}")
+        call = _call_of(exchange, self._metadata)
+        if not method.streams_responses:
+            request = await self._read_only_request(method)
+            self._reply(await cast(Unary, handlers[method.path])(call, request))
+            return
+        exchange.is_endless = True
+        if exchange.link.stop.is_set():
+            raise _stopping()
+        if not method.streams_requests:
+            self._only_request = await self._read_only_request(method)
+        await cast(Stream, handlers[method.path])(call, self, self._send)
+        self._finish_stream()
+
+    def __aiter__(self) -> _Call:
+        return self
+
+    async def __anext__(self) -> Message:
+        await trio.lowlevel.checkpoint()
+        request, self._only_request = self._only_request, None
+        if request is not None:
+            return request
+        assert self._method is not None
+        self._exchange.keep(len(self._splitter.buffer))
+        data = await self._read(math.inf)
+        if data is None:
+            raise StopAsyncIteration
+        self._exchange.keep(len(self._splitter.buffer) + len(data))
+        return self._decode(self._method, data)
+
+    async def _read_only_request(self, method: Method) -> Message:
+        deadline = trio.current_time() + self._exchange.link.limits.request_timeout_s
+        data = await self._read(deadline)
+        if data is not None:
+            self._exchange.keep(len(self._splitter.buffer) + len(data))
+        if await self._read(deadline) is not None:
+            raise RpcError(Code.INVALID_ARGUMENT, "this method takes one request, but got several")
+        if self._exchange.scope.cancel_called:
+            await trio.lowlevel.checkpoint()  # the client left before the handler started
+        return self._no_request(method) if data is None else self._decode(method, data)
+
+    async def _read(self, deadline: float) -> bytes | None:
+        """Return the next encoded request, or None after the last one."""
+        exchange, splitter = self._exchange, self._splitter
+        while (data := splitter.take()) is None:
+            # A stream may be silent between messages, but not within one.
+            if splitter.buffer and deadline == math.inf:
+                deadline = trio.current_time() + exchange.link.limits.request_timeout_s
+            more = await exchange.read(deadline)
+            if not more:
+                if splitter.buffer:
+                    raise RpcError(Code.INVALID_ARGUMENT, "unexpected EOF within a request")
+                break
+            splitter.buffer += more
+        return data
+
+    @abstractmethod
+    def _decode(self, method: Method, data: bytes) -> Message: ...
+
+    @abstractmethod
+    def _no_request(self, method: Method) -> Message:
+        """Return what an empty request body means."""
+
+    @abstractmethod
+    def _reply(self, response: Message) -> None:
+        """Queue the whole response of a unary call."""
+
+    @abstractmethod
+    async def _send(self, response: Message) -> None: ...
+
+    @abstractmethod
+    def _finish_stream(self) -> None: ...
+
+    @abstractmethod
+    def _fail(self, error: RpcError) -> None: ...
+
+
+def _stopping() -> RpcError:
+    return RpcError(Code.UNAVAILABLE, "etcdserver: server stopped")
+
+
+class _GrpcCall(_Call):
+    def __init__(self, exchange: Exchange, method: Method | None) -> None:
+        encoding = exchange.headers.get("grpc-encoding", "")
+        splitter = grpc_format.Splitter(exchange.link.limits.request_bytes_max, encoding)
+        super().__init__(exchange, method, splitter, exchange.headers)
+
+    def _decode(self, method: Method, data: bytes) -> Message:
+        return grpc_format.decode(method.request, data)
+
+    def _no_request(self, method: Method) -> Message:
+        raise RpcError(Code.INVALID_ARGUMENT, "this method takes one request, but got none")
+
+    def _reply(self, response: Message) -> None:
+        data = grpc_format.encode(response)
+        self._exchange.reserve(len(data))
+        self._exchange.start(200, _GRPC)
+        self._exchange.write(data)
+        self._exchange.finish(_GRPC_OK)
+
+    async def _send(self, response: Message) -> None:
+        if not self._exchange.is_started:
+            self._exchange.start(200, _GRPC)
+        await self._exchange.send(grpc_format.encode(response))
+
+    def _finish_stream(self) -> None:
+        self._finish(_GRPC_OK)
+
+    def _fail(self, error: RpcError) -> None:
+        self._finish(grpc_format.trailers(error))
+
+    def _finish(self, trailers: Headers) -> None:
+        if not self._exchange.is_started:
+            trailers = ((b":status", b"200"), *_GRPC, *trailers)
+        self._exchange.finish(trailers)
+
+
+class _JsonCall(_Call):
+    def __init__(self, exchange: Exchange, method: Method | None) -> None:
+        splitter = json_format.Splitter(2 * exchange.link.limits.request_bytes_max)
+        metadata = {
+            name.removeprefix("grpc-metadata-"): value for name, value in exchange.headers.items()
+        }
+        super().__init__(exchange, method, splitter, metadata)
+
+    def _decode(self, method: Method, data: bytes) -> Message:
+        request = json_format.decode(method.request, data)
+        size_max = self._exchange.link.limits.request_bytes_max
+        if len(data) > size_max and request.ByteSize() > size_max:
+            raise grpc_format.too_large(request.ByteSize(), size_max)
+        return request
+
+    def _no_request(self, method: Method) -> Message:
+        return method.request()
+
+    def _reply(self, response: Message) -> None:
+        body = json_format.dump(json_format.to_object(response))
+        self._exchange.reserve(len(body))
+        _respond(self._exchange, 200, _JSON, body)
+
+    async def _send(self, response: Message) -> None:
+        self._start(200)
+        # Some clients parse each HTTP chunk on its own, so a message is never split or joined.
+        line = json_format.dump({"result": json_format.to_object(response)}) + b"\n"
+        await self._exchange.send(line)
+
+    def _finish_stream(self) -> None:
+        self._start(200)
+        self._exchange.finish()
+
+    def _fail(self, error: RpcError) -> None:
+        status = json_format.http_status(error)
+        if not self._exchange.is_endless:
+            _respond(self._exchange, status, _JSON, json_format.unary_error(error))
+            return
+        self._start(status)
+        self._exchange.write(json_format.stream_error(error))
+        self._exchange.finish()
+
+    def _start(self, status: int) -> None:
+        if not self._exchange.is_started:
+            self._exchange.start(status, _JSON)

@@ -1,0 +1,207 @@
+"""One HTTP request and its response, independent of the HTTP version."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TypeAlias
+
+import trio
+from trio.lowlevel import ParkingLot
+
+from paxos.gateway.wire.limits import CALL_BYTES, Account, Limits
+from paxos.gateway.wire.rpc import Code, Connection, RpcError
+
+Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
+
+READ_BYTES = 64 * 1024
+"""The size of one socket read. It bounds the work for one connection in a turn of the loop."""
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """An accepted connection, and what its HTTP implementation needs from the server.
+
+    Attributes:
+        stream: The plaintext stream.
+        connection: What handlers see of the connection.
+        account: The connection's use of the memory budget.
+        limits: The server's limits.
+        stop: Set when a graceful shutdown begins.
+        answer: Reads a request and sends its response.
+    """
+
+    stream: trio.abc.Stream
+    connection: Connection
+    account: Account
+    limits: Limits
+    stop: trio.Event
+    answer: Callable[[Exchange], Awaitable[None]]
+
+    async def receive(self) -> bytes:
+        """Return the next bytes from the client, or b"" if it has closed the connection."""
+        return bytes(await self.stream.receive_some(READ_BYTES))
+
+
+class Exchange(ABC):
+    """A request whose body may still be arriving, and the means to respond to it.
+
+    The connection calls `feed`, `end`, `interrupt` and `close`. The task that answers the request
+    calls the other methods.
+    """
+
+    has_trailers: bool
+    """Whether a response can end with trailers, which gRPC needs."""
+
+    def __init__(
+        self, link: Link, verb: str, target: str, authority: str, headers: dict[str, str]
+    ) -> None:
+        self.link = link
+        self.verb = verb
+        self.path = target.partition("?")[0]
+        self.authority = authority
+        self.headers = headers
+        self.scope = trio.CancelScope()
+        """Encloses the handler."""
+        self.is_endless = False
+        """Whether the response is a stream, which a shutdown does not wait for."""
+        self.is_started = False
+        self.is_received = False
+        """Whether the whole request has arrived."""
+        self.unread_bytes = 0
+        self._unread: list[bytes] = []
+        self._charged = 0
+        self._base = CALL_BYTES + len(target) + len(authority)
+        # HPACK counts 32 bytes for each field too.
+        self._base += sum(map(len, headers)) + sum(map(len, headers.values())) + 32 * len(headers)
+        self._kept = 0
+        self._unsent = 0
+        self._changed = ParkingLot()
+        self._is_refused = not self._settle()
+
+    def feed(self, data: bytes) -> None:
+        """Add bytes to the request body."""
+        if self._is_refused or not data:
+            return
+        self._unread.append(data)
+        self.unread_bytes += len(data)
+        if not self._settle():
+            self._refuse()
+        self._notify()
+
+    def end(self) -> None:
+        """Mark the end of the request body."""
+        self.is_received = True
+        self._notify()
+
+    def interrupt(self) -> None:
+        """End a stream because the server shuts down."""
+        if self.is_endless:
+            self.scope.cancel()
+
+    def close(self) -> None:
+        """Release the memory, and discard the rest of the request."""
+        self._refuse()
+        self.link.account.charge(-self._charged)
+        self._charged = 0
+        self._notify()
+
+    async def read(self, deadline: float) -> bytes:
+        """Return more of the request body, or b"" at its end.
+
+        The bytes count against the budget until the next call of `keep`.
+
+        Raises:
+            RpcError: The deadline has passed, or the memory budget is exhausted.
+        """
+        while not (self._unread or self.is_received or self._is_refused):
+            with trio.move_on_at(deadline) as timeout:
+                await self._changed.park()
+            if timeout.cancelled_caught:
+                seconds = self.link.limits.request_timeout_s
+                text = f"the request did not arrive completely within {seconds:g} s"
+                raise RpcError(Code.DEADLINE_EXCEEDED, text)
+        if self._is_refused:
+            raise _overloaded()
+        data = b"".join(self._unread)
+        self._unread.clear()
+        self._kept += len(data)
+        self.unread_bytes = 0
+        if not self.is_received:
+            self._on_read()
+        return data
+
+    def keep(self, size: int) -> None:
+        """Declare how many bytes of the request the reader still holds, or raise `RpcError`."""
+        self._kept = size
+        if not self._settle():
+            raise _overloaded()
+
+    async def send(self, data: bytes) -> None:
+        """Send a part of the response body, and wait while the client is behind.
+
+        If the wait is canceled, the part is still sent whole.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self.reserve(len(data))
+        self.write(data)
+        await self.flush()
+        if self._unsent:
+            self._unsent = 0
+            self._settle()
+        await trio.lowlevel.cancel_shielded_checkpoint()
+
+    def reserve(self, size: int) -> None:
+        """Count a response of `size` bytes against the budget, or raise `RpcError`."""
+        if size <= CALL_BYTES:
+            return
+        self._unsent += size
+        if not self._settle():
+            self._unsent -= size
+            # Not "too many requests": that would tell the client that nothing was written.
+            text = (
+                "response dropped: the gateway has too much unsent data; send fewer calls at once"
+            )
+            raise RpcError(Code.UNAVAILABLE, text)
+
+    @abstractmethod
+    def start(self, status: int, headers: Headers) -> None:
+        """Queue the response headers."""
+
+    @abstractmethod
+    def write(self, data: bytes) -> None:
+        """Queue a part of the response body."""
+
+    @abstractmethod
+    def finish(self, trailers: Headers = ()) -> None:
+        """Queue the end of the response. Without `start`, the trailers are the whole response."""
+
+    @abstractmethod
+    async def flush(self) -> None:
+        """Wait until the client has room for what was queued."""
+
+    @abstractmethod
+    def _on_read(self) -> None:
+        """Let the client send more."""
+
+    def _settle(self) -> bool:
+        """Bring the account up to date, and return whether the budget allowed that."""
+        size = self._base + self.unread_bytes + self._kept + self._unsent
+        if not self.link.account.charge(size - self._charged):
+            return False
+        self._charged = size
+        return True
+
+    def _refuse(self) -> None:
+        self._is_refused = True
+        self._unread.clear()
+        self.unread_bytes = 0
+
+    def _notify(self) -> None:
+        if self._changed:
+            self._changed.unpark_all()
+
+
+def _overloaded() -> RpcError:
+    return RpcError(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")

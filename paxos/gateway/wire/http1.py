@@ -1,0 +1,165 @@
+"""HTTP/1.1 connections, which carry JSON calls one after the other."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+
+import h11
+import trio
+
+from paxos.gateway.wire.exchange import READ_BYTES, Exchange, Headers, Link
+from paxos.gateway.wire.limits import WINDOW_BYTES
+from paxos.gateway.wire.outbox import Outbox
+
+
+class Http1Connection:
+    """The server side of one HTTP/1.1 connection."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._http = h11.Connection(h11.SERVER, link.limits.header_bytes_max)
+        self._outbox = Outbox(link.stream)
+        self._exchange: _Exchange | None = None
+        self._between_requests = trio.CancelScope()
+
+    async def run(self, received: bytes) -> None:
+        """Serve requests until the connection ends. `received` are its first bytes."""
+        self._http.receive_data(received)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._outbox.run)
+            nursery.start_soon(self._stop_at_shutdown)
+            try:
+                while await self._serve_request():
+                    self._http.start_next_cycle()
+            except h11.RemoteProtocolError as error:
+                # h11's text is not sent, because it can quote a header with a token.
+                self._reject(HTTPStatus(error.error_status_hint))
+            except trio.TooSlowError:
+                self._reject(HTTPStatus.REQUEST_TIMEOUT)
+            with trio.move_on_after(self._link.limits.request_timeout_s):
+                await self._outbox.drain()
+            nursery.cancel_scope.cancel()
+
+    async def _stop_at_shutdown(self) -> None:
+        await self._link.stop.wait()
+        self._between_requests.cancel()
+        if self._exchange is not None:
+            self._exchange.interrupt()
+
+    async def _serve_request(self) -> bool:
+        """Serve one request, and return whether the connection can carry another."""
+        http, link = self._http, self._link
+        request = await self._next_request()
+        if request is None:
+            return False
+        exchange = self._exchange = _Exchange(link, request, http, self._outbox)
+        if http.they_are_waiting_for_100_continue:
+            self._outbox.put(http.send(h11.InformationalResponse(status_code=100, headers=[])))
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._receive_during, exchange, nursery.cancel_scope)
+                await link.answer(exchange)
+                nursery.cancel_scope.cancel()
+        finally:
+            exchange.close()
+            self._exchange = None
+        if exchange.malformed is not None:
+            raise exchange.malformed
+        if http.our_state is not h11.DONE and http.our_state is not h11.MUST_CLOSE:
+            return False
+        if not exchange.is_received and not exchange.is_endless:
+            # Most clients read the response only after they have sent the whole request.
+            with trio.move_on_after(link.limits.request_timeout_s):
+                await self._receive_body(exchange)
+        return http.our_state is h11.DONE and http.their_state is h11.DONE
+
+    async def _next_request(self) -> h11.Request | None:
+        """Return the head of the next request, or None if there will be none."""
+        http, limits = self._http, self._link.limits
+        if self._link.stop.is_set():
+            return None
+        event = None
+        # An idle connection has no timeout: closing it could race with a write, which the client
+        # cannot safely retry.
+        with trio.CancelScope() as self._between_requests:
+            if not http.trailing_data[0]:
+                http.receive_data(await self._link.receive())
+            with trio.fail_after(limits.request_timeout_s):
+                event = await self._next_event()
+        if not isinstance(event, h11.Request):
+            return None
+        # h11 applies its limit only to a head that is still incomplete.
+        size = len(event.target) + sum(len(name) + len(value) for name, value in event.headers)
+        if size > limits.header_bytes_max:
+            raise h11.RemoteProtocolError("headers too large", error_status_hint=431)
+        return event
+
+    async def _next_event(self) -> object:
+        while (event := self._http.next_event()) is h11.NEED_DATA:
+            self._http.receive_data(await self._link.receive())
+        return event
+
+    async def _receive_body(self, exchange: _Exchange) -> None:
+        while isinstance(event := await self._next_event(), h11.Data):
+            exchange.feed(bytes(event.data))
+            await exchange.wait_for_reader()
+        exchange.end()
+
+    async def _receive_during(self, exchange: _Exchange, call: trio.CancelScope) -> None:
+        """Receive the request body, and then cancel the call if the client disconnects."""
+        try:
+            await self._receive_body(exchange)
+        except h11.RemoteProtocolError as error:
+            exchange.malformed = error
+        else:
+            while data := await self._link.receive():
+                self._http.receive_data(data)  # pipelined requests
+                if len(self._http.trailing_data[0]) > READ_BYTES:
+                    return
+        call.cancel()
+
+    def _reject(self, status: HTTPStatus) -> None:
+        http = self._http
+        if http.our_state is h11.IDLE or http.our_state is h11.SEND_RESPONSE:
+            headers = [("connection", "close"), ("content-length", "0")]
+            response = h11.Response(status_code=status, reason=status.phrase, headers=headers)
+            self._outbox.put(http.send(response))
+
+
+class _Exchange(Exchange):
+    has_trailers = False
+
+    def __init__(
+        self, link: Link, request: h11.Request, http: h11.Connection, outbox: Outbox
+    ) -> None:
+        headers = {name.decode(): value.decode("latin-1") for name, value in request.headers}
+        verb, target = request.method.decode(), request.target.decode("latin-1")
+        super().__init__(link, verb, target, headers.get("host", ""), headers)
+        self._http = http
+        self._outbox = outbox
+        self.malformed: h11.RemoteProtocolError | None = None
+
+    async def wait_for_reader(self) -> None:
+        """Wait while the handler is too far behind."""
+        while self.unread_bytes > WINDOW_BYTES:
+            await self._changed.park()
+
+    def _on_read(self) -> None:
+        self._notify()
+
+    def start(self, status: int, headers: Headers) -> None:
+        self.is_started = True
+        if self.link.stop.is_set():
+            headers += ((b"connection", b"close"),)
+        reason = HTTPStatus(status).phrase
+        response = h11.Response(status_code=status, reason=reason, headers=list(headers))
+        self._outbox.put(self._http.send(response))
+
+    def write(self, data: bytes) -> None:
+        self._outbox.put(self._http.send(h11.Data(data)))
+
+    def finish(self, trailers: Headers = ()) -> None:
+        self._outbox.put(self._http.send(h11.EndOfMessage()))
+
+    async def flush(self) -> None:
+        await self._outbox.drain(WINDOW_BYTES)

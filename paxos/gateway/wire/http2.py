@@ -1,0 +1,234 @@
+"""HTTP/2 connections: a task for each call, and flow control in both directions."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+
+import trio
+from h2 import events
+from h2.errors import ErrorCodes
+from h2.exceptions import ProtocolError, StreamClosedError
+
+from paxos.gateway.wire.exchange import Exchange, Headers, Link
+from paxos.gateway.wire.http2_session import Session
+from paxos.gateway.wire.limits import MIB, WINDOW_BYTES
+from paxos.gateway.wire.outbox import Outbox
+from transports.rejection_log import note_refusal
+
+BACKLOG_BYTES_MAX = MIB
+"""Unsent bytes above which the connection is not read. Flow control does not cover replies to PING
+or headers. Response bodies pause much earlier, so a client that reads does not reach this."""
+
+SETTINGS_COST = 100
+"""How many resets a SETTINGS frame counts as, since it can cost time for every open stream."""
+
+
+class Http2Connection:
+    """The server side of one HTTP/2 connection."""
+
+    def __init__(self, link: Link) -> None:
+        self.link = link
+        self.session = Session(link.limits)
+        self._outbox = Outbox(link.stream)
+        self._streams: dict[int, _Stream] = {}
+        self._sendable: dict[_Stream, None] = {}  # streams with unsent data, in round-robin order
+        self._reading = trio.CancelScope()
+        self._is_draining = False
+        self._resets_paid_at = -float("inf")
+
+    async def run(self, received: bytes) -> None:
+        """Serve calls until the connection ends. `received` are its first bytes."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._outbox.run, self.pump)
+            nursery.start_soon(self._drain_at_shutdown)
+            try:
+                with self._reading:
+                    await self._read(received, nursery)
+            finally:
+                for stream in self._streams.values():
+                    self._abandon(stream)
+            self.collect()
+            with trio.move_on_after(self.link.limits.request_timeout_s):
+                await self._outbox.drain()
+            nursery.cancel_scope.cancel()
+
+    async def _drain_at_shutdown(self) -> None:
+        await self.link.stop.wait()
+        self._is_draining = True
+        self.collect()
+        self._outbox.put(self.session.goaway())
+        for stream in self._streams.values():
+            stream.interrupt()
+        if not self._streams:
+            self._reading.cancel()
+
+    async def _read(self, data: bytes, nursery: trio.Nursery) -> None:
+        while data:
+            try:
+                received = self.session.receive(data)
+            except ProtocolError as error:
+                # h2's text is not logged, because it can quote a header with a token.
+                why = f"HTTP/2 protocol error: {type(error).__name__}"
+                note_refusal(self.link.connection.remote, why)
+                return
+            resets = sum(self._handle(event, nursery) for event in received)
+            self.pump()
+            if resets:
+                await self._throttle(resets)
+            await self._outbox.drain(BACKLOG_BYTES_MAX)
+            data = await self.link.receive()
+
+    async def _throttle(self, resets: int) -> None:
+        """Limit the rate of resets. A reset frees a stream at once, but not the work it caused."""
+        limits, now = self.link.limits, trio.current_time()
+        burst_s = limits.streams_max / limits.resets_per_s
+        self._resets_paid_at = max(self._resets_paid_at, now) + resets / limits.resets_per_s
+        await trio.sleep_until(self._resets_paid_at - burst_s)
+
+    def _handle(self, event: events.Event, nursery: trio.Nursery) -> int:
+        """Apply one event, and return how many resets it counts as."""
+        if isinstance(event, events.RequestReceived):
+            self._open(event, nursery)
+        elif isinstance(event, events.RemoteSettingsChanged):
+            self._sendable.update((each, None) for each in self._streams.values() if each.unsent)
+            return SETTINGS_COST if self._streams else 0
+        elif (stream := self._streams.get(getattr(event, "stream_id", 0))) is None:
+            pass  # h2 has handled it, or its call has ended
+        elif isinstance(event, events.DataReceived):
+            stream.receive(event.data, event.flow_controlled_length)
+        elif isinstance(event, events.StreamEnded):
+            stream.end()
+        elif isinstance(event, events.WindowUpdated) and stream.unsent:
+            self._sendable[stream] = None
+        elif isinstance(event, events.StreamReset):
+            self._abandon(stream)
+            return 1
+        return 0
+
+    def _open(self, event: events.RequestReceived, nursery: trio.Nursery) -> None:
+        if self._is_draining:
+            with contextlib.suppress(StreamClosedError):  # the client has already reset it
+                self.session.reset_stream(event.stream_id, ErrorCodes.REFUSED_STREAM)
+            return
+        headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in event.headers}
+        stream = self._streams[event.stream_id] = _Stream(self, event.stream_id, headers)
+        nursery.start_soon(self._answer, stream, name="call")
+
+    async def _answer(self, stream: _Stream) -> None:
+        try:
+            if stream.is_open:
+                await self.link.answer(stream)
+        finally:
+            stream.close()
+            del self._streams[stream.id]
+            if self._is_draining and not self._streams:
+                self._reading.cancel()
+
+    def _abandon(self, stream: _Stream) -> None:
+        self._sendable.pop(stream, None)
+        stream.abandon()
+
+    def schedule(self, stream: _Stream) -> None:
+        """Send a stream's queued data as soon as flow control allows."""
+        self._sendable[stream] = None
+        self.pump()
+
+    def pump(self) -> None:
+        """Move response data to the outbox, a frame of each stream in turn, while there is room."""
+        sendable, session = self._sendable, self.session
+        room = WINDOW_BYTES - self._outbox.size
+        while sendable and room > 0 and session.outbound_flow_control_window > 0:
+            stream = next(iter(sendable))
+            del sendable[stream]
+            size = stream.send_frame()
+            room -= size
+            if size and stream.unsent:
+                sendable[stream] = None
+        self.collect()
+
+    def collect(self) -> None:
+        """Move the frames that h2 has produced to the outbox."""
+        self._outbox.put(self.session.data_to_send())
+
+
+class _Stream(Exchange):
+    has_trailers = True
+
+    def __init__(self, owner: Http2Connection, stream_id: int, headers: dict[str, str]) -> None:
+        verb, target = headers.pop(":method", ""), headers.pop(":path", "")
+        authority = headers.pop(":authority", "") or headers.get("host", "")
+        super().__init__(owner.link, verb, target, authority, headers)
+        self.id = stream_id
+        self.is_open = True
+        """Whether frames can still be sent."""
+        self.unsent: deque[memoryview] = deque()
+        self._owner = owner
+        self._session = owner.session
+        self._trailers: Headers | None = None
+        self._window_used = 0
+
+    def receive(self, data: bytes, window_used: int) -> None:
+        """Add a DATA frame to the request body."""
+        self._window_used += window_used
+        self.feed(data)
+
+    def abandon(self) -> None:
+        """Cancel the call, because the client can no longer receive its response."""
+        self.is_open = False
+        self.unsent.clear()
+        self.scope.cancel()
+        self._notify()
+
+    def _on_read(self) -> None:
+        if self.is_open and self._window_used >= WINDOW_BYTES // 2:
+            self._session.increment_flow_control_window(self._window_used, self.id)
+            self._window_used = 0
+            self._owner.collect()
+
+    def start(self, status: int, headers: Headers) -> None:
+        self.is_started = True
+        if self.is_open:
+            self._session.send_headers(self.id, ((b":status", b"%d" % status), *headers))
+
+    def write(self, data: bytes) -> None:
+        if self.is_open:
+            self.unsent.append(memoryview(data))
+            self._owner.schedule(self)
+
+    def finish(self, trailers: Headers = ()) -> None:
+        self._trailers = trailers
+        if self.is_open and not self.unsent:
+            self._send_end(trailers)
+            self._owner.collect()
+
+    async def flush(self) -> None:
+        while self.unsent:
+            await self._changed.park()
+
+    def send_frame(self) -> int:
+        """Send one DATA frame and return its size, which is 0 if the stream's window is closed."""
+        session, data = self._session, self.unsent[0]
+        window = session.local_flow_control_window(self.id)
+        size = min(len(data), window, session.max_outbound_frame_size, WINDOW_BYTES)
+        if size <= 0:
+            return 0
+        session.send_data(self.id, bytes(data[:size]))
+        if size < len(data):
+            self.unsent[0] = data[size:]
+            return size
+        self.unsent.popleft()
+        if not self.unsent:
+            if self._trailers is not None:
+                self._send_end(self._trailers)
+            self._notify()
+        return size
+
+    def _send_end(self, trailers: Headers) -> None:
+        self.is_open = False
+        if trailers:
+            self._session.send_headers(self.id, trailers, end_stream=True)
+        else:
+            self._session.end_stream(self.id)
+        if not self.is_received:
+            self._session.reset_stream(self.id, ErrorCodes.NO_ERROR)  # the client can stop sending

@@ -1,0 +1,159 @@
+"""The gateway's port: accepting connections, detecting their protocol, and shutting down."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TypeAlias
+
+import trio
+
+from paxos.gateway.wire import dispatch
+from paxos.gateway.wire.exchange import READ_BYTES, Link
+from paxos.gateway.wire.http1 import Http1Connection
+from paxos.gateway.wire.http2 import Http2Connection
+from paxos.gateway.wire.http2_session import PREFACE
+from paxos.gateway.wire.limits import Account, Budget, Limits
+from paxos.gateway.wire.rpc import Connection, Handlers, Pages
+from paxos.net.connection_quota import ConnectionQuota, host_of
+from transports import address
+from transports.isolation import isolated
+from transports.rejection_log import note_refusal
+from transports.tcp import Accepting
+
+__all__ = ["Limits", "Secure", "serve"]
+
+Secure: TypeAlias = Callable[[trio.SocketStream], Awaitable[tuple[trio.abc.Stream, object]]]
+
+LINGER_S = 0.5
+"""How long input is discarded before closing. Closing with unread input sends a TCP reset, which
+can destroy the last response."""
+
+
+async def serve(
+    listeners: Sequence[socket.socket],
+    handlers: Handlers,
+    pages: Pages,
+    limits: Limits | None = None,
+    *,
+    secure: Secure | None = None,
+    stop: trio.Event | None = None,
+) -> None:
+    """Serve gRPC and JSON until `stop` is set. Cancellation closes all connections at once.
+
+    Args:
+        listeners: Non-blocking listening sockets. This function closes them.
+        handlers: The implemented methods.
+        pages: The answers to GET requests.
+        limits: The limits, if not the defaults.
+        secure: Runs the TLS handshake, and returns the plaintext stream and `Connection.peer`.
+            It raises `trio.BrokenResourceError` to refuse the client. None serves plaintext.
+        stop: Starts a graceful shutdown: no new calls are accepted, streams fail with
+            UNAVAILABLE, and unary calls have `shutdown_timeout_s` to finish.
+    """
+    limits, stop = limits or Limits(), trio.Event() if stop is None else stop
+    server = _Server(handlers, pages, limits, secure, stop)
+    async with trio.open_nursery() as connections:
+        async with trio.open_nursery() as accepting:
+            for listener in listeners:
+                accepting.start_soon(server.accept, listener, connections)
+            await stop.wait()
+            accepting.cancel_scope.cancel()
+        connections.cancel_scope.deadline = trio.current_time() + limits.shutdown_timeout_s
+
+
+class _Server:
+    def __init__(
+        self,
+        handlers: Handlers,
+        pages: Pages,
+        limits: Limits,
+        secure: Secure | None,
+        stop: trio.Event,
+    ) -> None:
+        self._answer = partial(dispatch.answer, handlers, pages)
+        self._limits = limits
+        self._secure = secure
+        self._stop = stop
+        self._quota = ConnectionQuota[trio.CancelScope](_connections_allowed(limits))
+        self._budget = Budget(limits.buffered_bytes_max)
+
+    async def accept(self, listener: socket.socket, nursery: trio.Nursery) -> None:
+        with listener, Accepting(listener, partial(self._admit, nursery)) as accepting:
+            while True:
+                await trio.lowlevel.wait_readable(listener)
+                accepting.take_all()
+
+    def _admit(self, nursery: trio.Nursery, sock: socket.socket) -> None:
+        remote, scope = address.remote_of(sock), trio.CancelScope()
+        # Connections count as a group of their own until the handshake is complete. A flood of
+        # silent connections then evicts itself, and not the clients at the same address.
+        evicted = self._quota.take(scope, f"{host_of(remote)} (handshake)")
+        if evicted is not None:
+            note_refusal(remote, "too many connections: evicted one of the busiest address")
+            evicted.cancel()
+        nursery.start_soon(self._serve, sock, remote, scope)
+
+    async def _serve(self, sock: socket.socket, remote: str, scope: trio.CancelScope) -> None:
+        def evict() -> None:
+            note_refusal(remote, "evicted: this connection has the most buffered data")
+            scope.cancel()
+
+        address.tune(sock)
+        account = Account(self._budget, evict)
+        try:
+            with isolated(remote), scope, trio.socket.from_stdlib_socket(sock) as wrapped:
+                stream = trio.SocketStream(wrapped)
+                await self._converse(stream, remote, account, scope)
+                await _linger(stream)
+        finally:
+            account.close()
+            self._quota.leave(scope)
+
+    async def _converse(
+        self, raw: trio.SocketStream, remote: str, account: Account, scope: trio.CancelScope
+    ) -> None:
+        timeout_s = self._limits.handshake_timeout_s
+        with trio.move_on_after(timeout_s) as handshake:
+            stream, peer = await self._secure(raw) if self._secure else (raw, None)
+            first = await _first_bytes(stream)
+        if handshake.cancelled_caught:
+            note_refusal(remote, f"no request within {timeout_s:g} s of connecting")
+            return
+        if not first or scope.cancel_called:
+            return
+        host = host_of(remote)
+        self._quota.leave(scope)
+        self._quota.take(scope, host)
+        connection = Connection(tls=self._secure is not None, peer=peer, remote=host)
+        link = Link(stream, connection, account, self._limits, self._stop, self._answer)
+        await (Http2Connection if first.startswith(PREFACE) else Http1Connection)(link).run(first)
+
+
+def _connections_allowed(limits: Limits) -> int:
+    """Leave file descriptors for the connections to the cluster, and for eviction to work."""
+    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if files == resource.RLIM_INFINITY:
+        return limits.connections_max
+    return min(limits.connections_max, files * 3 // 4)
+
+
+async def _first_bytes(stream: trio.abc.Stream) -> bytes:
+    """Read enough to tell HTTP/2 from HTTP/1.1. Return b"" if the client disconnects first."""
+    first = b""
+    while len(first) < len(PREFACE) and PREFACE.startswith(first):
+        data = await stream.receive_some(READ_BYTES)
+        if not data:
+            return b""
+        first += data
+    return first
+
+
+async def _linger(stream: trio.SocketStream) -> None:
+    with trio.move_on_after(LINGER_S), contextlib.suppress(trio.ClosedResourceError):
+        await stream.send_eof()
+        while await stream.receive_some(READ_BYTES):
+            pass
