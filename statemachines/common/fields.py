@@ -27,12 +27,13 @@ def fail_malformed(what: str) -> NoReturn:
     raise CommandFailed(f"malformed: {what}")
 
 
-def unpack_fields(data: bytes, known_format: int) -> Fields:
+def unpack_fields(data: bytes, known_format: int, newest_format: int = 0) -> Fields:
     """Return the fields of a command or query. The first two are its format and an integer kind.
 
     Args:
         data: The encoded request.
-        known_format: The only format number that is accepted.
+        known_format: The format number that is always accepted.
+        newest_format: If given, the later formats up to this one are accepted too.
 
     Raises:
         CommandFailed: ``data`` is not a msgpack array of that format.
@@ -47,7 +48,10 @@ def unpack_fields(data: bytes, known_format: int) -> Fields:
         fields = None
     if type(fields) is not tuple or len(fields) < 2:
         fail_malformed("not an array of a format and a kind")
-    if type(fields[0]) is not int or fields[0] != known_format:
+    number = fields[0]
+    if type(number) is not int or not (
+        number == known_format or known_format < number <= newest_format
+    ):
         fail_malformed(f"unknown format; this node knows format {known_format}")
     if type(fields[1]) is not int:
         fail_malformed("the kind is not a number")

@@ -49,23 +49,43 @@ nil value marks a deletion. With keys_only, the value is replaced by its size.
 A lease is an integer ID. Its length (TTL) is in microseconds, or nil once the lease has ended.
 Below feature level ``FEATURE_CALENDAR``, the state machine rejects ADD and all lease commands as
 unknown, as earlier releases do.
+
+The first field of a request selects one of three formats. Responses always start with 1.
+
+1. Keys are paths. Queries hide all other keys. WATCH and SINCE answer "compacted" at a revision
+   that is too large for a client or an edge of release 0.5.0.
+2. A key is any non-empty text. Commands need feature level ``FEATURE_KV``. WATCH and SINCE return a
+   large revision in parts: a response then has a last field ``skip``, the number of items of the
+   revision after ``through`` that have been sent, and the next request ends with that field.
+   ``statemachines.edge_config.kv.requests`` defines further kinds.
+3. For the queries of edges: keys as in format 2, large revisions as in format 1. An item that has a
+   lease carries its ID as an eighth field.
+
+A query whose format is the number 1 in msgpack's two-byte encoding has format 2. Releases up to
+0.5.0 read it as format 1, so the same bytes work on every node during a rolling upgrade.
 """
 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cache
 from sys import intern
 from typing import Final
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.common.fields import fail_malformed
+from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 
 FORMAT: Final = 1
 """The first field of every response, and of a request whose keys are paths."""
 
 FORMAT_ANY_KEY: Final = 2
 """The first field of a request that may name any non-empty key, and from which no key is hidden."""
+
+FORMAT_WITH_LEASES: Final = 3
+"""The first field of a query whose items include their leases."""
+
+_EITHER_FORMAT = b"\xcc\x01"
 
 PUT: Final = 1
 DELETE: Final = 2
@@ -106,6 +126,8 @@ UNKNOWN_COMMAND: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
 
 UNKNOWN_QUERY: Final = "malformed: unknown query"
+
+EMPTY_KEY: Final = "bad key: it is empty"
 
 VALUE: Final = 0
 REVISION: Final = 1
@@ -166,6 +188,13 @@ class EdgeConfigLimits:
         history_bytes_max: The quota for overwritten and deleted values, until a command changes it.
             The default is slightly below a power of two, because the snapshot interval doubles
             whenever the snapshot size passes a power of two.
+        any_key_length_max: The number of characters in a key, in format 2.
+        request_bytes_max: The size of a value in format 2, and of all values in one request of
+            ``KvClient``.
+        result_bytes_max: The size of the result of a ``KvClient`` transaction. It must fit a frame.
+        steps_max: The work of one such transaction: a step for each version that it reads, and
+            another for each key that it deletes. The replica does nothing else in the meantime.
+        any_key: Whether these limits validate format 2; see ``any_key_limits``.
     """
 
     key_bytes_max: int = 1024
@@ -181,14 +210,34 @@ class EdgeConfigLimits:
     lease_length_max: int = 366 * 86_400 * 1_000_000
     state_bytes_max: int = 2 * 1024**3
     history_bytes_max: int = 30 * 1024**2
+    any_key_length_max: int = 64 * 1024
+    request_bytes_max: int = 1536 * 1024
+    result_bytes_max: int = 6 * 1024**2
+    steps_max: int = 200_000
+    any_key: bool = False
 
 
 DEFAULT_LIMITS: Final = EdgeConfigLimits()
+
+
+@cache
+def any_key_limits(limits: EdgeConfigLimits = DEFAULT_LIMITS) -> EdgeConfigLimits:
+    """Return the limits with which the validators accept the keys and values of format 2."""
+    value_bytes_max = max(limits.value_bytes_max, limits.request_bytes_max)
+    return replace(limits, any_key=True, value_bytes_max=value_bytes_max)
+
+
+def unpack_request(query: bytes) -> Fields:
+    """Return the fields of a query or watch in any format."""
+    fields = unpack_fields(query, FORMAT, FORMAT_WITH_LEASES)
+    return (FORMAT_ANY_KEY, *fields[1:]) if query[1:3] == _EITHER_FORMAT else fields
+
 
 # Control characters (Unicode category Cc, which will never change) and surrogates, which UTF-8
 # cannot encode. msgpack never decodes a surrogate, but a caller's string may contain one.
 _REFUSED = r"\x00-\x1f\x7f-\x9f\ud800-\udfff"
 _KEY = re.compile(rf"[^/{_REFUSED}]+(?:/[^/{_REFUSED}]+)*").fullmatch
+_SURROGATE = re.compile(r"[\ud800-\udfff]").search
 _PATTERN = re.compile(rf"[^{_REFUSED}]*").fullmatch
 _CONTENT_TYPE = re.compile(r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?").fullmatch
 COMMON_CONTENT_TYPES = {name: name for name in (JSON, BYTES, TEXT)}
@@ -204,6 +253,11 @@ def check_key(key: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
     """
     if type(key) is not str:
         fail_malformed("the key is not text")
+    if limits.any_key:
+        _check_any_text(key, limits.any_key_length_max)
+        if not key:
+            raise CommandFailed(EMPTY_KEY)
+        return
     if len(key) > limits.key_bytes_max:
         raise CommandFailed(f"key too long: the limit is {limits.key_bytes_max} bytes")
     if _KEY(key) is None:
@@ -216,10 +270,41 @@ def check_key(key: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         raise CommandFailed(f"key too long: the limit is {limits.key_bytes_max} bytes")
 
 
+def _check_any_text(text: str, length_max: int) -> None:
+    if len(text) > length_max:
+        raise CommandFailed(f"key too long: the limit is {length_max} characters")
+    if not text.isascii() and _SURROGATE(text):
+        raise CommandFailed("bad key: it cannot be encoded as UTF-8")
+
+
+def is_path(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bool:
+    """Return whether ``key`` is valid in format 1, the only format of releases up to 0.5.0."""
+    most = limits.key_bytes_max
+    return _KEY(key) is not None and (len(key) * 4 <= most or len(key.encode()) <= most)
+
+
+def next_pattern(key: str, limits: EdgeConfigLimits) -> str | None:
+    """Return a bound at which a format 1 listing can resume at ``key``, or None if it is done.
+
+    The bound is valid in format 1, is at least ``key``, and skips no path.
+    """
+    valid = re.split(f"[{_REFUSED}]", key[: limits.key_bytes_max], maxsplit=1)[0]
+    if valid == key:
+        return key
+    head = key[: min(len(valid) + 1, limits.key_bytes_max)].rstrip("\U0010ffff")
+    if not head:
+        return None
+    following = map(chr, range(ord(head[-1]) + 1, 0x110000))
+    return head[:-1] + next(filter(_PATTERN, following))
+
+
 def check_pattern(pattern: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
     """Validate a prefix, which may be any string without control characters."""
     if type(pattern) is not str:
         fail_malformed("the prefix is not text")
+    if limits.any_key:
+        _check_any_text(pattern, limits.any_key_length_max + 1)  # a bound may follow any key
+        return
     if len(pattern) > limits.key_bytes_max:
         raise CommandFailed(f"prefix too long: the limit is {limits.key_bytes_max} characters")
     if _PATTERN(pattern) is None:
@@ -272,6 +357,16 @@ def check_count(count: object, what: str, least: int = 0) -> None:
     """Validate an integer between ``least`` and ``COUNT_MAX``."""
     if type(count) is not int or not least <= count <= COUNT_MAX:
         fail_malformed(f"{what} is not a number from {least}")
+
+
+def skip_of(fields: Fields, count: int) -> int:
+    """Validate that a WATCH or SINCE has ``count`` fields, and return its optional ``skip``."""
+    if fields[0] != FORMAT_ANY_KEY or len(fields) != count + 1:
+        expect_fields(fields, count)
+        return 0
+    skip: int = fields[count]
+    check_count(skip, "the number")
+    return skip
 
 
 def check_flag(flag: object, what: str) -> None:

@@ -1,7 +1,16 @@
 """The lease table of the configuration store: expiry times, attached keys and snapshot records.
 
 The table does not delete keys. The state machine polls the table for expired leases and deletes
-their keys. A key is attached to at most one lease, and lease IDs are never reused.
+their keys. A key is attached to at most one lease.
+
+Lease IDs come from a counter and are never reused, so a native client whose lease has ended cannot
+renew another's. ``KvClient`` may choose an ID. If the counter has already passed that ID, native
+requests treat the lease as ended.
+
+A lease that ``KvClient`` granted is *outage-proof*. While one exists, the table asks for a tick
+every ``TICK``. A timer that fires more than ``LATE`` after it was due shows that the cluster had no
+leader, and every such lease then gets its full TTL again. After ``RESTARTS_MAX`` outages without a
+renewal, a lease is only extended by the delay, so it still ends if every tick is late.
 
 All times are elapsed time (``Stamp.time``), so changing a wall clock cannot make a lease expire
 early or late.
@@ -11,10 +20,21 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
-from typing import NamedTuple
+from itertools import chain
+from typing import Final, NamedTuple
 
+from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields
+from statemachines.edge_config.format import EdgeConfigLimits
 
+# Replicated state depends on these four values.
+TICK: Final = 500_000
+LATE: Final = 500_000
+RESTARTS_MAX: Final = 3
+_SKIPPED_MAX = 2**20  # the counter jumps past a chosen ID that is at most this far ahead
+
+_TICK_RECORD = "tick"
+_OUTAGE_PROOF_RECORD = "outage-proof"
 _RECORD_FIELDS_MAX = 4
 _STALE_ENDS_MAX = 64
 
@@ -38,7 +58,7 @@ class Leases:
     """The leases of one state machine. This is replicated state.
 
     Attributes:
-        given: The highest lease ID assigned so far.
+        given: The value of the ID counter.
         lease_of: The lease that each key is attached to. Change it only with ``tie`` and ``untie``.
         ends: A heap of ``(expiry time, lease ID)`` with at least one entry per lease. Renewals do
             not update it, so an entry may be too early, but never too late. ``due`` corrects the
@@ -52,12 +72,22 @@ class Leases:
         self._keys: dict[int, set[str]] = {}
         self._guests: set[str] = set()  # keys last written by a user who does not own their lease
         self.ends: list[tuple[int, int]] = []
+        self._outages: dict[int, int] = {}  # per outage-proof lease: outages since its renewal
+        self._reused: set[int] = set()  # chosen IDs that the counter had passed
+        self._tick_at = 0
 
     def __len__(self) -> int:
         return len(self._leases)
 
     def __contains__(self, lease: int) -> bool:
         return lease in self._leases
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._leases)
+
+    def native(self, lease: int) -> int:
+        """Return the ID if a native request may use that lease, or else 0, which no lease has."""
+        return lease if lease in self._leases and lease not in self._reused else 0
 
     def get(self, lease: int) -> Lease | None:
         """Return a lease, or None if it has ended or never existed."""
@@ -94,6 +124,24 @@ class Leases:
                 return end
         return None
 
+    def timer(self) -> int | None:
+        """Return the time of the next expiry or tick, or None if there are no leases."""
+        due = self.due()
+        return min(due, self._tick_at) if due is not None and self._outages else due
+
+    def tick(self, now: int) -> None:
+        """Extend the outage-proof leases if the timer fires late. Call this before ``over``."""
+        if not self._outages or (timer := self.timer()) is None or timer > now:
+            return
+        self._tick_at = now + TICK
+        if now - timer <= LATE:
+            return
+        for number, outages in self._outages.items():
+            length, ends, owner = self._leases[number]
+            left = length if outages < RESTARTS_MAX else min(length, ends - timer)
+            self._leases[number] = Lease(length, now + left, owner)
+            self._outages[number] = min(outages + 1, RESTARTS_MAX)
+
     def over(self, now: int) -> int | None:
         """Return the ID of the lease that expired first, or None if none has expired by ``now``.
 
@@ -102,20 +150,49 @@ class Leases:
         due = self.due()
         return None if due is None or due > now else self.ends[0][1]
 
+    def check_grant(self, length: int, limits: EdgeConfigLimits) -> None:
+        """Raise ``CommandFailed`` if a new lease with this TTL would exceed a limit."""
+        if length > limits.lease_length_max:
+            seconds = limits.lease_length_max // 1_000_000
+            raise CommandFailed(f"lease too long: the limit is {seconds} seconds")
+        if len(self._leases) >= limits.leases_max:
+            raise CommandFailed(f"too many leases: the limit is {limits.leases_max}")
+
     def grant(self, length: int, now: int, owner: str = "") -> int:
         """Create a lease and return its ID."""
         self.given += 1
+        while self.given in self._leases:
+            self.given += 1
         self._begin(self.given, Lease(length, now + length, owner))
         return self.given
+
+    def grant_outage_proof(self, length: int, now: int, owner: str, chosen: int) -> int:
+        """Create an outage-proof lease and return its ID. ``chosen`` is a free ID, or 0 for any."""
+        if not self._outages:
+            self._tick_at = now + TICK
+        if chosen:
+            self._begin(chosen, Lease(length, now + length, owner))
+            if 0 < chosen <= self.given:
+                self._reused.add(chosen)
+            elif self.given < chosen <= self.given + _SKIPPED_MAX:
+                self.given = chosen
+        number = chosen or self.grant(length, now, owner)
+        self._outages[number] = 0
+        return number
 
     def renew(self, lease: int, now: int) -> None:
         """Restart a lease's TTL from ``now``."""
         length, _, owner = self._leases[lease]
         self._leases[lease] = Lease(length, now + length, owner)
+        if lease in self._outages:
+            self._outages[lease] = 0
 
     def end(self, lease: int) -> None:
         """Remove a lease and detach its keys."""
         del self._leases[lease]
+        if lease in self._outages:
+            del self._outages[lease]
+            self._reused.discard(lease)
         for key in self._keys.pop(lease, ()):
             del self.lease_of[key]
             self._guests.discard(key)
@@ -145,7 +222,10 @@ class Leases:
 
         There are no records if no lease was ever created.
         """
-        return _records(self.given, dict(self._leases), dict(self.lease_of), set(self._guests))
+        return chain(
+            _records(self.given, dict(self._leases), dict(self.lease_of), set(self._guests)),
+            _outage_records(self._tick_at, dict(self._outages), set(self._reused)),
+        )
 
     @staticmethod
     def is_record(record: Fields) -> bool:
@@ -159,6 +239,8 @@ class Leases:
             self.given = first
         elif type(first) is int:
             self._begin(first, Lease(*rest))
+        elif len(record) == _RECORD_FIELDS_MAX:
+            self._restore_outages(*record)
         else:
             lease, *is_guest = rest
             if lease not in self._leases:
@@ -166,6 +248,16 @@ class Leases:
             self.tie(first, lease)
             if is_guest:
                 self._guests.add(first)
+
+    def _restore_outages(self, name: str, number: int, outages: int, is_reused: bool) -> None:
+        if name == _TICK_RECORD:
+            self._tick_at = number
+        elif name == _OUTAGE_PROOF_RECORD and number in self._leases:
+            self._outages[number] = outages
+            if is_reused:
+                self._reused.add(number)
+        else:
+            raise ValueError(f"unknown record {name!r} for lease {number}")
 
     def _begin(self, number: int, lease: Lease) -> None:
         self._leases[number] = lease
@@ -184,3 +276,11 @@ def _records(
     # Sort the keys, because equal tables may have different insertion orders.
     for key, number in sorted(lease_of.items()):
         yield (key, number, True) if key in guests else (key, number)
+
+
+def _outage_records(tick_at: int, outages: dict[int, int], reused: set[int]) -> Iterator[Fields]:
+    # These records have four fields, which distinguishes their names from attached keys.
+    if outages:
+        yield _TICK_RECORD, tick_at, None, None
+    for number, count in outages.items():
+        yield _OUTAGE_PROOF_RECORD, number, count, number in reused

@@ -6,7 +6,7 @@ be attached to a lease, and is deleted when the lease ends.
 
 This module implements the commands and queries. ``MvccStore`` holds the history, ``Leases`` the
 leases, and ``WatchIndex`` the pending watches. ``statemachines.edge_config.format`` defines the
-wire format.
+wire format. The package ``kv`` adds requests with etcd's semantics on the same keys.
 
 Invariants:
 
@@ -19,20 +19,30 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from hashlib import blake2b
-from itertools import chain
-from typing import Any
+from itertools import chain, takewhile
+from typing import Any, cast
 
 from msgpack import Packer
 
-from paxos.core.config import FEATURE_QUOTAS
+from paxos.core.config import FEATURE_KV, FEATURE_QUOTAS
 from paxos.core.state_machine import CommandFailed, Need, Ownership, Stamp
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
-from statemachines.common.snapshot_records import SnapshotDamaged, cut_records, read_records
+from statemachines.common.snapshot_records import cut_records, read_records
 from statemachines.common.watch_index import WatchIndex
 from statemachines.edge_config import format as form
 from statemachines.edge_config import permissions
-from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
+from statemachines.edge_config.format import (
+    DEFAULT_LIMITS,
+    FORMAT,
+    FORMAT_ANY_KEY,
+    FORMAT_WITH_LEASES,
+    EdgeConfigLimits,
+)
+from statemachines.edge_config.kv import leasing, ranges
+from statemachines.edge_config.kv import requests as kv
+from statemachines.edge_config.kv.changes import changes, watched_pattern
+from statemachines.edge_config.kv.transactions import Plan
 from statemachines.edge_config.leases import Leases
 from statemachines.edge_config.mvcc import (
     CREATED,
@@ -40,17 +50,22 @@ from statemachines.edge_config.mvcc import (
     REVISION,
     VALUE,
     VERSION,
-    Capture,
     MvccStore,
     Version,
     entry_bytes,
     version_bytes,
 )
+from statemachines.edge_config.paging import ResponseBudget, is_too_large, version_size
+from statemachines.edge_config.snapshots import snapshot_records, state_from
 
 _COMMON_CONTENT_TYPES = form.COMMON_CONTENT_TYPES
-_SNAPSHOT_NAME = "edge_config"
-_SNAPSHOT_FORMAT = 1
-_CHANGE_FIELDS = 5  # (revision, key, value, content_type, time); a base version has 7
+_ITEM_FIELDS = {FORMAT: 7, FORMAT_ANY_KEY: 7, FORMAT_WITH_LEASES: 8}
+_KV_LEASE_COMMANDS = {
+    kv.GRANT: leasing.grant,
+    kv.KEEP_ALIVE: leasing.keep_alive,
+    kv.TIME_TO_LIVE: leasing.time_to_live,
+    kv.LEASES: leasing.listing,
+}
 _PUT = b"\x95\x01\x01"
 """The first bytes of a put, as encoded by the built-in clients."""
 _COMPARED = {
@@ -71,6 +86,8 @@ class EdgeConfig:
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         self._limits = limits
+        any_key = form.any_key_limits(limits)
+        self._limits_of = {FORMAT: limits, FORMAT_ANY_KEY: any_key, FORMAT_WITH_LEASES: any_key}
         self._store = MvccStore(limits.keep_revisions)
         self._leases = Leases()
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
@@ -111,8 +128,10 @@ class EdgeConfig:
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command; see ``StateMachine.apply`` and ``statemachines.edge_config.format``."""
-        fields = unpack_fields(command, FORMAT)
+        fields = unpack_fields(command, FORMAT, FORMAT_ANY_KEY if at.feature >= FEATURE_KV else 0)
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        if fields[0] != FORMAT and fields[1] in kv.COMMANDS:
+            return self._pack(self._kv_command(fields, at))
         handler = self._commands.get(fields[1])
         if handler is None and at.has_calendar:
             handler = self._later_commands.get(fields[1])
@@ -130,7 +149,7 @@ class EdgeConfig:
             try:
                 if command.startswith(_PUT):
                     _, _, key, value, content_type = unpack_fields(command, FORMAT)
-                    content_type = self._check_put(key, value, content_type)
+                    content_type = self._check_put(key, value, content_type, self._limits)
                     if store.state_bytes >= self._quota.state_bytes:
                         self._check_growth([(key, value)])
                     if self._leases.lease_of:
@@ -150,18 +169,21 @@ class EdgeConfig:
         return given
 
     def due(self) -> int | None:
-        """Return the time at which the next lease expires; see ``Timed``."""
-        return self._leases.due() if self._leases.ends else None
+        """Return the time of the lease table's next expiry or tick; see ``Timed``."""
+        return self._leases.timer() if self._leases.ends else None
 
     def pass_time(self, at: Stamp) -> None:
         """End all expired leases. Each lease's keys are deleted at a separate revision."""
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._leases.tick(at.time)
         while (lease := self._leases.over(at.time)) is not None:
             self._end_lease(lease, at)
 
     def query(self, query: bytes) -> bytes:
         """Run a query; see ``StateMachine.query`` and ``statemachines.edge_config.format``."""
-        fields = unpack_fields(query, FORMAT)
+        fields = form.unpack_request(query)
+        if fields[0] != FORMAT and fields[1] in kv.QUERIES:
+            return self._pack(self._kv_query(fields))
         handler = self._queries.get(fields[1])
         if handler is None:
             fail_malformed("unknown query")
@@ -181,13 +203,19 @@ class EdgeConfig:
         self._watches.advance(store.keys_at, store.revision)
         waiting = self._watches.find(query)
         touched_at = 0 if waiting is None else waiting.touched_at
+        if waiting is not None and not touched_at and not self._lags(waiting.after):
+            return None
+        fields = form.unpack_request(query)
+        is_kv = fields[0] != FORMAT and fields[1] == kv.CHANGES
         if waiting is not None and not touched_at:
-            return self._progress(waiting.after)
+            return self._pack(_progress(store.revision, is_kv=is_kv))
+        if is_kv:
+            return self._watch_span(query, fields, touched_at)
         pattern, exact, after = self._decode_watch(query)
         if after > store.revision:
             self._watches.stir(query)
             return None  # this replica lags behind the one that sent the previous response
-        return self._events(query, pattern, exact, touched_at or after + 1)
+        return self._events(query, fields, pattern, exact, touched_at or after + 1)
 
     def stirs(self) -> bool:
         """Return whether any pending watch may have a new event; see ``Stirring``.
@@ -234,10 +262,10 @@ class EdgeConfig:
 
     def _records(self) -> Iterator[Fields]:
         tables = chain(self._quota.records(self._default_quota), self._leases.records())
-        return _snapshot_records(self._store.capture(), tables)
+        return snapshot_records(self._store, tables)
 
     def _take_records(self, records: Iterator[Fields], *, gaps: bool = False) -> None:
-        self._store, self._leases, quota = _state_from(records, gaps)
+        self._store, self._leases, quota = state_from(records, gaps)
         self._quota = quota or self._default_quota
         self._watches = WatchIndex()
 
@@ -252,18 +280,21 @@ class EdgeConfig:
     def _put(self, fields: Fields, at: Stamp) -> Fields:
         if len(fields) != 5:
             expect_fields(fields, 5)
-        _, _, key, value, content_type = fields
-        content_type = self._check_put(key, value, content_type)
+        number, _, key, value, content_type = fields
+        content_type = self._check_put(key, value, content_type, self._limits_of[number])
         if self._store.state_bytes >= self._quota.state_bytes:
             self._check_growth([(key, value)])
         if self._leases.lease_of:
             self._leases.untie(key)
+        if number != FORMAT:
+            self._store.stage_any(key, value, content_type, at.calendar)
+            return FORMAT, self._commit()
         return FORMAT, self._trim(self._store.put(key, value, content_type, at.calendar))
 
     def _delete(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         key = fields[2]
-        form.check_key(key, self._limits)
+        form.check_key(key, self._limits_of[fields[0]])
         deleted = self._store.live(key) is not None
         if deleted:
             self._leases.untie(key)
@@ -273,29 +304,31 @@ class EdgeConfig:
     def _compare_and_set(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 7)
         _, _, key, field, expected, value, content_type = fields
-        content_type = self._check_put(key, value, content_type)
-        form.check_operand(field, expected, self._limits)
+        limits = self._limits_of[fields[0]]
+        content_type = self._check_put(key, value, content_type, limits)
+        form.check_operand(field, expected, limits)
         present = self._store.live(key)
         if not holds(present, field, form.EQUAL, expected):
-            return FORMAT, False, self._store.revision, present
+            return FORMAT, False, self._store.revision, _item(present)
         self._check_growth([(key, value)])
         self._leases.untie(key)
-        self._store.stage(key, value, content_type, at.calendar)
+        self._store.stage_any(key, value, content_type, at.calendar)
         return FORMAT, True, self._commit(), None
 
     def _transaction(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 5)
         _, _, conditions, then, otherwise = fields
-        form.check_conditions(conditions, self._limits)
-        form.check_operations(then, self._limits, with_leases=at.has_calendar)
-        form.check_operations(otherwise, self._limits, with_leases=at.has_calendar)
+        limits = self._limits_of[fields[0]]
+        form.check_conditions(conditions, limits)
+        form.check_operations(then, limits, with_leases=at.has_calendar)
+        form.check_operations(otherwise, limits, with_leases=at.has_calendar)
         live = self._store.live
         succeeded = all(
             holds(live(key), field, comparison, operand)
             for key, field, comparison, operand in conditions
         )
         operations = then if succeeded else otherwise
-        self._check_answer_bytes(operations)
+        self._check_answer_bytes(operations, at)
         self._check_leases(operations)
         self._check_growth(
             (key, rest[0] if rest else None) for kind, key, *rest in operations if kind != form.GET
@@ -306,12 +339,12 @@ class EdgeConfig:
     def _add(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 4)
         _, _, key, digits = fields
-        form.check_key(key, self._limits)
+        form.check_key(key, self._limits_of[fields[0]])
         present = self._store.live(key)
         before = 0 if present is None else form.whole_number(present[VALUE], key)
         total = b"%d" % (before + form.whole_number(digits, "the command"))
         form.whole_number(total, "the sum")
-        return *self._put((FORMAT, form.PUT, key, total, form.JSON), at), total
+        return *self._put((fields[0], form.PUT, key, total, form.JSON), at), total
 
     def _compact(self, fields: Fields, _at: Stamp) -> Fields:
         expect_fields(fields, 3)
@@ -340,18 +373,14 @@ class EdgeConfig:
         expect_fields(fields, 3)
         length = fields[2]
         form.check_count(length, "the length", least=1)
-        if length > self._limits.lease_length_max:
-            seconds = self._limits.lease_length_max // 1_000_000
-            raise CommandFailed(f"lease too long: the limit is {seconds} seconds")
-        if len(self._leases) >= self._limits.leases_max:
-            raise CommandFailed(f"too many leases: the limit is {self._limits.leases_max}")
+        self._leases.check_grant(length, self._limits)
         return FORMAT, self._store.revision, self._leases.grant(length, at.time, at.caller)
 
     def _renew(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         lease = fields[2]
         form.check_count(lease, "the lease", least=1)
-        if lease not in self._leases:
+        if not self._leases.native(lease):
             raise form.lease_ended(lease)
         self._leases.renew(lease, at.time)
         return FORMAT, self._store.revision
@@ -360,7 +389,7 @@ class EdgeConfig:
         expect_fields(fields, 3)
         lease = fields[2]
         form.check_count(lease, "the lease", least=1)
-        count = self._end_lease(lease, at) if lease in self._leases else 0
+        count = self._end_lease(lease, at) if self._leases.native(lease) else 0
         return FORMAT, self._store.revision, count
 
     def _end_lease(self, lease: int, at: Stamp) -> int:
@@ -372,13 +401,14 @@ class EdgeConfig:
         self._commit()
         return len(keys)
 
-    def _check_put(self, key: Any, value: Any, content_type: Any) -> str:
-        # Inlined fast path, because a call costs more than the check. A stored key has already been
+    def _check_put(self, key: Any, value: Any, content_type: Any, limits: EdgeConfigLimits) -> str:
+        # Inlined fast path, because a call costs more than the check. A stored path has been
         # validated, most values are short, and most content types are well known.
-        if type(key) is not str or key not in self._store.latest:
-            form.check_key(key, self._limits)
-        if type(value) is not bytes or len(value) > self._limits.value_bytes_max:
-            form.check_value(value, self._limits)
+        store = self._store
+        if type(key) is not str or key not in store.latest or key in store.non_paths:
+            form.check_key(key, limits)
+        if type(value) is not bytes or len(value) > limits.value_bytes_max:
+            form.check_value(value, limits)
         if type(content_type) is str:
             common = _COMMON_CONTENT_TYPES.get(content_type)
             if common is not None:
@@ -396,10 +426,10 @@ class EdgeConfig:
             if sum(growth) > 0:
                 raise self._quota.exceeded()
 
-    def _check_answer_bytes(self, operations: Fields) -> None:
+    def _check_answer_bytes(self, operations: Fields, at: Stamp) -> None:
         """Before a transaction runs, reject it if its reads would return too many bytes."""
         sizes: dict[str, int] = {}
-        total = 0
+        total = reads = 0
         for operation in operations:
             kind, key = operation[:2]
             if kind == form.PUT:
@@ -410,6 +440,9 @@ class EdgeConfig:
                 present = self._store.live(key)
                 size = 0 if present is None else len(present[VALUE] or b"")
                 total += sizes.get(key, size)
+                reads += 1
+        if reads == 1 and at.feature >= FEATURE_KV:
+            return  # format 2 can write a value above the limit, and it must remain readable
         if total > self._limits.answer_bytes_max:
             raise CommandFailed(
                 f"the transaction reads too much: the limit is {self._limits.answer_bytes_max}"
@@ -422,7 +455,7 @@ class EdgeConfig:
         for operation in operations:
             if len(operation) == 5:
                 lease = operation[4]
-                if lease not in self._leases:
+                if not self._leases.native(lease):
                     raise form.lease_ended(lease)
                 if self._leases.lease_of.get(operation[1]) != lease:
                     more[lease] = more.get(lease, 0) + 1
@@ -434,16 +467,19 @@ class EdgeConfig:
         kind, key = operation[:2]
         time = at.calendar
         if kind == form.PUT:
-            if len(operation) == 5:
-                self._leases.tie(key, operation[4], at.caller)
+            lease = operation[4] if len(operation) == 5 else 0
+            if lease:
+                self._leases.tie(key, lease, at.caller)
             elif self._leases.lease_of:
                 self._leases.untie(key)
             content_type = form.check_content_type(operation[3], self._limits)
-            self._store.stage(key, operation[2], content_type, time)
+            # Older releases cannot read a snapshot with recorded leases.
+            recorded = 0 if self._store.floor is None else lease
+            self._store.stage_any(key, operation[2], content_type, time, recorded)
             return True
         present = self._store.live(key)
         if kind == form.GET:
-            return present
+            return _item(present)
         if present is None:
             return False
         self._leases.untie(key)
@@ -475,14 +511,72 @@ class EdgeConfig:
         self._watches.stir_all()
         store.compact_to(oldest)
 
+    # --- requests with etcd's semantics; see ``kv.requests`` --------------------------------------
+
+    def _kv_command(self, fields: Fields, at: Stamp) -> Fields:
+        kind, store, limits = fields[1], self._store, self._limits_of[FORMAT_ANY_KEY]
+        if kind == kv.WRITE:
+            operation = kv.parse_operation(kv.arguments(fields, tuple)[0], limits)
+            plan = Plan(operation, self._reader(), limits)
+            if plan.growth > 0 and store.state_bytes >= self._quota.state_bytes:
+                raise self._quota.exceeded()
+            self._begin_kv()
+            plan.stage(at)
+            return FORMAT, self._commit(), plan.result
+        rest: Fields = ()
+        if kind == kv.COMPACT:
+            (revision,) = kv.arguments(fields, int)
+            ranges.check_compaction(store, revision)
+            store.floor = revision
+            self._forget_before(revision - 1)
+        elif kind == kv.REVOKE:
+            (lease,) = kv.arguments(fields, int)
+            if lease not in self._leases:
+                raise form.lease_ended(lease)
+            self._end_lease(lease, at)
+        else:
+            rest = _KV_LEASE_COMMANDS[kind](fields, self._leases, at, limits)
+        self._begin_kv()
+        return FORMAT, store.revision, *rest
+
+    def _begin_kv(self) -> None:
+        """Start to record leases, and leave revision 1 empty: etcd's clients take 0 for "none"."""
+        store = self._store
+        if store.floor is None:
+            store.floor = -1
+        if not store.revision:
+            store.skip_to(1)
+
+    def _kv_query(self, fields: Fields) -> Fields:
+        kind, store, limits = fields[1], self._store, self._limits_of[FORMAT_ANY_KEY]
+        if kind == kv.READ:
+            plan = Plan(kv.parse_read(fields, limits), self._reader(), limits)
+            return FORMAT, store.revision, plan.result
+        if kind == kv.PAGE:
+            return FORMAT, *ranges.page(self._reader(), *kv.parse_page(fields, limits), limits)
+        if kind == kv.CHANGES:
+            span, after, skip = kv.parse_changes(fields, limits)
+            first = self._resume_after(after) + 1
+            return FORMAT, *changes(self._reader(), span, first, skip, limits)
+        expect_fields(fields, 2)
+        return FORMAT, store.revision, store.oldest, store.state_bytes
+
+    def _reader(self) -> ranges.Reader:
+        return ranges.Reader(self._store, self._leases)
+
     # --- queries ----------------------------------------------------------------------------------
 
     def _get(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, key, revision = fields
-        form.check_key(key, self._limits)
+        form.check_key(key, self._limits_of[fields[0]])
         revision = self._check_revision(revision)
-        return FORMAT, revision, self._store.at(key, revision)
+        version = self._store.at(key, revision)
+        return FORMAT, revision, version and version[: _ITEM_FIELDS[fields[0]]]
+
+    def _is_hidden(self, key: str) -> bool:
+        """Return whether format 1 hides a key."""
+        return key in self._store.non_paths and not form.is_path(key, self._limits)
 
     def _range(self, fields: Fields) -> Fields:
         return self._scan(fields, for_edge=False)
@@ -490,40 +584,49 @@ class EdgeConfig:
     def _scan(self, fields: Fields, *, for_edge: bool) -> Fields:
         """Run a RANGE query on the store. An edge overrides ``_range`` to add pending writes."""
         expect_fields(fields, 8)
-        _, _, prefix, start, stop, limit, revision, keys_only = fields
-        form.check_pattern(prefix, self._limits)
-        form.check_pattern(start, self._limits)
+        number, _, prefix, start, stop, limit, revision, keys_only = fields
+        limits, non_paths = self._limits_of[number], self._store.non_paths
+        form.check_pattern(prefix, limits)
+        form.check_pattern(start, limits)
         if stop is not None:
-            form.check_pattern(stop, self._limits)
+            form.check_pattern(stop, limits)
         form.check_count(limit, "the limit", least=1)
         form.check_flag(keys_only, "keys_only")
         revision = self._check_revision(revision)
-        budget = _ResponseBudget(self._limits, limit)
+        budget = ResponseBudget(self._limits, limit)
         items: list[Fields | None] = []
+        fields_count = _ITEM_FIELDS[number]
         for key in self._store.scan(max(start, prefix)):
             if not key.startswith(prefix) or (stop is not None and key >= stop):
                 break
             if for_edge and prefix == form.SCHEMAS and not form.in_scope(key, (prefix,)):
                 continue
             version = self._store.at(key, revision)
-            if not budget.take(None if version is None else 0 if keys_only else _size(version)):
-                return FORMAT, revision, items, key
+            key_size = 0  # the item limit already bounds a page of paths
+            if key in non_paths:
+                key_size = len(key)
+                if number == FORMAT and self._is_hidden(key):
+                    version = None
+            size = None if version is None else key_size if keys_only else version_size(version)
+            if not budget.take(size):
+                is_valid = number != FORMAT or key not in non_paths
+                return FORMAT, revision, items, key if is_valid else form.next_pattern(key, limits)
             if version is not None:
-                items.append(summary_fields(version) if keys_only else version)
+                items.append(summary_fields(version) if keys_only else version[:fields_count])
         return FORMAT, revision, items, None
 
     def _history(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, key, after, limit = fields
-        form.check_key(key, self._limits)
+        form.check_key(key, self._limits_of[fields[0]])
         form.check_count(after, "the revision")
         form.check_count(limit, "the limit", least=1)
-        budget = _ResponseBudget(self._limits, limit)
+        budget = ResponseBudget(self._limits, limit)
         items: list[Fields | None] = []
         for version in self._store.history(key, after):
-            if not budget.take(_size(version)):
+            if not budget.take(version_size(version)):
                 return FORMAT, self._store.revision, items, after
-            items.append(version)
+            items.append(_item(version, fields[0]))
             after = version[REVISION]
         return FORMAT, self._store.revision, items, None
 
@@ -540,17 +643,19 @@ class EdgeConfig:
     def _lease(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
         form.check_count(fields[2], "the lease", least=1)
-        lease = self._leases.get(fields[2])
-        length = None if lease is None else lease.length
-        return FORMAT, self._store.revision, length, self._leases.keys(fields[2])
+        number = self._leases.native(fields[2])
+        lease, keys = self._leases.get(number), self._leases.keys(number)
+        if fields[0] == FORMAT:
+            keys = [key for key in keys if not self._is_hidden(key)]
+        return FORMAT, self._store.revision, None if lease is None else lease.length, keys
 
     def _position(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, key, other = fields
-        form.check_key(key, self._limits)
+        form.check_key(key, self._limits_of[fields[0]])
         store, length = self._store, 0
         if other is not None:
-            form.check_pattern(other, self._limits)
+            form.check_pattern(other, self._limits_of[fields[0]])
             length = store.queues.length(other)
         present = store.live(key)
         found = (None, None) if present is None else store.queues.ahead(key, present[CREATED])
@@ -566,23 +671,23 @@ class EdgeConfig:
         self._watches.advance(store.keys_at, store.revision)
         waiting = self._watches.find(self._pack(fields))
         if waiting is None:
-            return FORMAT, *self._changes(prefixes, False, after + 1)
+            return FORMAT, *self._changes(fields, prefixes, False, after + 1)
         touched_at = waiting.touched_at
         if not touched_at:
             return FORMAT, store.revision, ()
-        return FORMAT, *self._changes(prefixes, False, touched_at)
+        return FORMAT, *self._changes(fields, prefixes, False, touched_at)
 
     def _names(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, limit, revision = fields
-        asked = (FORMAT, form.RANGE, prefix, start, None, limit, revision, True)
+        asked = (fields[0], form.RANGE, prefix, start, None, limit, revision, True)
         _, revision, items, next_key = self._scan(asked, for_edge=True)
         return FORMAT, revision, [(item[0], item[4], item[1]) for item in items], next_key
 
     def _digest(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, stop, revision = fields
-        asked = (FORMAT, form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
+        asked = (fields[0], form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
         _, revision, items, next_key = self._scan(asked, for_edge=True)
         digest = blake2b(self._pack(items), digest_size=32).digest()
         return FORMAT, revision, digest, next_key
@@ -603,46 +708,51 @@ class EdgeConfig:
     # --- watches ----------------------------------------------------------------------------------
 
     def _decode_watch(self, query: bytes) -> tuple[str | tuple[str, ...], bool, int]:
-        fields = unpack_fields(query, FORMAT)
+        fields = form.unpack_request(query)
         if fields[1] == form.SINCE:
             return self._decode_since(fields)
         if fields[1] != form.WATCH:
             fail_malformed("not a watch")
-        expect_fields(fields, 5)
-        _, _, pattern, exact, after = fields
+        form.skip_of(fields, 5)
+        pattern, exact, after = fields[2:5]
         form.check_flag(exact, "exact")
         if exact:
-            form.check_key(pattern, self._limits)
+            form.check_key(pattern, self._limits_of[fields[0]])
         else:
-            form.check_pattern(pattern, self._limits)
+            form.check_pattern(pattern, self._limits_of[fields[0]])
         form.check_count(after, "the revision")
         return pattern, exact, after
 
     def _decode_since(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
-        expect_fields(fields, 4)
-        _, _, prefixes, after = fields
-        form.check_prefixes(prefixes, self._limits)
+        form.skip_of(fields, 4)
+        prefixes, after = fields[2:4]
+        form.check_prefixes(prefixes, self._limits_of[fields[0]])
         form.check_count(after, "the revision")
         return prefixes, False, after
 
+    def _resume_after(self, after: int) -> int:
+        """Return the revision after which a ``KvClient`` watch starts. An edge overrides this."""
+        return after
+
     def _events(
-        self, query: bytes, pattern: str | tuple[str, ...], exact: bool, first: int
+        self, query: bytes, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> bytes | None:
         """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
-        through, events = self._changes(pattern, exact, first)
+        through, events, *skip = self._changes(fields, pattern, exact, first)
         if events or through < self._store.revision:
-            return self._pack((FORMAT, through, events))
+            return self._pack((FORMAT, through, events, *skip))
         # A SINCE watcher polls periodically anyway, so it needs no progress notifications.
-        after = first - 1 if isinstance(pattern, str) else form.WAITING
+        after = min(fields[4], first - 1) if isinstance(pattern, str) else form.WAITING
         self._watches.wait(query, pattern, exact, after)
-        return self._progress(after)
+        return self._pack(_progress(through, is_kv=False)) if self._lags(after) else None
 
     def _changes(
-        self, pattern: str | tuple[str, ...], exact: bool, first: int
-    ) -> tuple[int, list[Fields | None]]:
+        self, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
+    ) -> Fields:
         """Scan from revision ``first`` on. Return the last revision scanned, and the changes.
 
-        The scan stops when the changes fill one response.
+        The scan stops when the changes fill one response. If that is inside a revision, the
+        ``skip`` of the next request follows.
         """
         store = self._store
         if first <= store.oldest:
@@ -655,30 +765,67 @@ class EdgeConfig:
         # For the same reason, stop at the last matching change if that is cheap to find.
         patterns = (pattern,) if isinstance(pattern, str) else pattern
         last = max((store.last_change(each, exact, end - first) for each in patterns), default=0)
-        budget = _ResponseBudget(self._limits, self._limits.answer_items_max)
+        budget = ResponseBudget(self._limits, self._limits.answer_items_max)
+        is_since = fields[1] == form.SINCE
+        (skip,) = fields[4 if is_since else 5 :] or (0,)
         events: list[Fields | None] = []
         through = first - 1
         for revision in range(first, last + 1):
-            if exact:
-                change = store.change_at(revision, patterns[0])
-                found = [] if change is None else [change[0]]
-            else:
-                found = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
-                if found and not isinstance(pattern, str) and form.SCHEMAS in pattern:
-                    found = [new for new in found if form.in_scope(new[KEY], pattern)]
-            if not budget.take(sum(map(_size, found)) if found else None, len(found)):
+            found = self._changed(fields[0], pattern, exact, revision)
+            if found[1:] and not events and (skip or is_too_large(found, for_edge=is_since)):
+                if fields[0] != FORMAT_ANY_KEY:
+                    raise form.compacted(revision - 1, revision)
+                part = list(takewhile(lambda each: budget.take(version_size(each)), found[skip:]))
+                skip += len(part)
+                return (revision - 1, part, skip) if skip < len(found) else (revision, part)
+            if not budget.take(sum(map(version_size, found)) if found else None, len(found)):
                 return through, events
             events.extend(found)
-            through = revision
+            through, skip = revision, 0
         return end, events
 
-    def _progress(self, after: int) -> bytes | None:
-        """Return a progress notification once an idle watch lags by half the retained history."""
+    def _changed(
+        self, number: int, pattern: str | tuple[str, ...], exact: bool, revision: int
+    ) -> list[Version]:
+        """Return the items of one revision that match a pattern, in the format ``number``."""
         store = self._store
-        passed = store.revision - after
-        if after < store.oldest or passed >= max(1, self._window() // 2):
-            return self._pack((FORMAT, store.revision, ()))
+        if exact:
+            assert isinstance(pattern, str)
+            change = store.change_at(revision, pattern)
+            found = [] if change is None else [change[0]]
+        else:
+            found = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
+            if found and not isinstance(pattern, str) and form.SCHEMAS in pattern:
+                found = [new for new in found if form.in_scope(new[KEY], pattern)]
+        if not found:
+            return found
+        # Clients expect one change per key and revision, so a deletion replaces an earlier write.
+        net = {new[KEY]: new[: _ITEM_FIELDS[number]] for new in found}
+        if number == FORMAT and store.non_paths:
+            return [cast(Version, new) for key, new in net.items() if not self._is_hidden(key)]
+        return cast(list[Version], list(net.values()))
+
+    def _watch_span(self, query: bytes, fields: Fields, touched_at: int) -> bytes | None:
+        """Poll a watch of ``KvClient``.
+
+        The index tracks the prefix that covers the span. If a change matches only that prefix, the
+        watch waits again, and its next scan starts at the next such change.
+        """
+        span, after, skip = kv.parse_changes(fields, self._limits_of[FORMAT_ANY_KEY])
+        after = self._resume_after(after)
+        if after > self._store.revision:
+            self._watches.stir(query)
+            return None
+        page = changes(self._reader(), span, touched_at or after + 1, skip, self._limits)
+        if page.events or page.through < self._store.revision or self._lags(after):
+            return self._pack((FORMAT, *page))
+        self._watches.wait(query, *watched_pattern(span), after)
         return None
+
+    def _lags(self, after: int) -> bool:
+        """Return whether an idle watch needs progress: it lags by half the retained history."""
+        store = self._store
+        return after < store.oldest or store.revision - after >= max(1, self._window() // 2)
 
     def _window(self) -> int:
         """Estimate how many revisions fit within both the retention count and the history quota."""
@@ -689,42 +836,18 @@ class EdgeConfig:
         return min(store.keep, kept * history_bytes_max // store.history_bytes)
 
 
-class _ResponseBudget:
-    """The remaining size, item and scan budget of one response. The first item always fits."""
-
-    __slots__ = ("_bytes", "_items", "_scan", "_taken")
-
-    def __init__(self, limits: EdgeConfigLimits, items: int) -> None:
-        self._items = min(items, limits.answer_items_max)
-        self._bytes = limits.answer_bytes_max
-        self._scan = limits.scan_max
-        self._taken = False
-
-    def take(self, size: int | None, items: int = 1) -> bool:
-        """Reserve ``items`` items of ``size`` bytes in total, and return whether they fit.
-
-        A size of None means that an entry was scanned but is not returned.
-        """
-        if self._scan == 0:
-            return False
-        self._scan -= 1
-        if size is None:
-            return True
-        if self._taken and (items > self._items or size > self._bytes):
-            return False
-        self._taken = True
-        self._items -= items
-        self._bytes -= size
-        return True
+def _progress(revision: int, *, is_kv: bool) -> Fields:
+    return (FORMAT, revision, revision, (), 0) if is_kv else (FORMAT, revision, ())
 
 
-def _size(version: Version) -> int:
-    return len(version[KEY]) + len(version[VALUE] or b"")
+def _item(version: Fields | None, number: int = FORMAT) -> Fields | None:
+    """Return a version as an item of a response to a request in the format ``number``."""
+    return version and version[: _ITEM_FIELDS[number]]
 
 
 def summary_fields(version: Version) -> Fields:
     """Return a version for a keys-only response, with the value replaced by its size."""
-    key, value, *rest = version
+    key, value, *rest = version[:7]
     return key, len(value or b""), *rest
 
 
@@ -742,68 +865,3 @@ def holds(version: Version | None, field: int, comparison: int, operand: Any) ->
     if present is None:
         return False
     return bool(present < operand if comparison == form.LESS else present > operand)
-
-
-# --- snapshots -----------------------------------------------------------------------------------
-
-
-def _snapshot_records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fields]:
-    retention = (capture.revision, capture.oldest, capture.keep_revisions)
-    begins = (capture.begins,) if capture.begins else ()
-    yield (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *retention, *begins)
-    yield from tables
-    yield from capture.base()
-    for key, value, content_type, _, revision, _, time in capture.log():
-        # The other fields of a version can be derived from the preceding changes.
-        yield revision, key, value, content_type, time
-
-
-def _state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases, Quota | None]:
-    """Rebuild the state from snapshot records. ``gaps`` allows revisions without changes."""
-    leases, quota = Leases(), None
-    try:
-        name, number, revision, oldest, keep, *begins = next(records, ())
-        if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
-            raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
-        base: list[Version] = []
-        change: Fields | None = None
-        for record in records:
-            if len(record) == _CHANGE_FIELDS:
-                change = record
-                break
-            if leases.is_record(record):
-                if (found := Quota.from_record(record)) is None:
-                    leases.restore(record)
-                else:
-                    quota = found
-                continue
-            key, value, content_type, created, written, version, time = record
-            base.append((key, value, content_type, created, written, version, time))
-        store = MvccStore(keep, oldest, base, *begins)
-        while change is not None:
-            if gaps and change[0] > store.revision + 1:
-                store.commit()
-                store.skip_to(change[0] - 1)
-            _replay(store, change)
-            change = next(records, None)
-        store.commit()
-        if gaps:
-            store.skip_to(revision)
-    except SnapshotDamaged:
-        raise
-    except (ValueError, TypeError) as error:
-        raise SnapshotDamaged("the snapshot has records in an unknown format") from error
-    if store.revision != revision:
-        raise SnapshotDamaged(f"the snapshot ends at {store.revision} instead of {revision}")
-    if any(store.live(key) is None for key in leases.lease_of):
-        raise SnapshotDamaged("the snapshot attaches a missing key to a lease")
-    return store, leases, quota
-
-
-def _replay(store: MvccStore, change: Fields) -> None:
-    revision, key, value, content_type, time = change
-    if revision == store.revision + 2:
-        store.commit()
-    if revision != store.revision + 1 or (value is None and store.live(key) is None):
-        raise SnapshotDamaged(f"the snapshot has a change out of order, at revision {revision}")
-    store.stage(key, value, content_type, time)

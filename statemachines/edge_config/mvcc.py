@@ -23,10 +23,12 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from typing import Final, cast
 
+from statemachines.common.fields import Fields
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES
+from statemachines.edge_config.format import is_path
 from statemachines.edge_config.wait_queues import QUEUED, WaitQueues
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
@@ -35,6 +37,8 @@ Version = tuple[str, bytes | None, str, int, int, int, int]
 The constants below are the indexes of its fields. A version is a plain tuple because every write
 creates one and a store may hold millions. Tuples are the fastest objects to create, and the garbage
 collector stops tracking them.
+
+A version may have an eighth field, ``LEASE``, which responses in formats 1 and 2 must omit.
 """
 
 KEY: Final = 0
@@ -50,6 +54,8 @@ VERSION: Final = 5
 """The number of writes since the key was created, starting at 1; 0 for a deletion."""
 TIME: Final = 6
 """The replicated time of the change, in microseconds since the Unix epoch."""
+LEASE: Final = 7
+"""The lease with which the version was written. The field is absent if none was recorded."""
 
 Change = tuple[Version, Version | None]
 """A key's new and previous versions. For a new key, the previous one is None or a deletion."""
@@ -68,10 +74,25 @@ def version_bytes(version: Version | None) -> int:
     return 0 if version is None else entry_bytes(version[KEY], version[VALUE])
 
 
+def net_changes(changes: Sequence[Change]) -> dict[str, Change]:
+    """Return the changes of one revision by key. A write and a later deletion become one change."""
+    net = {change[0][KEY]: change for change in changes}
+    if len(net) < len(changes):
+        for version, before in reversed(changes):
+            net[version[KEY]] = net[version[KEY]][0], before
+    return net
+
+
+def recorded_lease(version: Fields) -> int:
+    """Return the ``LEASE`` field of a version, or 0."""
+    return version[LEASE] if len(version) > LEASE else 0
+
+
 class MvccStore:
     """A key-value map with a history of revisions.
 
-    The attributes are plain because every command reads them. Callers may assign only ``keep``.
+    The attributes are plain because every command reads them. Callers may assign only ``keep``
+    and ``floor``.
 
     Args:
         keep: The number of revisions to retain before the current one, at least 1.
@@ -84,13 +105,16 @@ class MvccStore:
         oldest: The oldest readable revision, at most ``revision``.
         keep: The number of revisions to retain. Compact after assigning it.
         log: The retained changes for every revision from ``oldest + 1`` to ``revision``. An entry
-            can be empty only in an edge's partial copy.
+            can be empty only at revision 1, or in an edge's partial copy.
         latest: The newest version of every retained key, including deletions.
         begins: The first revision after a restore from backup, or 0. Lower revisions belong to the
             previous cluster.
         state_bytes: The ``version_bytes`` of all current keys.
         history_bytes: The ``version_bytes`` of all overwritten and deleted versions in the log.
         queues: The current keys of recipes, in order of creation.
+        non_paths: The retained keys that are not paths under the default limits.
+        floor: None until the first command of ``KvClient``. Then the revision of its last
+            compaction, or -1. That compaction retains the revision before it, for its events.
     """
 
     def __init__(
@@ -104,6 +128,8 @@ class MvccStore:
         self.state_bytes = sum(map(version_bytes, self.latest.values()))
         self.history_bytes = 0
         self._index = KeyIndex(list(self.latest))
+        self.non_paths = {key for key in self.latest if not is_path(key)}
+        self.floor: int | None = None
         self.queues = WaitQueues()
         for key, version in self.latest.items():
             if QUEUED in key:
@@ -135,7 +161,7 @@ class MvccStore:
         """Write a key at the next revision. A value of None deletes an existing key.
 
         Reads of the current state see the write immediately. ``commit`` must follow, and each key
-        may be staged only once per commit.
+        may be staged only once per commit, except that a deletion may follow a write.
         """
         latest = self.latest
         before = latest.get(key)
@@ -153,13 +179,25 @@ class MvccStore:
             version = self._write(key, value, content_type, time, before)
         self._staged.append((version, before))
 
+    def stage_any(
+        self, key: str, value: bytes | None, content_type: str, time: int, lease: int = 0
+    ) -> None:
+        """Like ``stage``, for a key that may not be a path. This also records a write's lease."""
+        if key not in self.latest and not is_path(key):
+            self.non_paths.add(key)
+        self.stage(key, value, content_type, time)
+        if lease:
+            version, before = self._staged[-1]
+            self.latest[key] = version = cast(Version, (*version, lease))
+            self._staged[-1] = version, before
+
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
         """Write one key and return the new revision. Faster than ``stage`` plus ``commit``."""
         before = self.latest.get(key)
         if before is None or (replaced := before[VALUE]) is None:
             self.stage(key, value, content_type, time)
             return self.commit()
-        key, _, _, created, _, count, _ = before
+        key, created, count = before[KEY], before[CREATED], before[VERSION]
         replaced_bytes = len(replaced)
         self.state_bytes += len(value) - replaced_bytes
         self.history_bytes += ENTRY_BYTES + len(key) + replaced_bytes
@@ -181,8 +219,8 @@ class MvccStore:
             if QUEUED in key:
                 self.queues.add(key, created)
         else:
-            key, _, _, created, _, count, _ = before  # all versions share one key string
-            count += 1
+            key = before[KEY]  # all versions share one key string
+            created, count = before[CREATED], before[VERSION] + 1
         version = key, value, content_type, created, revision, count, time
         self.latest[key] = version
         return version
@@ -198,7 +236,7 @@ class MvccStore:
         return self.revision
 
     def skip_to(self, revision: int) -> None:
-        """Advance to a later revision without changing any key. Only an edge's copy uses this."""
+        """Advance to a later revision without changing any key."""
         if revision - self.keep > self.revision:
             # No existing history would be retained, so skip the revisions in between.
             self.compact_to(self.revision)
@@ -232,6 +270,8 @@ class MvccStore:
             if self.latest[deletion[KEY]] is deletion:
                 del self.latest[deletion[KEY]]
                 self._index.remove(deletion[KEY])
+                if self.non_paths:
+                    self.non_paths.discard(deletion[KEY])
                 self._deleted -= 1
 
     def oldest_within(self, history_bytes_max: int) -> int:
@@ -275,25 +315,26 @@ class MvccStore:
         """
         version = self.latest.get(key)
         while version is not None and version[REVISION] > revision:
-            version = self._before(version)
+            version = self.before(version)
         return None if version is None or version[VALUE] is None else version
 
-    def _before(self, version: Version) -> Version | None:
+    def before(self, version: Version) -> Version | None:
         """Return the previous version of a key, if the log still has it."""
         change = self.change_at(version[REVISION], version[KEY])
         return None if change is None else change[1]
 
     def change_at(self, revision: int, key: str) -> Change | None:
-        """Return the change of a key at a revision, if the log has one."""
+        """Return the net change of a key at a revision, if the log has one."""
         changes = self.log.get(revision, ())
         if len(changes) > _SEARCHED_MAX:
             if revision not in self._by_key:
-                self._by_key[revision] = {change[0][KEY]: change for change in changes}
+                self._by_key[revision] = net_changes(changes)
             return self._by_key[revision].get(key)
+        found = None
         for change in changes:
             if change[0][KEY] == key:
-                return change
-        return None
+                found = change if found is None else (change[0], found[1])
+        return found
 
     def last_change(self, pattern: str, exact: bool, keys_max: int) -> int:
         """Return a revision after which no key that matches ``pattern`` has changed.
@@ -323,7 +364,7 @@ class MvccStore:
             # Skip a compacted tombstone that a later version still refers to.
             if version[VALUE] is not None or version[REVISION] > self.oldest:
                 versions.append(version)
-            version = self._before(version)
+            version = self.before(version)
         versions.reverse()
         return versions
 

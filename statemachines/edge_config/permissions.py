@@ -9,11 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import CommandFailed, Need, Ownership, SharedUse, StoredNeed
+from paxos.core.state_machine import FROM_FEATURE_KV, CommandFailed, Need, Ownership, StoredNeed
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import MAY_SET_QUOTA, QUOTA
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.kv import permissions as kv_permissions
+from statemachines.edge_config.kv import requests as kv
+from statemachines.edge_config.lease_permissions import attachment_needs, holder_needs
 from statemachines.edge_config.leases import Leases
 
 
@@ -21,9 +24,16 @@ def command_needs(
     command: bytes, leases: Leases, limits: EdgeConfigLimits
 ) -> Iterator[Need | Ownership]:
     """Yield the permissions that a command requires, given the current ``leases``."""
-    fields = unpack_fields(command, form.FORMAT)
+    try:
+        fields = unpack_fields(command, form.FORMAT)
+    except CommandFailed:
+        yield FROM_FEATURE_KV
+        fields = unpack_fields(command, form.FORMAT, form.FORMAT_ANY_KEY)
+        limits = form.any_key_limits(limits)
     kind = fields[1]
-    if kind in (form.PUT, form.DELETE, form.COMPARE_AND_SET, form.ADD):
+    if kind in kv.COMMANDS and fields[0] != form.FORMAT:
+        yield from kv_permissions.command_needs(fields, leases, limits)
+    elif kind in (form.PUT, form.DELETE, form.COMPARE_AND_SET, form.ADD):
         key = _key(fields, limits)
         if kind in (form.COMPARE_AND_SET, form.ADD):
             yield Need("read", key)
@@ -36,12 +46,8 @@ def command_needs(
     elif kind in (form.GRANT, form.RENEW, form.END):
         yield Need("lease", None)
         if kind != form.GRANT:
-            lease = _lease(fields)
-            if owner := leases.owner(lease):
-                yield Ownership(owner, f"lease {lease}")
             right = "lease" if kind == form.RENEW else "write"
-            need = Need if owner else StoredNeed  # an owner has sent those keys itself
-            yield from (need(right, key) for key in leases.own_keys(lease))
+            yield from holder_needs(leases, leases.native(_lease(fields)), right)
     elif kind == QUOTA:
         yield MAY_SET_QUOTA
     else:
@@ -65,29 +71,26 @@ def _transaction_needs(
         if len(operation) == 5:
             attached.setdefault(operation[4], []).append(operation[1])
     for lease, keys in attached.items():
-        owner = leases.owner(lease)
-        if owner and all(leases.lease_of.get(key) == lease for key in keys):
-            # This leaves the lease as it is. A barrier releases other users' waiters in this way.
-            yield SharedUse(owner, f"lease {lease}", tuple(Need("read", key) for key in keys))
-            continue
-        # A lease without an owner may be used by every client that is allowed to renew it.
-        renewal = () if owner else tuple(Need("lease", key) for key in leases.keys(lease))
-        yield Ownership(owner, f"lease {lease}", renewal)
+        yield attachment_needs(leases, leases.native(lease), keys)
 
 
 def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Iterator[Need]:
     """Yield the permissions that a query or watch requires."""
-    fields = unpack_fields(query, form.FORMAT)
+    fields = form.unpack_request(query)
     kind = fields[1]
-    if kind in (form.GET, form.HISTORY):
+    if fields[0] != form.FORMAT:
+        limits = form.any_key_limits(limits)
+    if kind in kv.QUERIES and fields[0] != form.FORMAT:
+        yield from kv_permissions.query_needs(fields, limits)
+    elif kind in (form.GET, form.HISTORY):
         yield Need("read", _key(fields, limits))
     elif kind in (form.STATS, QUOTA):
         yield Need("read", None)
     elif kind == form.LEASE:
         yield Need("lease", None)
-        yield from (StoredNeed("read", key) for key in leases.keys(_lease(fields)))
+        yield from (StoredNeed("read", key) for key in leases.keys(leases.native(_lease(fields))))
     elif kind == form.SINCE:
-        expect_fields(fields, 4)
+        form.skip_of(fields, 4)
         form.check_prefixes(fields[2], limits)
         yield from (Need("read", _replicated(prefix)) for prefix in fields[2])
     elif kind in (form.RANGE, form.NAMES, form.DIGEST):
@@ -101,8 +104,8 @@ def query_needs(query: bytes, leases: Leases, limits: EdgeConfigLimits) -> Itera
             form.check_pattern(fields[3], limits)
             yield Need("read", _whole(fields[3]))
     elif kind == form.WATCH:
-        expect_fields(fields, 5)
-        _, _, pattern, exact, _ = fields
+        form.skip_of(fields, 5)
+        pattern, exact = fields[2:4]
         form.check_pattern(pattern, limits)
         yield Need("read", pattern if exact is True else _whole(pattern))
     else:

@@ -18,8 +18,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
-from paxos.core.state_machine import CommandFailed
-from statemachines.edge_config.format import DEFAULT_LIMITS, EdgeConfigLimits, check_key
+from statemachines.edge_config.format import is_path as is_path
 
 _GREATEST: Final = "\U0010ffff"
 _MARK: Final = _GREATEST * 2
@@ -50,15 +49,6 @@ def text_to_key(text: str) -> bytes:
         if key_to_text(key) == text:
             return key
     return text.encode()
-
-
-def is_path(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bool:
-    """Return whether ``key`` is valid in format 1, the only format of releases up to 0.5.0."""
-    try:
-        check_key(key, limits)
-    except CommandFailed:
-        return False
-    return True
 
 
 def _character_below(invalid: bytes) -> str:

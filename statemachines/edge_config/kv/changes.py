@@ -1,0 +1,78 @@
+"""The events in a span of keys, with their previous values, paged within a revision."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from statemachines.edge_config import format as form
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.kv.ranges import Reader, Row, row_bytes
+from statemachines.edge_config.kv.requests import Span
+from statemachines.edge_config.mvcc import KEY, REVISION, VALUE, Change
+
+EventRows = tuple[Row, Row | None]
+
+
+class ChangesPage(NamedTuple):
+    """The fields of a CHANGES response; see ``kv.requests``."""
+
+    revision: int
+    through: int
+    events: list[EventRows]
+    skip: int
+
+
+def changes(
+    reader: Reader, span: Span, first: int, skip: int, limits: EdgeConfigLimits
+) -> ChangesPage:
+    """Return events from revision ``first`` on, without the first ``skip`` of that revision.
+
+    A page ends inside a revision only if it has no events of an earlier one.
+    """
+    store, (start, stop) = reader.store, span
+    if first <= store.oldest:
+        raise form.compacted(first - 1, store.oldest, store.begins)
+    events: list[EventRows] = []
+    size = steps = 0
+    for revision in range(first, store.revision + 1):
+        if steps >= limits.scan_max:
+            return ChangesPage(store.revision, revision - 1, events, 0)
+        logged, earlier = store.log[revision], len(events)
+        steps += len(logged) or 1
+        found = [c for c in logged if start <= c[0][KEY] and (stop is None or c[0][KEY] < stop)]
+        for sent, change in enumerate(found[skip:], skip):
+            if size >= limits.answer_bytes_max:
+                if earlier:
+                    return ChangesPage(store.revision, revision - 1, events[:earlier], 0)
+                return ChangesPage(store.revision, revision - 1, events, sent)
+            events.append(event := _event(reader, change))
+            size += row_bytes(event[0]) + (row_bytes(event[1]) if event[1] else 0)
+        skip = 0
+    return ChangesPage(store.revision, max(store.revision, first - 1), events, 0)
+
+
+def _event(reader: Reader, change: Change) -> EventRows:
+    version, before = change
+    if before is not None and before[REVISION] == version[REVISION]:
+        before = reader.store.before(version)  # the previous value is that of the last revision
+    previous = None if before is None or before[VALUE] is None else reader.row(before)
+    return reader.row(version), previous
+
+
+def watched_pattern(span: Span) -> tuple[str, bool]:
+    """Return the key or the longest prefix that covers a span, and whether it is a key."""
+    start, stop = span
+    if stop is None:
+        return "", False
+    if stop == start + "\0":
+        return start, True
+    return common_prefix(start, stop), False
+
+
+def common_prefix(start: str, stop: str) -> str:
+    """Return a prefix of every key in ``[start, stop)``. For the span of a prefix, that prefix."""
+    differing = (at for at, (a, b) in enumerate(zip(start, stop, strict=False)) if a != b)
+    length = next(differing, min(len(start), len(stop)))
+    if length < len(start) and len(stop) == length + 1 and ord(stop[-1]) == ord(start[length]) + 1:
+        length += 1
+    return start[:length]

@@ -1,0 +1,199 @@
+"""An async client that gives the configuration store etcd's semantics."""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+from paxos.errors import RequestForbidden
+from statemachines.common.client import Level, MachineClient
+from statemachines.common.fields import Fields
+from statemachines.common.requests import Calls
+from statemachines.edge_config.kv import calls, ranges, requests
+from statemachines.edge_config.kv.keys import text_to_key
+from statemachines.edge_config.kv.ranges import Row
+from statemachines.edge_config.kv.requests import RangeOp
+from statemachines.edge_config.kv.types import (
+    Changes,
+    DeleteRange,
+    DeleteResult,
+    Event,
+    KeyCompacted,
+    Put,
+    PutResult,
+    Range,
+    RangeResult,
+    ReadOnlyEdge,
+    SortTarget,
+    Status,
+    Txn,
+    TxnResult,
+    UpgradeNeeded,
+)
+
+RESTARTS_MAX: Final = 5
+"""How often a read of the current state starts again if its revision is compacted between pages."""
+
+
+class KvClient:
+    """A client with binary keys, ranges, nested transactions and chosen lease IDs.
+
+    Every method raises a subclass of ``KvError`` if the store rejects the request.
+
+    Args:
+        client: The connection to the cluster, or to an edge.
+        machine: The name under which the cluster hosts the configuration store.
+        max_age: If given, a read that would be linearizable may be this many seconds stale instead.
+    """
+
+    def __init__(
+        self, client: MachineClient, machine: str = "config", max_age: float | None = None
+    ) -> None:
+        self._calls = Calls(client, machine, calls.decode_failure)
+        self._max_age = max_age
+
+    # --- keys -------------------------------------------------------------------------------------
+
+    async def range(self, read: Range, serializable: bool = False) -> RangeResult:
+        """Read keys at one revision. A serializable read needs no quorum, and may be stale."""
+        asked = calls.to_range_op(read)
+        for _ in range(RESTARTS_MAX if read.revision <= 0 else 0):
+            try:
+                return await self._pages(asked, serializable)
+            except KeyCompacted:
+                continue
+        return await self._pages(asked, serializable)
+
+    async def put(self, put: Put) -> PutResult:
+        """Write a key."""
+        _, data = await self._calls.execute(calls.write_command(put))
+        return cast(PutResult, calls.decode_result(data))
+
+    async def delete(self, delete: DeleteRange) -> DeleteResult:
+        """Delete a range of keys atomically."""
+        _, data = await self._calls.execute(calls.write_command(delete))
+        return cast(DeleteResult, calls.decode_result(data))
+
+    async def txn(self, txn: Txn, serializable: bool = False) -> TxnResult:
+        """Run a transaction. One without puts and deletions is a query, which an edge can serve."""
+        operation = calls.to_op(txn)
+        if requests.has_changes(operation):
+            _, data = await self._calls.execute(calls.encode(requests.WRITE, operation))
+            return cast(TxnResult, calls.decode_result(data))
+        _, (_, result) = await self._read(2, calls.encode(requests.READ, operation), serializable)
+        return cast(TxnResult, calls.to_result(result))
+
+    async def compact(self, revision: int) -> int:
+        """Discard the history before ``revision``, and return the current revision."""
+        return cast(int, (await self._execute(1, requests.COMPACT, revision))[0])
+
+    async def changes(self, key: bytes, end: bytes, after: int, *, wait: bool) -> Changes:
+        """Return the next events after a revision, in whole revisions.
+
+        With ``wait``, this returns once there is an event, or once ``after`` is about to be
+        compacted. Without it, this is a linearizable read.
+        """
+        events: list[Event] = []
+        query = calls.changes_query(key, end, after)
+        try:
+            _, data = await (self._calls.watch(query) if wait else self._query(query))
+            while True:
+                page, skip = calls.decode_changes(data)
+                events += page.events
+                if not skip:
+                    return Changes(page.through, tuple(events), page.revision)
+                # A watch also waits for a lagging node, and the rest of the revision ends the wait.
+                _, data = await self._calls.watch(calls.changes_query(key, end, page.through, skip))
+        except KeyCompacted as error:
+            raise KeyCompacted(str(error), error.oldest + 1) from None
+
+    async def status(self) -> Status:
+        """Return the store's revisions and size."""
+        slot, (revision, oldest, size) = await self._read(3, calls.encode(requests.STATUS))
+        return Status(max(revision, 1), oldest, size, slot)
+
+    # --- leases -----------------------------------------------------------------------------------
+
+    async def grant(self, ttl_s: int, lease: int = 0) -> tuple[int, int, int]:
+        """Create a lease, with a chosen ID unless that is 0. Return the revision, ID and TTL."""
+        return await self._execute(3, requests.GRANT, ttl_s, lease)
+
+    async def revoke(self, lease: int) -> int:
+        """End a lease and delete its keys. Return the revision."""
+        return cast(int, (await self._execute(1, requests.REVOKE, lease))[0])
+
+    async def keep_alive(self, lease: int) -> tuple[int, int]:
+        """Renew a lease. Return the revision and the TTL, which is 0 if the lease has ended."""
+        return await self._execute(2, requests.KEEP_ALIVE, lease)
+
+    async def time_to_live(
+        self, lease: int, keys: bool = False
+    ) -> tuple[int, int, int, tuple[bytes, ...]]:
+        """Return the revision, the seconds left (-1 if ended), the TTL, and optionally the keys."""
+        revision, left, granted, texts = await self._execute(4, requests.TIME_TO_LIVE, lease, keys)
+        return revision, left, granted, tuple(map(text_to_key, texts))
+
+    async def leases(self) -> tuple[int, tuple[int, ...]]:
+        """Return the revision and all lease IDs; only the caller's unless it may read all keys."""
+        try:
+            return await self._execute(2, requests.LEASES, False)
+        except RequestForbidden:
+            return await self._execute(2, requests.LEASES, True)
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    async def _execute(self, count: int, kind: int, *fields: object) -> Fields:
+        _, data = await self._calls.execute(calls.encode(kind, *fields))
+        return calls.decode(data, count)
+
+    async def _query(self, query: bytes, serializable: bool = False) -> tuple[int, bytes]:
+        level: Level = "session" if serializable else "linearizable"
+        return await self._calls.query(query, level, None if serializable else self._max_age)
+
+    async def _read(
+        self, count: int, query: bytes, serializable: bool = False
+    ) -> tuple[int, Fields]:
+        """Run a query whose response starts with the revision. Return the slot and the fields."""
+        slot, data = await self._query(query, serializable)
+        fields = calls.decode(data, count)
+        if not fields[0] and not serializable and await self._begin():
+            slot, data = await self._query(query)
+            fields = calls.decode(data, count)
+        return slot, fields
+
+    async def _begin(self) -> bool:
+        """Move an empty store to revision 1, and return whether a read must be repeated.
+
+        An empty store is reported as revision 1. If a native write then took that revision, a
+        watch from the reported revision would miss it.
+        """
+        try:
+            await self._calls.execute(calls.write_command(Txn()))
+        except (ReadOnlyEdge, UpgradeNeeded):
+            return False
+        return True
+
+    async def _pages(self, read: RangeOp, serializable: bool) -> RangeResult:
+        """Read and merge all pages of a range, at the revision of the first."""
+        # Merging pages by value needs the values.
+        by_value = read.sort_target == SortTarget.VALUE
+        asked = read._replace(keys_only=False) if by_value else read
+        query = calls.encode(requests.PAGE, asked, not read.count_only)
+        _, (revision, first, count, matches, start) = await self._read(5, query, serializable)
+        rows: list[Row] = list(first)
+        while start is not None:
+            limit = read.limit
+            if limit > 0 and ranges.is_in_key_order(read):
+                limit -= len(rows)
+            elif limit > 0:
+                rows = ranges.arranged(asked, rows)
+            with_rows = not read.count_only and (limit > 0 or read.limit <= 0)
+            at = read.revision if read.revision > 0 else revision
+            query = calls.encode(
+                requests.PAGE, asked._replace(key=start, limit=limit, revision=at), with_rows
+            )
+            # A past revision is the same on every node, so later pages need no read barrier.
+            _, (_, more, counted, matched, start) = await self._read(5, query, serializable=True)
+            rows += more
+            count, matches = count + counted, matches + matched
+        kvs = tuple(map(calls.key_value, ranges.arranged(read, rows)))
+        return RangeResult(max(revision, 1), kvs, not read.count_only and len(kvs) < matches, count)

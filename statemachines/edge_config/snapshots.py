@@ -1,0 +1,97 @@
+"""The snapshot records of the configuration store.
+
+A header is followed by the tables (quota, leases), all keys at the oldest revision, and the later
+changes. Records are told apart by their length. Until the first command of ``KvClient``, a snapshot
+has only records that release 0.5.0 can read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import cast
+
+from statemachines.common.fields import Fields
+from statemachines.common.quota import Quota
+from statemachines.common.snapshot_records import SnapshotDamaged
+from statemachines.edge_config.leases import Leases
+from statemachines.edge_config.mvcc import Capture, MvccStore, Version
+
+_SNAPSHOT_NAME = "edge_config"
+_SNAPSHOT_FORMAT = 1
+_FLOOR_RECORD = "floor"
+_CHANGE_FIELDS = (5, 6)  # revision, key, value, content type, time, and an optional lease
+_VERSION_FIELDS = (7, 8)
+
+
+def snapshot_records(store: MvccStore, tables: Iterator[Fields]) -> Iterator[Fields]:
+    """Capture the store now, and return an iterator over its records and those of ``tables``."""
+    floor = () if store.floor is None else ((_FLOOR_RECORD, store.floor, None, None),)
+    return _records(store.capture(), chain(floor, tables))
+
+
+def _records(capture: Capture, tables: Iterator[Fields]) -> Iterator[Fields]:
+    retention = (capture.revision, capture.oldest, capture.keep_revisions)
+    begins = (capture.begins,) if capture.begins else ()
+    yield (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *retention, *begins)
+    yield from tables
+    yield from capture.base()
+    for key, value, content_type, _, revision, _, *time_and_lease in capture.log():
+        # The other fields of a version can be derived from the preceding changes.
+        yield revision, key, value, content_type, *time_and_lease
+
+
+def state_from(records: Iterator[Fields], gaps: bool) -> tuple[MvccStore, Leases, Quota | None]:
+    """Rebuild the state from snapshot records. ``gaps`` allows revisions without changes."""
+    leases, quota, floor = Leases(), None, None
+    try:
+        name, number, revision, oldest, keep, *begins = next(records, ())
+        if (name, number) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
+            raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
+        base: list[Version] = []
+        change: Fields | None = None
+        for record in records:
+            if len(record) in _VERSION_FIELDS:
+                base.append(cast(Version, record))
+            elif len(record) in _CHANGE_FIELDS:
+                change = record
+                break
+            elif not leases.is_record(record):
+                raise SnapshotDamaged("the snapshot has records in an unknown format")
+            elif len(record) == 4 and record[0] == _FLOOR_RECORD:
+                floor = record[1]
+            elif (found := Quota.from_record(record)) is not None:
+                quota = found
+            else:
+                leases.restore(record)
+        store = MvccStore(keep, oldest, base, *begins)
+        store.floor = floor
+        if floor is not None and (change is None or change[0] > 1):
+            store.skip_to(1)  # the first command of ``KvClient`` leaves revision 1 empty
+        while change is not None:
+            if gaps and change[0] > store.revision + 1:
+                store.commit()
+                store.skip_to(change[0] - 1)
+            _replay(store, change)
+            change = next(records, None)
+        store.commit()
+        if gaps:
+            store.skip_to(revision)
+    except SnapshotDamaged:
+        raise
+    except (ValueError, TypeError) as error:
+        raise SnapshotDamaged("the snapshot has records in an unknown format") from error
+    if store.revision != revision:
+        raise SnapshotDamaged(f"the snapshot ends at {store.revision} instead of {revision}")
+    if any(store.live(key) is None for key in leases.lease_of):
+        raise SnapshotDamaged("the snapshot attaches a missing key to a lease")
+    return store, leases, quota
+
+
+def _replay(store: MvccStore, change: Fields) -> None:
+    revision, key, value, content_type, time, *lease = change
+    if revision == store.revision + 2:
+        store.commit()
+    if revision != store.revision + 1 or (value is None and store.live(key) is None):
+        raise SnapshotDamaged(f"the snapshot has a change out of order, at revision {revision}")
+    store.stage_any(key, value, content_type, time, *lease)
