@@ -137,7 +137,7 @@ class _Call(ABC):
             if exchange.is_endless and exchange.link.stop.is_set():
                 raise _stopping()
             raise RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
-        except Exception as raised:  # noqa: BLE001 - logged; only this call fails
+        except* Exception as raised:  # noqa: BLE001 - logged; only this call fails
             self._fail(_status_of(exchange, raised))
 
     async def _handle(self, handlers: Handlers) -> None:

@@ -69,8 +69,7 @@ class Exchange(ABC):
         self.is_started = False
         self.is_received = False
         """Whether the whole request has arrived."""
-        self.unread_bytes = 0
-        self._unread: list[bytes] = []
+        self._unread = bytearray()
         self._charged = 0
         self._base = CALL_BYTES + len(target) + len(authority)
         # HPACK counts 32 bytes for each field too.
@@ -84,8 +83,7 @@ class Exchange(ABC):
         """Add bytes to the request body."""
         if self._is_refused or not data:
             return
-        self._unread.append(data)
-        self.unread_bytes += len(data)
+        self._unread += data
         if not self._settle():
             self._refuse()
         self._notify()
@@ -124,10 +122,9 @@ class Exchange(ABC):
                 raise RpcError(Code.DEADLINE_EXCEEDED, text)
         if self._is_refused:
             raise _overloaded()
-        data = b"".join(self._unread)
+        data = bytes(self._unread)
         self._unread.clear()
         self._kept += len(data)
-        self.unread_bytes = 0
         if not self.is_received:
             self._on_read()
         return data
@@ -144,6 +141,7 @@ class Exchange(ABC):
         If the wait is canceled, the part is still sent whole.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
+        await self.flush()  # an earlier wait may have been canceled
         self.reserve(len(data))
         self.write(data)
         await self.flush()
@@ -187,7 +185,7 @@ class Exchange(ABC):
 
     def _settle(self) -> bool:
         """Bring the account up to date, and return whether the budget allowed that."""
-        size = self._base + self.unread_bytes + self._kept + self._unsent
+        size = self._base + len(self._unread) + self._kept + self._unsent
         if not self.link.account.charge(size - self._charged):
             return False
         self._charged = size
@@ -196,7 +194,6 @@ class Exchange(ABC):
     def _refuse(self) -> None:
         self._is_refused = True
         self._unread.clear()
-        self.unread_bytes = 0
 
     def _notify(self) -> None:
         if self._changed:

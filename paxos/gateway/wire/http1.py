@@ -141,7 +141,7 @@ class _Exchange(Exchange):
 
     async def wait_for_reader(self) -> None:
         """Wait while the handler is too far behind."""
-        while self.unread_bytes > WINDOW_BYTES:
+        while len(self._unread) > WINDOW_BYTES:
             await self._changed.park()
 
     def _on_read(self) -> None:

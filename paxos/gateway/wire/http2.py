@@ -47,7 +47,7 @@ class Http2Connection:
                     await self._read(received, nursery)
             finally:
                 for stream in self._streams.values():
-                    self._abandon(stream)
+                    self.abandon(stream)
             self.collect()
             with trio.move_on_after(self.link.limits.request_timeout_s):
                 await self._outbox.drain()
@@ -102,7 +102,7 @@ class Http2Connection:
         elif isinstance(event, events.WindowUpdated) and stream.unsent:
             self._sendable[stream] = None
         elif isinstance(event, events.StreamReset):
-            self._abandon(stream)
+            self.abandon(stream)
             return 1
         return 0
 
@@ -125,7 +125,8 @@ class Http2Connection:
             if self._is_draining and not self._streams:
                 self._reading.cancel()
 
-    def _abandon(self, stream: _Stream) -> None:
+    def abandon(self, stream: _Stream) -> None:
+        """Drop a stream that was reset, or whose connection ends."""
         self._sendable.pop(stream, None)
         stream.abandon()
 
@@ -203,6 +204,10 @@ class _Stream(Exchange):
             self._owner.collect()
 
     async def flush(self) -> None:
+        if self.unsent and not self._charged:  # the budget has no room for this call to wait
+            self._session.reset_stream(self.id, ErrorCodes.ENHANCE_YOUR_CALM)
+            self._owner.abandon(self)
+            self._owner.collect()
         while self.unsent:
             await self._changed.park()
 

@@ -11,6 +11,7 @@ from h2.events import Event
 from h2.exceptions import DenialOfServiceError, FrameTooLargeError, ProtocolError
 from h2.settings import SettingCodes, Settings
 
+from paxos.gateway.wire.header_compression import CachingDecoder, StatelessEncoder
 from paxos.gateway.wire.limits import MIB, WINDOW_BYTES, Limits
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -60,7 +61,8 @@ class Session(H2Connection):
                 SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
             },
         )
-        self.decoder.max_header_list_size = limits.header_bytes_max
+        self.encoder = StatelessEncoder()
+        self.decoder = CachingDecoder(limits.header_bytes_max)
         self.initiate_connection()
         self._refill_window()
 

@@ -70,7 +70,11 @@ class Splitter:
         buffer = self.buffer
         if not self._scanned:
             del buffer[: _end_of(_SPACE, buffer, 0)]
-            if buffer and not buffer.startswith(b"{"):
+            if buffer.startswith(b"null"):
+                buffer[:4] = b"{}"
+            elif b"null".startswith(buffer):
+                return None
+            elif not buffer.startswith(b"{"):
                 raise _invalid("the request must be a JSON object")
         is_complete = self._scan()
         if self._scanned > self._size_max:

@@ -62,6 +62,7 @@ async def serve(
                 accepting.start_soon(server.accept, listener, connections)
             await stop.wait()
             accepting.cancel_scope.cancel()
+        server.cancel_handshakes()
         connections.cancel_scope.deadline = trio.current_time() + limits.shutdown_timeout_s
 
 
@@ -80,6 +81,11 @@ class _Server:
         self._stop = stop
         self._quota = ConnectionQuota[trio.CancelScope](_connections_allowed(limits))
         self._budget = Budget(limits.buffered_bytes_max)
+        self._handshaking: set[trio.CancelScope] = set()
+
+    def cancel_handshakes(self) -> None:
+        for scope in self._handshaking:
+            scope.cancel()
 
     async def accept(self, listener: socket.socket, nursery: trio.Nursery) -> None:
         with listener, Accepting(listener, partial(self._admit, nursery)) as accepting:
@@ -95,6 +101,7 @@ class _Server:
         if evicted is not None:
             note_refusal(remote, "too many connections: evicted one of the busiest address")
             evicted.cancel()
+        self._handshaking.add(scope)
         nursery.start_soon(self._serve, sock, remote, scope)
 
     async def _serve(self, sock: socket.socket, remote: str, scope: trio.CancelScope) -> None:
@@ -111,6 +118,7 @@ class _Server:
                 await _linger(stream)
         finally:
             account.close()
+            self._handshaking.discard(scope)
             self._quota.leave(scope)
 
     async def _converse(
@@ -126,6 +134,7 @@ class _Server:
         if not first or scope.cancel_called:
             return
         host = host_of(remote)
+        self._handshaking.remove(scope)
         self._quota.leave(scope)
         self._quota.take(scope, host)
         connection = Connection(tls=self._secure is not None, peer=peer, remote=host)
