@@ -58,8 +58,7 @@ The first field of a request selects one of three formats. Responses always star
    large revision in parts: a response then has a last field ``skip``, the number of items of the
    revision after ``through`` that have been sent, and the next request ends with that field.
    ``statemachines.edge_config.kv.requests`` defines further kinds.
-3. For the queries of edges: keys as in format 2, large revisions as in format 1. An item that has a
-   lease carries its ID as an eighth field.
+3. Format 2 for the queries of edges. An item with a recorded lease has its ID as an eighth field.
 
 A query whose format is the number 1 in msgpack's two-byte encoding has format 2. Releases up to
 0.5.0 read it as format 1, so the same bytes work on every node during a rolling upgrade.
@@ -361,7 +360,7 @@ def check_count(count: object, what: str, least: int = 0) -> None:
 
 def skip_of(fields: Fields, count: int) -> int:
     """Validate that a WATCH or SINCE has ``count`` fields, and return its optional ``skip``."""
-    if fields[0] != FORMAT_ANY_KEY or len(fields) != count + 1:
+    if fields[0] == FORMAT or len(fields) != count + 1:
         expect_fields(fields, count)
         return 0
     skip: int = fields[count]

@@ -773,7 +773,7 @@ class EdgeConfig:
         for revision in range(first, last + 1):
             found = self._changed(fields[0], pattern, exact, revision)
             if found[1:] and not events and (skip or is_too_large(found, for_edge=is_since)):
-                if fields[0] != FORMAT_ANY_KEY:
+                if fields[0] == FORMAT:
                     raise form.compacted(revision - 1, revision)
                 part = list(takewhile(lambda each: budget.take(version_size(each)), found[skip:]))
                 skip += len(part)
