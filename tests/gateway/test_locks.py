@@ -1,0 +1,252 @@
+"""The Lock and Election services: handover, cancellation, lease expiry and outages."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+import trio
+from trio.testing import trio_test
+
+from paxos.gateway import locks
+from paxos.gateway.wire.rpc import Code, RpcError
+from statemachines.edge_config.kv.client import KvClient
+from statemachines.edge_config.kv.types import KeyCompacted
+from tests.gateway.gateways import Cluster, gateway_of, running
+
+
+async def grant(gateway, count):
+    for lease in range(1, count + 1):
+        await gateway.call("LeaseGrant", ID=lease, TTL=600)
+
+
+async def version(gateway, lease):
+    found = await gateway.call("Range", key=b"l/%x" % lease)
+    return found.kvs[0].version if found.kvs else 0
+
+
+async def removed(gateway, lease):
+    while await version(gateway, lease):
+        pass
+
+
+@asynccontextmanager
+async def waiting(gateway, lease, method="Lock", **fields):
+    """Start a request, and enter once it has written its key. Leaving cancels the request."""
+    before = await version(gateway, lease)
+    async with gateway.stream(method) as stream:
+        await stream.send(name=b"l", lease=lease, **fields)
+        await stream.finish()
+        while await version(gateway, lease) == before:
+            pass
+        yield stream
+
+
+def withdrawals(monkeypatch):
+    """Return a channel that receives the result of each transaction of the gateway."""
+    txn, (send, receive) = KvClient.txn, trio.open_memory_channel(100)
+
+    async def reported(self, request):
+        result = await txn(self, request)
+        send.send_nowait(result)
+        return result
+
+    monkeypatch.setattr(KvClient, "txn", reported)
+    return receive
+
+
+@trio_test
+async def test_lock_skips_waiters_that_were_cancelled_or_lost_their_lease():
+    async with running() as gateway:
+        await grant(gateway, 4)
+        held = await gateway.call("Lock", name=b"l", lease=1)
+        async with AsyncExitStack() as others:
+            async with waiting(gateway, 2):
+                expired = await others.enter_async_context(waiting(gateway, 3))
+                last = await others.enter_async_context(waiting(gateway, 4))
+            await removed(gateway, 2)
+            await gateway.call("LeaseRevoke", ID=3)
+            with pytest.raises(RpcError, match=r"^mutex: session is expired$"):
+                await expired.receive()
+
+            unlocked = await gateway.call("Unlock", key=held.key)
+            acquired = await last.receive()
+            assert (acquired.key, acquired.header.revision) == (b"l/4", unlocked.header.revision)
+
+
+@trio_test
+async def test_waiter_whose_key_is_deleted_together_with_the_holders_does_not_get_the_lock():
+    async with running() as gateway:
+        await grant(gateway, 2)
+        await gateway.call("Lock", name=b"l", lease=1)
+        async with waiting(gateway, 2) as second:
+            await gateway.call("DeleteRange", key=b"l/", range_end=b"l0")
+            with pytest.raises(RpcError, match="session is expired"):
+                await second.receive()
+
+
+@trio_test
+async def test_request_that_is_cancelled_while_its_key_is_written_leaves_no_key(monkeypatch):
+    put, written, resume = KvClient.put, trio.Event(), trio.Event()
+
+    async def slow_response(self, request):
+        result = await put(self, request)
+        written.set()
+        await resume.wait()
+        return result
+
+    async with running() as gateway:
+        await grant(gateway, 2)
+        await gateway.call("Lock", name=b"l", lease=1)
+        monkeypatch.setattr(KvClient, "put", slow_response)
+        async with waiting(gateway, 2):
+            await written.wait()
+        await gateway.call("Status")  # a round trip, in which the gateway sees the disconnect
+        resume.set()
+        await removed(gateway, 2)
+
+
+@trio_test
+async def test_cancelling_a_request_does_not_release_the_lock_that_its_retry_got(monkeypatch):
+    cluster, done = Cluster(), withdrawals(monkeypatch)
+    changes = KvClient.changes
+    async with cluster.up(), gateway_of(cluster.file) as one, gateway_of(cluster.file) as other:
+        await grant(one, 2)
+        held = await one.call("Lock", name=b"l", lease=1)
+        stalled = trio.Event()
+
+        async def never(*_, **__):
+            stalled.set()
+            await trio.sleep_forever()
+
+        monkeypatch.setattr(KvClient, "changes", never)
+        async with waiting(one, 2):
+            await stalled.wait()
+            monkeypatch.setattr(KvClient, "changes", changes)
+            await other.call("Unlock", key=held.key)
+            await other.call("Lock", name=b"l", lease=2)
+        await done.receive()
+        assert await version(one, 2)
+
+
+@trio_test
+async def test_cancelled_repeat_of_a_request_removes_the_key_unless_it_holds_the_lock(monkeypatch):
+    done = withdrawals(monkeypatch)
+    async with running() as gateway:
+        await grant(gateway, 2)
+        await gateway.call("Lock", name=b"l", lease=1)
+        await gateway.call("Put", key=b"l/2", lease=2)  # left by a gateway that crashed
+
+        async def never(*_):
+            await trio.sleep_forever()
+
+        monkeypatch.setattr(locks.Queues, "wait", never)
+        for lease in (2, 1):
+            async with waiting(gateway, lease):
+                pass
+            await done.receive()
+        assert (await version(gateway, 1), await version(gateway, 2)) == (2, 0)
+
+
+@trio_test
+async def test_handovers_transfer_a_number_of_keys_that_is_linear_in_the_waiters(monkeypatch):
+    count, transferred = 20, []
+    read, changes = KvClient.range, KvClient.changes
+
+    async def counted_read(self, request, **options):
+        result = await read(self, request, **options)
+        transferred.extend(result.kvs if request.end else ())
+        return result
+
+    async def counted_changes(*arguments, **options):
+        result = await changes(*arguments, **options)
+        transferred.extend(result.events)
+        return result
+
+    monkeypatch.setattr(KvClient, "range", counted_read)
+    monkeypatch.setattr(KvClient, "changes", counted_changes)
+    async with running() as gateway, AsyncExitStack() as stack:
+        await grant(gateway, count)
+        leases = range(1, count + 1)
+        streams = [await stack.enter_async_context(waiting(gateway, each)) for each in leases]
+        revision = 0
+        for stream in streams:
+            acquired = await stream.receive()
+            assert acquired.header.revision >= revision
+            revision = (await gateway.call("Unlock", key=acquired.key)).header.revision
+    assert count <= len(transferred) <= 2 * count + 1
+
+
+@trio_test
+async def test_waiter_reloads_its_queue_after_a_compaction(monkeypatch):
+    behind = trio.Event()
+
+    async def compacted(*_, **__):
+        await behind.wait()
+        raise KeyCompacted
+
+    monkeypatch.setattr(KvClient, "changes", compacted)
+    async with running() as gateway:
+        await grant(gateway, 2)
+        held = await gateway.call("Lock", name=b"l", lease=1)
+        async with waiting(gateway, 2) as second:
+            await gateway.call("Unlock", key=held.key)
+            behind.set()
+            assert (await second.receive()).key == b"l/2"
+
+
+@pytest.mark.slow
+@trio_test
+async def test_request_that_is_cancelled_during_an_outage_does_not_block_the_queue(monkeypatch):
+    cluster, later = Cluster(), trio.Event()
+    withdraw_later = locks._Service._withdraw_later
+
+    async def noted(*arguments):
+        later.set()
+        await withdraw_later(*arguments)
+
+    monkeypatch.setattr(locks._Service, "_withdraw_later", noted)
+    async with gateway_of(cluster.file) as gateway, AsyncExitStack() as stack:
+        async with AsyncExitStack() as cancelled:
+            async with cluster.up():
+                await grant(gateway, 3)
+                held = await gateway.call("Lock", name=b"l", lease=1)
+                await cancelled.enter_async_context(waiting(gateway, 2))
+                third = await stack.enter_async_context(waiting(gateway, 3))
+                await gateway.call("Put", key=b"x")  # answered after the writes of the waiters
+        await later.wait()
+        async with cluster.up():
+            await gateway.call("Unlock", key=held.key)
+            assert (await third.receive()).key == b"l/3"
+
+
+@trio_test
+async def test_lock_without_a_lease_gets_one_and_an_unknown_lease_is_rejected():
+    async with running() as gateway:
+        held = await gateway.call("Lock", name=b"l")
+        lease = (await gateway.call("Range", key=held.key)).kvs[0].lease
+        assert (await gateway.call("LeaseTimeToLive", ID=lease)).grantedTTL == 60
+        assert await gateway.error("Lock", name=b"l", lease=-5) == (
+            Code.UNKNOWN,
+            "etcdserver: requested lease not found",
+        )
+
+
+@trio_test
+async def test_observer_sees_each_leader_and_proclamation_but_no_candidate():
+    async with running() as gateway, gateway.stream("Observe") as observer:
+        await grant(gateway, 2)
+        await observer.send(name=b"l")
+        await observer.finish()
+        assert await gateway.error("Leader", name=b"l") == (2, "election: no leader")
+
+        first = (await gateway.call("Campaign", name=b"l", lease=1, value=b"a")).leader
+        assert (await observer.receive()).kv.value == b"a"
+        async with waiting(gateway, 2, "Campaign", value=b"c") as candidate:
+            await gateway.call("Proclaim", leader=first, value=b"b")
+            assert (await gateway.call("Leader", name=b"l")).kv.value == b"b"
+            await gateway.call("Resign", leader=first)
+            assert (await candidate.receive()).leader.lease == 2
+        assert [(await observer.receive()).kv.value for _ in range(2)] == [b"b", b"c"]
+        assert await gateway.error("Proclaim", leader=first) == (2, "election: not leader")
+        assert await gateway.error("Resign") == (2, '"leader" field must be provided')
