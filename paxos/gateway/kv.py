@@ -7,9 +7,10 @@ from typing import TypeAlias
 
 from paxos.gateway.callers import Callers
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Call, Handlers, Message
+from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError
 from statemachines.edge_config.kv.types import (
     Compare,
+    CompareResult,
     DeleteRange,
     DeleteResult,
     KeyNotFound,
@@ -18,6 +19,8 @@ from statemachines.edge_config.kv.types import (
     PutResult,
     Range,
     RangeResult,
+    SortOrder,
+    SortTarget,
     Txn,
     TxnResult,
 )
@@ -79,6 +82,10 @@ def key_value(item: KeyValue) -> Message:
 
 
 def _range(request: Message) -> Range:
+    if not (
+        0 <= request.sort_order < len(SortOrder) and 0 <= request.sort_target < len(SortTarget)
+    ):
+        raise RpcError(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
     return Range(
         request.key,
         request.range_end,
@@ -119,9 +126,9 @@ def _txn(request: Message) -> Txn:
 
 
 def _compare(request: Message) -> Compare:
-    # An unset operand counts as zero, as in etcd. The store rejects an unknown target.
-    is_known = 0 <= request.target < len(_OPERANDS)
-    operand = getattr(request, _OPERANDS[request.target]) if is_known else 0
+    if not (0 <= request.target < len(_OPERANDS) and 0 <= request.result < len(CompareResult)):
+        raise RpcError(Code.INVALID_ARGUMENT, "paxos: unknown compare target or result")
+    operand = getattr(request, _OPERANDS[request.target])  # zero if unset, as in etcd
     return Compare(request.key, request.range_end, request.target, request.result, operand)
 
 

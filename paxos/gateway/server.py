@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from typing import Any
@@ -17,12 +17,12 @@ from paxos.core.errors import PaxosError
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from paxos.exception_groups import plain_errors
 from paxos.gateway import kv, leases, locks
-from paxos.gateway.callers import open_callers
+from paxos.gateway.callers import Callers, open_callers
 from paxos.gateway.cluster import Cluster
 from paxos.gateway.errors import to_rpc_error
 from paxos.gateway.leader_probe import LeaderProbe
 from paxos.gateway.wire.rpc import Call, Message, Stream, Unary
-from paxos.gateway.wire.server import serve
+from paxos.gateway.wire.server import Limits, serve
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from statemachines.edge_config.kv.types import QuotaExceeded
@@ -35,7 +35,7 @@ STARTUP_CHECK_S = 1.0
 """How long a starting gateway waits for the feature level. It also starts without an answer."""
 
 DRAIN_S = 2.0
-"""How long a stopping gateway waits for the calls in flight."""
+"""How long a stopping gateway waits for the calls in flight. It must exit within 5 seconds."""
 
 
 class FeatureLevelTooLow(PaxosError):
@@ -64,41 +64,57 @@ async def open_gateway(
         TransportError: The gateway cannot listen on ``listen``.
     """
     where = address.parse(f"http://{listen}", "http")
+    stop, running = trio.Event(), trio.CancelScope()
+
+    async def run(task_status: trio.TaskStatus[str]) -> None:
+        with running:
+            async with open_callers(target, timeout_s=timeout_s) as callers:
+                await _check_feature_level(callers.own.client)
+                await _serve(callers, where, advertise, stop, task_status.started)
+
     with plain_errors():
-        async with open_callers(target, timeout_s=timeout_s) as callers:
-            await _check_feature_level(callers.own.client)
-            scheme = "http" if callers.tls is None else "https"
-            with await address.bind(f"{scheme}://{where}", where, BACKLOG) as listener:
-                url = address.bound_url(scheme, listener)
-                async with trio.open_nursery() as nursery:
-                    leader = LeaderProbe(callers.own.client)
-                    cluster = Cluster(callers, leader, url, advertise)
-                    services = {
-                        **kv.handlers(callers, cluster.header),
-                        **leases.handlers(callers, cluster.header),
-                        **locks.handlers(callers, cluster.header, nursery),
-                        **cluster.handlers(),
-                        **callers.handlers(),
-                    }
-                    rules = _CallRules(leader)
-                    handlers = {path: partial(rules.run, each) for path, each in services.items()}
-                    secure = None if callers.tls is None else callers.tls.accept
-                    stop, serving = trio.Event(), trio.CancelScope(shield=True)
+        async with trio.open_nursery() as nursery:
+            url = await nursery.start(run)
+            # Cancellation drains too: closing at once would hide the outcome of writes in flight.
+            running.shield = True
+            try:
+                yield url
+            finally:
+                stop.set()
 
-                    async def run() -> None:
-                        with serving:
-                            pages = cluster.pages()
-                            await serve([listener], handlers, pages, secure=secure, stop=stop)
-                        nursery.cancel_scope.cancel()
 
-                    nursery.start_soon(leader.run)
-                    nursery.start_soon(run)
-                    try:
-                        yield url
-                    finally:
-                        # Closing at once would leave the outcome of the writes in flight unknown.
-                        stop.set()
-                        serving.deadline = trio.current_time() + DRAIN_S
+async def _serve(
+    callers: Callers,
+    where: address.Address,
+    advertise: Sequence[str],
+    stop: trio.Event,
+    ready: Callable[[str], None],
+) -> None:
+    scheme = "http" if callers.tls is None else "https"
+    with await address.bind(f"{scheme}://{where}", where, BACKLOG) as listener:
+        url = address.bound_url(scheme, listener)
+        async with trio.open_nursery() as nursery:
+            leader = LeaderProbe(callers.own.client)
+            nursery.start_soon(leader.run)
+            cluster = Cluster(callers, leader, url, advertise)
+            services = {
+                **kv.handlers(callers, cluster.header),
+                **leases.handlers(callers, cluster.header),
+                **locks.handlers(callers, cluster.header, nursery),
+                **cluster.handlers(),
+                **callers.handlers(),
+            }
+            rules = _CallRules(leader)
+            ready(url)
+            await serve(
+                [listener],
+                {path: partial(rules.run, handler) for path, handler in services.items()},
+                cluster.pages(),
+                Limits(shutdown_timeout_s=DRAIN_S),
+                secure=None if callers.tls is None else callers.tls.accept,
+                stop=stop,
+            )
+            nursery.cancel_scope.cancel()
 
 
 async def _check_feature_level(client: Client) -> None:

@@ -6,7 +6,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
-from trio.testing import trio_test
 
 from paxos.gateway import locks
 from paxos.gateway.wire.rpc import Code, RpcError
@@ -55,7 +54,6 @@ def withdrawals(monkeypatch):
     return receive
 
 
-@trio_test
 async def test_lock_skips_waiters_that_were_cancelled_or_lost_their_lease():
     async with running() as gateway:
         await grant(gateway, 4)
@@ -74,7 +72,6 @@ async def test_lock_skips_waiters_that_were_cancelled_or_lost_their_lease():
             assert (acquired.key, acquired.header.revision) == (b"l/4", unlocked.header.revision)
 
 
-@trio_test
 async def test_waiter_whose_key_is_deleted_together_with_the_holders_does_not_get_the_lock():
     async with running() as gateway:
         await grant(gateway, 2)
@@ -85,7 +82,6 @@ async def test_waiter_whose_key_is_deleted_together_with_the_holders_does_not_ge
                 await second.receive()
 
 
-@trio_test
 async def test_request_that_is_cancelled_while_its_key_is_written_leaves_no_key(monkeypatch):
     put, written, resume = KvClient.put, trio.Event(), trio.Event()
 
@@ -106,7 +102,6 @@ async def test_request_that_is_cancelled_while_its_key_is_written_leaves_no_key(
         await removed(gateway, 2)
 
 
-@trio_test
 async def test_cancelling_a_request_does_not_release_the_lock_that_its_retry_got(monkeypatch):
     cluster, done = Cluster(), withdrawals(monkeypatch)
     changes = KvClient.changes
@@ -129,7 +124,6 @@ async def test_cancelling_a_request_does_not_release_the_lock_that_its_retry_got
         assert await version(one, 2)
 
 
-@trio_test
 async def test_cancelled_repeat_of_a_request_removes_the_key_unless_it_holds_the_lock(monkeypatch):
     done = withdrawals(monkeypatch)
     async with running() as gateway:
@@ -148,7 +142,6 @@ async def test_cancelled_repeat_of_a_request_removes_the_key_unless_it_holds_the
         assert (await version(gateway, 1), await version(gateway, 2)) == (2, 0)
 
 
-@trio_test
 async def test_handovers_transfer_a_number_of_keys_that_is_linear_in_the_waiters(monkeypatch):
     count, transferred = 20, []
     read, changes = KvClient.range, KvClient.changes
@@ -177,7 +170,6 @@ async def test_handovers_transfer_a_number_of_keys_that_is_linear_in_the_waiters
     assert count <= len(transferred) <= 2 * count + 1
 
 
-@trio_test
 async def test_waiter_reloads_its_queue_after_a_compaction(monkeypatch):
     behind = trio.Event()
 
@@ -196,7 +188,6 @@ async def test_waiter_reloads_its_queue_after_a_compaction(monkeypatch):
 
 
 @pytest.mark.slow
-@trio_test
 async def test_request_that_is_cancelled_during_an_outage_does_not_block_the_queue(monkeypatch):
     cluster, later = Cluster(), trio.Event()
     withdraw_later = locks._Service._withdraw_later
@@ -207,20 +198,18 @@ async def test_request_that_is_cancelled_during_an_outage_does_not_block_the_que
 
     monkeypatch.setattr(locks._Service, "_withdraw_later", noted)
     async with gateway_of(cluster.file) as gateway, AsyncExitStack() as stack:
-        async with AsyncExitStack() as cancelled:
-            async with cluster.up():
-                await grant(gateway, 3)
-                held = await gateway.call("Lock", name=b"l", lease=1)
-                await cancelled.enter_async_context(waiting(gateway, 2))
-                third = await stack.enter_async_context(waiting(gateway, 3))
-                await gateway.call("Put", key=b"x")  # answered after the writes of the waiters
+        async with AsyncExitStack() as cancelled, cluster.up():
+            await grant(gateway, 3)
+            held = await gateway.call("Lock", name=b"l", lease=1)
+            await cancelled.enter_async_context(waiting(gateway, 2))
+            third = await stack.enter_async_context(waiting(gateway, 3))
+            await gateway.call("Put", key=b"x")  # answered after the writes of the waiters
         await later.wait()
         async with cluster.up():
             await gateway.call("Unlock", key=held.key)
             assert (await third.receive()).key == b"l/3"
 
 
-@trio_test
 async def test_lock_without_a_lease_gets_one_and_an_unknown_lease_is_rejected():
     async with running() as gateway:
         held = await gateway.call("Lock", name=b"l")
@@ -232,7 +221,6 @@ async def test_lock_without_a_lease_gets_one_and_an_unknown_lease_is_rejected():
         )
 
 
-@trio_test
 async def test_observer_sees_each_leader_and_proclamation_but_no_candidate():
     async with running() as gateway, gateway.stream("Observe") as observer:
         await grant(gateway, 2)

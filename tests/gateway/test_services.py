@@ -7,7 +7,6 @@ from urllib.parse import urlsplit
 
 import pytest
 import trio
-from trio.testing import trio_test
 
 from paxos import errors
 from paxos.gateway import leader_probe, leases
@@ -30,7 +29,6 @@ async def page(gateway, path):
     return int(head.split()[1]), json.loads(body)
 
 
-@trio_test
 async def test_key_written_through_either_api_is_read_by_the_other_at_the_same_revision():
     async with running() as gateway:
         put = await gateway.call("Put", key=b"a/b", value=b"1")
@@ -45,7 +43,6 @@ async def test_key_written_through_either_api_is_read_by_the_other_at_the_same_r
         ]
 
 
-@trio_test
 async def test_nested_transaction_returns_a_response_for_each_operation():
     async with running() as gateway:
         await gateway.call("Put", key=b"a", value=b"1")
@@ -68,7 +65,6 @@ async def test_nested_transaction_returns_a_response_for_each_operation():
         assert inner.response_txn.responses[0].response_delete_range.prev_kvs[0].key == b"a"
 
 
-@trio_test
 async def test_rejected_requests_get_etcds_code_and_text():
     put = {"request_put": {"key": b"a"}}
     cases = [
@@ -115,7 +111,6 @@ def test_only_a_request_without_effect_is_reported_as_no_leader():
     assert to_rpc_error(KeyError("a bug")) is None
 
 
-@trio_test
 async def test_lease_reports_its_keys_and_takes_them_along_when_revoked():
     async with running() as gateway:
         lease = (await gateway.call("LeaseGrant", TTL=600)).ID
@@ -129,7 +124,6 @@ async def test_lease_reports_its_keys_and_takes_them_along_when_revoked():
         assert (await gateway.call("LeaseTimeToLive", ID=lease)).TTL == -1
 
 
-@trio_test
 async def test_keep_alives_of_one_stream_run_concurrently_and_are_answered_in_order(monkeypatch):
     monkeypatch.setattr(leases, "KEEP_ALIVES_MAX", 2)
     keep_alive, second_done = KvClient.keep_alive, trio.Event()
@@ -153,7 +147,6 @@ async def test_keep_alives_of_one_stream_run_concurrently_and_are_answered_in_or
         assert await stream.receive() is None
 
 
-@trio_test
 async def test_member_list_names_the_gateway_at_the_address_that_the_caller_used():
     async with running() as gateway:
         listed = await gateway.call("MemberList", {":authority": "proxy.example:443"})
@@ -169,7 +162,6 @@ async def test_member_list_names_the_gateway_at_the_address_that_the_caller_used
         assert not (await gateway.call("Alarm")).alarms
 
 
-@trio_test
 async def test_advertised_gateways_have_the_same_ids_in_any_order():
     urls = ["http://a.example:1", "http://b.example:1"]
     async with running(advertise=urls) as a, running(advertise=urls[::-1]) as b:
@@ -180,7 +172,6 @@ async def test_advertised_gateways_have_the_same_ids_in_any_order():
 
 
 @pytest.mark.slow
-@trio_test
 async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_leader(monkeypatch):
     cluster = Cluster()
     async with (
