@@ -31,7 +31,7 @@ OLDEST_TESTS := tests/cli/test_cli_help.py tests/cli/test_cli_import_formats.py 
 	$(wildcard tests/codec/test_codec_golden*.py) tests/codec/test_codec_nonsense.py \
 	tests/codec/test_codec_round_trip.py tests/transports/test_conformance.py \
 	tests/report/test_report_command.py tests/report/test_report_page.py \
-	tests/harness/test_harness_plugin.py
+	tests/harness/test_harness_plugin.py tests/gateway/wire
 # A third one for `make bench`, with the distribution's interpreter if it is new enough. Most users
 # have that one, and an interpreter built without optimization is slower.
 BENCHED := $(VENV)/bench

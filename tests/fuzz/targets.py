@@ -30,6 +30,7 @@ from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
+from paxos.gateway.wire.rpc import RpcError
 from paxos.input import quantities
 from paxos.input.text import InputInvalid, decode_text
 from paxos.net import handshake
@@ -57,6 +58,7 @@ from tests.codec.examples import (
     RECORDS,
     RECORDS_2,
 )
+from tests.fuzz import gateway
 from tests.statemachines import typed_stock
 from transports.forwarded_for import Forwarders
 from transports.framing import FrameCutter, wrap
@@ -346,6 +348,9 @@ TARGETS: dict[str, Target] = {
         (ValueError,),
         '{"id": "a", "kind": "k", "payload": "x", "deadline": "+1h", "demand": "0.5"}\n',
     ),
+    "gRPC requests": Target(gateway.grpc_body, (RpcError,), gateway.GRPC_BODIES),
+    "JSON requests": Target(gateway.json_body, (RpcError,), gateway.JSON_BODIES),
+    "gateway connections": Target(gateway.connection, (), gateway.CONNECTIONS),
     "durations": _text_target(quantities.parse_duration, (ValueError,), "1h30m", "-5", "2.5s"),
     **{
         f"imports of {name}": _text_target(

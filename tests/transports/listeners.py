@@ -5,6 +5,7 @@ To add one, write a context manager that yields a ``Listener`` and put it in ``L
 
 from __future__ import annotations
 
+import base64
 import socket
 import ssl
 import struct
@@ -18,18 +19,27 @@ from urllib.parse import urlsplit
 import httpx
 import pytest
 import trio
+from h2.settings import SettingCodes
 
 import paxos
 import transports
 from paxos import cluster as cluster_file
 from paxos import codec, service
+from paxos.client.access import Access
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
+from paxos.core.acl import Grant
 from paxos.core.messages import Level, Read
 from paxos.edge.relay_proxy import COPY
 from paxos.edge.site import open_edge
+from paxos.gateway.server import open_gateway
+from paxos.gateway.wire import messages
 from paxos.net import handshake
+from paxos.net.peer_identity import Role
+from paxos.security.authority import Authority, settings_for
 from paxos.testing.processes import free_base_port
+from tests.gateway.gateways import Gateway
+from tests.gateway.wire import peers
 from transports import address
 from transports.framing import wrap
 from transports.http_proxy import Proxy, dial_by
@@ -177,6 +187,42 @@ async def relay(directory: Path, to_copy: bool = False) -> AsyncIterator[Listene
         yield Listener(url, serves, request, preamble=preamble, has_sized_answers=not to_copy)
 
 
+def _grpc_ranges(*sizes: int) -> bytes:
+    client = peers.Http2(None)
+    client.http.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2**30})
+    for _ in sizes:
+        client.open("/etcdserverpb.KV/Range", peers.framed(messages.RangeRequest(key=b"large")))
+    return client.http.data_to_send()
+
+
+def _json_ranges(*sizes: int) -> bytes:
+    return peers.request("/v3/kv/range", b'{"key":"%s"}' % base64.b64encode(b"large")) * len(sizes)
+
+
+@asynccontextmanager
+async def gateway(
+    request: Callable[..., bytes], directory: Path, secure: bool = False
+) -> AsyncIterator[Listener]:
+    if secure:
+        pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
+    async with _cluster(directory, secure=secure) as (file, _):
+        tls = credentials_of(file)().context(listening=False) if secure else None
+        if secure:
+            Authority(directory / "c", file.cluster).issue(Role.GATEWAY, "gw")
+            async with paxos.open_client(file) as admin:
+                trust = Grant("gw", "impersonate", "", "everyone")
+                await Access(admin).grant(Grant("admin", "administer"), trust)
+            file = replace(file, tls=settings_for(Role.GATEWAY, "gw"))
+        async with open_gateway(file) as url:
+            client = Gateway(url, ssl_context=tls)
+            await client.call("Put", key=b"large", value=bytes(500_000))
+
+            async def serves() -> None:
+                assert (await client.call("Range", key=b"large", count_only=True)).count == 1
+
+            yield Listener(url, serves, request, tls, has_sized_answers=False)
+
+
 LISTENERS: dict[str, Callable[[Path], AbstractAsyncContextManager[Listener]]] = {
     "tcp": partial(replica, "tcp"),
     "tls": partial(replica, "tcp", secure=True),
@@ -187,4 +233,7 @@ LISTENERS: dict[str, Callable[[Path], AbstractAsyncContextManager[Listener]]] = 
     "edge": edge,
     "relay": relay,
     "relay to the copy": partial(relay, to_copy=True),
+    "gateway, gRPC": partial(gateway, _grpc_ranges),
+    "gateway, JSON": partial(gateway, _json_ranges),
+    "gateway, TLS": partial(gateway, _grpc_ranges, secure=True),
 }

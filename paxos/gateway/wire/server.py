@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import resource
 import socket
 from collections.abc import Awaitable, Callable, Sequence
@@ -114,8 +113,11 @@ class _Server:
         try:
             with isolated(remote), scope, trio.socket.from_stdlib_socket(sock) as wrapped:
                 stream = trio.SocketStream(wrapped)
-                await self._converse(stream, remote, account, scope)
-                await _linger(stream)
+                try:
+                    await self._converse(stream, remote, account, scope)
+                    await _linger(stream)
+                except* trio.ClosedResourceError:
+                    pass  # the TLS layer closes the socket when it revokes a certificate
         finally:
             account.close()
             self._handshaking.discard(scope)
@@ -162,7 +164,7 @@ async def _first_bytes(stream: trio.abc.Stream) -> bytes:
 
 
 async def _linger(stream: trio.SocketStream) -> None:
-    with trio.move_on_after(LINGER_S), contextlib.suppress(trio.ClosedResourceError):
+    with trio.move_on_after(LINGER_S):
         await stream.send_eof()
         while await stream.receive_some(READ_BYTES):
             pass
