@@ -210,7 +210,7 @@ async def gateway(
         if secure:
             Authority(directory / "c", file.cluster).issue(Role.GATEWAY, "gw")
             async with paxos.open_client(file) as admin:
-                trust = Grant("gw", "impersonate", "", "everyone")
+                trust = Grant("gw", "impersonate", "", "admin")
                 await Access(admin).grant(Grant("admin", "administer"), trust)
             file = replace(file, tls=settings_for(Role.GATEWAY, "gw"))
         async with open_gateway(file) as url:

@@ -20,8 +20,8 @@ TOO_MANY = (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
 
 
 @pytest.fixture
-def clock():
-    """A clock that moves only when the test moves it."""
+def autojump_clock():
+    """The clock of the trio run. It does not jump by itself, because the sockets are real."""
     return MockClock()
 
 
@@ -174,7 +174,9 @@ async def test_connection_without_a_request_times_out(sent):
         assert await is_closed(socket)
 
 
-async def test_incomplete_request_times_out_but_an_idle_stream_or_connection_does_not(clock):
+async def test_incomplete_request_times_out_but_an_idle_stream_or_connection_does_not(
+    autojump_clock,
+):
     async with port(request_timeout_s=5) as served:
         idle, client = await served.http1(), await served.http2()
         await idle.call("/v3/kv/put")
@@ -185,12 +187,13 @@ async def test_incomplete_request_times_out_but_an_idle_stream_or_connection_doe
         await no_head.socket.send_all(request("/v3/kv/put", b"{}")[:20])
         await no_body.socket.send_all(request("/v3/kv/put", b"{}")[:-1])
         await wait_all_tasks_blocked(cushion=0.05)
-        clock.jump(5)
+        autojump_clock.jump(5)
         for stream in streams:
             assert (await client.answer(stream)).status[0] == Code.DEADLINE_EXCEEDED
         assert (await no_head.answer()).headers[":status"] == "408"
         assert (await no_body.answer()).headers[":status"] == "504"
-        clock.jump(5)
+        await wait_all_tasks_blocked(cushion=0.05)
+        autojump_clock.jump(5)
         assert await is_closed(no_head.socket) and await is_closed(no_body.socket)
         await client.ping()
         assert not client.answers[quiet].is_complete
