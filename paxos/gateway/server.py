@@ -16,7 +16,7 @@ from paxos.core.config import FEATURE_KV
 from paxos.core.errors import PaxosError
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from paxos.exception_groups import plain_errors
-from paxos.gateway import kv, leases, locks
+from paxos.gateway import kv, leases, locks, watch
 from paxos.gateway.callers import Callers, open_callers
 from paxos.gateway.cluster import Cluster
 from paxos.gateway.errors import to_rpc_error
@@ -101,6 +101,7 @@ async def _serve(
                 **kv.handlers(callers, cluster.header),
                 **leases.handlers(callers, cluster.header),
                 **locks.handlers(callers, cluster.header, nursery),
+                **watch.handlers(callers, cluster.header, nursery),
                 **cluster.handlers(),
                 **callers.handlers(),
             }

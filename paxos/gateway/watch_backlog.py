@@ -1,0 +1,135 @@
+"""The responses that wait to be sent on one watch stream, and their conversion to messages."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from itertools import groupby
+from typing import Final, NamedTuple, NoReturn
+
+import trio
+
+from paxos.gateway.kv import Header, key_value
+from paxos.gateway.wire import messages
+from statemachines.edge_config.kv.types import Event
+
+BACKLOG_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The backlog at which a stream accepts no further batch of events, and no further request."""
+
+RESPONSE_BYTES_MAX: Final = 1024 * 1024
+"""The size limit for merged revisions and for fragments. gRPC clients accept 4 MiB by default."""
+
+SEPARATE_REVISIONS_MAX: Final = 8
+"""A batch of up to this many revisions gets one response per revision, like etcd's live events."""
+
+_OVERHEAD_BYTES = 256  # an upper bound on the framing of an event, and roughly its memory
+
+
+class Format(NamedTuple):
+    """The options of a watch that determine its responses."""
+
+    watch_id: int
+    prev_kv: bool
+    fragment: bool
+
+
+class Backlog:
+    """An ordered queue of responses. Events stay unencoded, and are shared with other watches.
+
+    Attributes:
+        newest: The highest revision of any event or progress notification that was queued.
+    """
+
+    def __init__(self, header: Header) -> None:
+        self.newest = 0
+        self._header = header
+        self._entries: deque[tuple[Iterable[messages.WatchResponse], int]] = deque()
+        self._bytes = 0
+        self._added = trio.lowlevel.ParkingLot()
+        self._drained = trio.lowlevel.ParkingLot()
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the backlog is below its limit."""
+        return self._bytes < BACKLOG_BYTES_MAX
+
+    async def room(self) -> None:
+        """Wait until the backlog is below its limit."""
+        while not self.has_room:
+            await self._drained.park()
+
+    def add_notice(self, revision: int, response: messages.WatchResponse) -> None:
+        """Queue a response without events."""
+        response.header.CopyFrom(self._header(revision))
+        self._add((response,), _OVERHEAD_BYTES)
+
+    def add_progress(self, revision: int, watch_id: int) -> None:
+        """Queue a progress notification: a promise that no event up to ``revision`` follows."""
+        self.newest = max(self.newest, revision)
+        self.add_notice(revision, messages.WatchResponse(watch_id=watch_id))
+
+    def add_events(self, events: Sequence[Event], form: Format) -> None:
+        """Queue the events of whole revisions."""
+        self.newest = max(self.newest, events[-1].kv.mod_revision)
+        self._add(self._responses(events, form), _size(events, prev_kv=True))
+
+    async def send_all(self, send: Callable[[messages.WatchResponse], Awaitable[None]]) -> NoReturn:
+        """Send responses as they are queued. Clients require consecutive fragments."""
+        while True:
+            while not self._entries:
+                await self._added.park()
+            responses, size = self._entries.popleft()
+            for response in responses:
+                await send(response)
+            self._bytes -= size
+            if self._bytes < BACKLOG_BYTES_MAX // 2:  # so that a query is worth its round trip
+                self._drained.unpark_all()
+
+    def _add(self, responses: Iterable[messages.WatchResponse], size: int) -> None:
+        self._entries.append((responses, size))
+        self._bytes += size
+        self._added.unpark()
+
+    def _responses(self, events: Sequence[Event], form: Format) -> Iterator[messages.WatchResponse]:
+        revisions = [list(each) for _, each in groupby(events, lambda e: e.kv.mod_revision)]
+        if len(revisions) > SEPARATE_REVISIONS_MAX:
+            revisions = list(_merged(revisions, form))
+        for whole in revisions:
+            # Some clients resume after the header's revision, so it must not pass the events.
+            header = self._header(whole[-1].kv.mod_revision)
+            parts = list(_merged(([each] for each in whole), form)) if form.fragment else [whole]
+            for part in parts:
+                yield messages.WatchResponse(
+                    header=header,
+                    watch_id=form.watch_id,
+                    fragment=part is not parts[-1],
+                    events=[_event(each, form) for each in part],
+                )
+
+
+def _merged(groups: Iterable[list[Event]], form: Format) -> Iterator[list[Event]]:
+    """Join consecutive groups up to ``RESPONSE_BYTES_MAX``, without splitting any."""
+    merged: list[Event] = []
+    total = 0
+    for group in groups:
+        size = _size(group, prev_kv=form.prev_kv)
+        if merged and total + size > RESPONSE_BYTES_MAX:
+            yield merged
+            merged, total = [], 0
+        merged += group
+        total += size
+    yield merged
+
+
+def _size(events: Sequence[Event], *, prev_kv: bool) -> int:
+    size = _OVERHEAD_BYTES * len(events)
+    for event in events:
+        size += len(event.kv.key) + len(event.kv.value)
+        if prev_kv and event.prev_kv is not None:
+            size += len(event.prev_kv.key) + len(event.prev_kv.value)
+    return size
+
+
+def _event(event: Event, form: Format) -> messages.Event:
+    previous = key_value(event.prev_kv) if form.prev_kv and event.prev_kv else None
+    return messages.Event(type=int(event.deleted), kv=key_value(event.kv), prev_kv=previous)

@@ -1,0 +1,218 @@
+"""Feeds: the long polls that all watches of one caller share.
+
+A feed follows one key range with the caller's own permissions, so the replicas enforce the ACL and
+end the feed when a grant is revoked. Watches of the same range share a feed. A caller with many
+different ranges gets feeds for the widest paths that it may read instead, because a replica limits
+the pending watches per connection. A caller with few ranges never receives unrelated changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, Protocol, TypeVar
+
+import trio
+
+from paxos.errors import ConnectionDenied, RequestForbidden, RequestRefused
+from paxos.gateway.watch_ranges import KeyRange, RangeIndex
+from statemachines.edge_config.kv.client import KvClient
+from statemachines.edge_config.kv.types import (
+    Changes,
+    Event,
+    FutureRevision,
+    OutOfScope,
+    Range,
+    Txn,
+)
+
+NARROW_FEEDS_MAX: Final = 32
+"""The number of feeds from which a caller's new feeds cover whole paths."""
+
+RETRY_S: Final = 0.25
+"""The delay before a failed request is repeated."""
+
+UNREADABLE: Final = (RequestForbidden, OutOfScope)
+"""The errors for a range that the caller may not read, or that an edge does not replicate."""
+
+T = TypeVar("T")
+
+
+class Subscriber(Protocol):
+    """A watch, as seen by its feed."""
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the subscriber's backlog is below its limit."""
+
+    def deliver(self, events: Sequence[Event], through: int) -> bool:
+        """Take all matching events up to revision ``through``. Return False to unsubscribe."""
+
+    def dropped(self, through: int) -> None:
+        """Note that the subscription has ended, and was complete up to revision ``through``."""
+
+
+class Feed:
+    """The changes of one key range, and the watches that are up to date with them.
+
+    Attributes:
+        keys: The range that the feed follows.
+        through: The revision up to which every subscriber has received its events.
+        error: Why the feed has failed, or None.
+        users: The number of watches that are subscribed, or are catching up to subscribe.
+    """
+
+    def __init__(self, kv: KvClient, keys: KeyRange, through: int) -> None:
+        self.keys = keys
+        self.through = through
+        self.error: Exception | None = None
+        self.users = 0
+        self._kv = kv
+        self._subscribers: RangeIndex[Subscriber] = RangeIndex()
+        self._wanted = 0  # the revision to reach even if no key in the range changes
+        self._moved = trio.Event()
+        self._running = trio.CancelScope()
+        self._waiting = trio.CancelScope()  # the long poll
+
+    def subscribe(self, keys: KeyRange, subscriber: Subscriber) -> None:
+        """Add a subscriber that has already received its events up to ``through``."""
+        self._subscribers.add(keys, subscriber)
+
+    def unsubscribe(self, keys: KeyRange, subscriber: Subscriber) -> None:
+        """Remove a subscriber."""
+        self._subscribers.remove(keys, subscriber)
+
+    def advance_to(self, revision: int) -> None:
+        """Make ``through`` reach an existing revision, even if the range has no change."""
+        if revision > max(self.through, self._wanted):
+            self._wanted = revision
+            self._waiting.cancel()
+
+    async def moved(self) -> None:
+        """Wait until the feed advances or ends."""
+        await self._moved.wait()
+
+    def close(self) -> None:
+        """Stop polling."""
+        self._running.cancel()
+        self._moved.set()
+
+    async def run(self) -> None:
+        """Poll until the feed is closed or fails."""
+        with self._running:
+            try:
+                while True:
+                    self._publish(await self._poll())
+            except Exception as error:  # noqa: BLE001 - the subscribers raise or report it
+                self.error = error
+                for keys, subscriber in list(self._subscribers):
+                    self._drop(keys, subscriber)
+                self._moved.set()
+
+    async def _poll(self) -> Changes:
+        if self.through >= self._wanted:
+            with trio.CancelScope() as self._waiting:
+                try:
+                    return await self._kv.changes(*self.keys, self.through, wait=True)
+                except ConnectionDenied:
+                    raise
+                except RequestRefused:
+                    await trio.sleep(RETRY_S)  # too many pending watches, so use a query instead
+        return await changes_after(self._kv, self.keys, self.through)
+
+    def _publish(self, changes: Changes) -> None:
+        matches: dict[KeyRange, list[Event]] = {}
+        for event in changes.events:
+            for keys in self._subscribers.ranges_with(event.kv.key):
+                matches.setdefault(keys, []).append(event)
+        # Check all backlogs first: watches share the events, so one batch is in memory only once.
+        offers = [
+            (keys, subscriber, subscriber.has_room)
+            for keys in matches
+            for subscriber in self._subscribers.items_of(keys)
+        ]
+        for keys, subscriber, has_room in offers:
+            if not (has_room and subscriber.deliver(matches[keys], changes.through)):
+                self._drop(keys, subscriber)
+        self.through = max(self.through, changes.through)
+        self._moved.set()
+        self._moved = trio.Event()
+
+    def _drop(self, keys: KeyRange, subscriber: Subscriber) -> None:
+        self.unsubscribe(keys, subscriber)
+        subscriber.dropped(self.through)
+
+
+class Feeds:
+    """The feeds of one caller.
+
+    Args:
+        kv: The caller's client.
+        nursery: Runs the feeds, which outlive the stream that opened them if others use them.
+    """
+
+    def __init__(self, kv: KvClient, nursery: trio.Nursery) -> None:
+        self._kv = kv
+        self._nursery = nursery
+        self._feeds: dict[KeyRange, Feed] = {}
+
+    @asynccontextmanager
+    async def covering(self, keys: KeyRange, revision: int) -> AsyncIterator[Feed]:
+        """Use a feed that covers ``keys``. A new one starts after ``revision``, a recent one."""
+        feed = self._find(keys)
+        if feed is None:
+            wide = keys if len(self._feeds) < NARROW_FEEDS_MAX else await self._widest(keys)
+            feed = self._find(keys) or self._open(wide, revision)
+        feed.users += 1
+        try:
+            yield feed
+        finally:
+            feed.users -= 1
+            if not feed.users:
+                feed.close()
+                if self._feeds.get(feed.keys) is feed:
+                    del self._feeds[feed.keys]
+
+    def _find(self, keys: KeyRange) -> Feed | None:
+        found = map(self._feeds.get, (keys, *keys.parents()))
+        return next((feed for feed in found if feed and feed.error is None), None)
+
+    def _open(self, keys: KeyRange, revision: int) -> Feed:
+        feed = self._feeds[keys] = Feed(self._kv, keys, revision)
+        self._nursery.start_soon(feed.run)
+        return feed
+
+    async def _widest(self, keys: KeyRange) -> KeyRange:
+        for parent in keys.parents():
+            try:
+                await patiently(partial(current_revision, self._kv, parent))
+            except UNREADABLE:
+                continue
+            return parent
+        return keys
+
+
+async def current_revision(kv: KvClient, readable: KeyRange | None = None) -> int:
+    """Return the store's revision, and check that the caller may read the range ``readable``.
+
+    The read is in the branch that never runs, so the cost does not depend on the range's size.
+    """
+    reads = () if readable is None else (Range(*readable),)
+    return (await kv.txn(Txn(failure=reads))).revision
+
+
+async def changes_after(kv: KvClient, keys: KeyRange, after: int) -> Changes:
+    """Query the next changes of a range, and wait out an outage."""
+    return await patiently(lambda: kv.changes(*keys, after, wait=False))
+
+
+async def patiently(read: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a read until a replica serves it. As in etcd, a watch survives any outage."""
+    while True:
+        try:
+            return await read()
+        except ConnectionDenied:
+            raise
+        except (RequestRefused, FutureRevision):  # a replaced edge can be behind its predecessor
+            await trio.sleep(RETRY_S)

@@ -1,0 +1,103 @@
+"""Watched key ranges, and an index that finds the ranges containing a key."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final, Generic, NamedTuple, TypeVar
+
+UNBOUNDED: Final = b"\0"
+"""The ``end`` of a range that has no upper bound. It is also the lowest key."""
+
+DEPTH_MAX: Final = 16
+"""The number of parent prefixes that are considered, since each may cost a query."""
+
+T = TypeVar("T")
+
+
+class KeyRange(NamedTuple):
+    """Keys in etcd's notation: ``key`` alone if ``end`` is empty, else ``[key, end)``."""
+
+    key: bytes
+    end: bytes
+
+    @classmethod
+    def of_prefix(cls, prefix: bytes) -> KeyRange:
+        """Return the range of all keys that start with ``prefix``."""
+        stem = prefix.rstrip(b"\xff")
+        end = stem[:-1] + bytes([stem[-1] + 1]) if stem else UNBOUNDED
+        return cls(prefix or UNBOUNDED, end)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no key can be in the range."""
+        return self.end not in (b"", UNBOUNDED) and self.end <= self.key
+
+    def has(self, key: bytes) -> bool:
+        """Return whether ``key`` is in the range."""
+        if not self.end:
+            return key == self.key
+        return self.key <= key and (self.end == UNBOUNDED or key < self.end)
+
+    def parents(self) -> Iterator[KeyRange]:
+        """Yield the ranges of the paths that contain this range, widest first."""
+        length = 0
+        for _ in range(DEPTH_MAX):
+            parent = KeyRange.of_prefix(self.key[:length])
+            is_within = self.end != UNBOUNDED and self.end <= parent.end
+            if not (is_within or parent.end == UNBOUNDED):
+                return
+            yield parent
+            length = self.key.find(b"/", length) + 1
+            if not length:
+                return
+
+
+class RangeIndex(Generic[T]):
+    """Items by key range. A lookup does not visit single keys or prefixes that do not match."""
+
+    def __init__(self) -> None:
+        self._items: dict[KeyRange, dict[T, None]] = {}
+        self._prefixes: dict[bytes, KeyRange] = {}
+        self._lengths: Counter[int] = Counter()  # the number of those prefixes, by length
+        self._others: dict[KeyRange, None] = {}  # neither a single key nor a prefix
+
+    def __iter__(self) -> Iterator[tuple[KeyRange, T]]:
+        return ((keys, item) for keys, items in self._items.items() for item in items)
+
+    def add(self, keys: KeyRange, item: T) -> None:
+        """Add an item."""
+        if keys not in self._items:
+            self._items[keys] = {}
+            if keys == KeyRange.of_prefix(keys.key):
+                self._prefixes[keys.key] = keys
+                self._lengths[len(keys.key)] += 1
+            elif keys.end:
+                self._others[keys] = None
+        self._items[keys][item] = None
+
+    def remove(self, keys: KeyRange, item: T) -> None:
+        """Remove an item that was added with the same range."""
+        del self._items[keys][item]
+        if self._items[keys]:
+            return
+        del self._items[keys]
+        self._others.pop(keys, None)
+        if self._prefixes.get(keys.key) == keys:
+            del self._prefixes[keys.key]
+            self._lengths[len(keys.key)] -= 1
+            if not self._lengths[len(keys.key)]:
+                del self._lengths[len(keys.key)]
+
+    def ranges_with(self, key: bytes) -> Iterator[KeyRange]:
+        """Yield each range in the index that contains ``key``."""
+        if (single := KeyRange(key, b"")) in self._items:
+            yield single
+        for length in self._lengths:
+            if length <= len(key) and (found := self._prefixes.get(key[:length])):
+                yield found
+        yield from (keys for keys in self._others if keys.has(key))
+
+    def items_of(self, keys: KeyRange) -> Iterator[T]:
+        """Yield the items that were added with exactly this range."""
+        return iter(self._items[keys])
