@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 import trio
 from statemachines.edge_config.kv.client import KvClient
@@ -113,6 +114,8 @@ async def open_callers(
         ConfigurationInvalid: The cluster uses TLS, and the gateway's certificate is unusable.
     """
     tls = tls_of(target)
+    if tls is None:
+        _warn_of_unix_sockets(target)
     own = transports.transport_for if tls is None else _transports(target, tls)
     with plain_errors():
         async with (
@@ -124,6 +127,16 @@ async def open_callers(
             caller = Caller("" if tls is None else tls.own.name, client, KvClient(client))
             yield Callers(caller, tls, target, timeout_s, nursery)
             nursery.cancel_scope.cancel()
+
+
+def _warn_of_unix_sockets(target: ClusterFile | Sequence[str]) -> None:
+    for url in target.urls.values() if isinstance(target, ClusterFile) else target:
+        if urlsplit(url).scheme == "unix":
+            logger().warning(
+                "NOT AUTHENTICATED: the gateway's port bypasses the file permissions of a socket",
+                url=url,
+                advice="every user who can reach the port can use the socket; see docs/security.md",
+            )
 
 
 def _transports(target: ClusterFile | Sequence[str], credentials: Credentials) -> TransportFor:

@@ -39,6 +39,29 @@ def somebody(cluster: Replicas, name: str, directory: Path) -> dict[str, str]:
     return {ENVIRONMENT: str(directory / "cluster.toml")}
 
 
+def test_path_with_a_leading_slash_is_granted_and_explained(secure: Replicas) -> None:
+    def explain(key: str) -> str:
+        return secure("access", "explain", "pg", "write", key).output.strip()
+
+    assert secure("access", "grant", "pg", "write", "/service/pg/").exit_code == 0
+    assert explain("/service/pg//leader") == "yes: pg write /service/pg"
+    assert explain("service/pg") == "no: paxos access grant pg write service/pg would allow it"
+    assert explain("/service//pg") == "no: paxos access grant pg write /service would allow it"
+    assert explain("//service") == "no: paxos access grant pg write would allow it"
+    assert secure("access", "revoke", "pg", "write", "/service/pg").exit_code == 0
+
+
+def test_impersonation_is_granted_and_explained_but_not_for_a_node(secure: Replicas) -> None:
+    assert secure("access", "grant", "gw", "impersonate", "everyone").exit_code == 0
+    allowed = secure("access", "explain", "gw", "impersonate", "bob")
+    assert allowed.output == "yes: gw impersonate everyone\n"
+    assert secure("access", "explain", "gw", "impersonate", "admin").exit_code == 1
+    for verb in ("grant", "explain"):
+        refused = secure("access", verb, "gw", "impersonate", "node 1")
+        assert "cannot impersonate a node" in refused.output
+    assert secure("access", "revoke", "gw").exit_code == 0
+
+
 def test_client_does_what_was_granted_and_no_more(secure: Replicas, tmp_path: Path) -> None:
     alice = somebody(secure, "alice", tmp_path / "alice")
     nothing = paxos("config", "put", "site-7/fps", "30", env=alice)

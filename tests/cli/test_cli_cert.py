@@ -13,6 +13,7 @@ from paxos.cli.options import ENVIRONMENT
 from paxos.cluster.credentials import credentials_of
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
+from paxos.security.certificates import hosts_in
 from paxos.security.revocation import read_revoked
 from tests.cli.replicas import objects, paxos
 
@@ -158,3 +159,31 @@ def test_certificate_never_counts_for_longer_than_its_authority(founded: Path) -
     file = cluster.load(founded)
     made = Authority(founded.parent, file.cluster).issue(Role.CLIENT, "old", days=5000)
     assert made.ends < time.time() + 3651 * 86_400
+
+
+@pytest.mark.parametrize(
+    ("options", "hosts"),
+    [
+        ((), ["localhost", "127.0.0.1", "::1"]),
+        (("--host", "*.example.com", "--host", "10.0.0.5"), ["*.example.com", "10.0.0.5"]),
+    ],
+)
+def test_gateway_certificate_keeps_its_hosts_when_renewed(founded, tmp_path, options, hosts):
+    (issued,) = cert(founded, "issue", "gateway", "gw", str(tmp_path / "gw"), *options)
+    (renewed,) = cert(founded, "renew", "--in", str(tmp_path / "gw"))
+    assert renewed["serial"] != issued["serial"]
+    assert hosts_in(Path(renewed["file"]).read_bytes()) == hosts
+
+
+@pytest.mark.parametrize(
+    ("role", "host", "text"),
+    [("client", "a", "only for a gateway"), ("gateway", "a:2379", "without a scheme or port")],
+)
+def test_unusable_host_is_refused_before_anything_is_written(founded, tmp_path, role, host, text):
+    directory = tmp_path / "gw"
+    done = paxos(
+        "cert", "issue", role, "gw", str(directory), "--host", host, "--config", str(founded)
+    )
+    assert done.exit_code == 2
+    assert text in done.output
+    assert not directory.exists()
