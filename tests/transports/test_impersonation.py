@@ -43,6 +43,7 @@ def test_gateway_is_its_caller_until_its_own_certificate_is_revoked(certificates
             certificates.revoked.write_text(file.stem + "\n")
             node.end_revoked()
             assert "gateway gw: its certificate was revoked" in str(await far.end(there))
+            await near.end(here)
 
     in_trio(test)
 
@@ -70,6 +71,7 @@ def test_other_impersonation_is_refused(certificates, role, caller, hello, text)
             here.send_nowait([hello])
             assert text in str(await far.end(there))
             assert text in decode((await near.frames(here, 1))[0]).reason
+            await near.end(here)
 
     in_trio(test)
 
@@ -90,6 +92,8 @@ def test_caller_after_a_token_or_another_caller_is_an_invalid_handshake(certific
             with pytest.raises(HandshakeInvalid):
                 decode_hello((await far.frames(there, 1))[0])
             assert there.who.name == "alice"
+            here.close()
+            there.close()
 
     in_trio(test)
 
@@ -99,5 +103,6 @@ def test_client_does_not_take_a_gateway_for_a_node(certificates):
         async with sides("tls", certificates.credentials(Role.GATEWAY, "gw")) as (far, near):
             with pytest.raises(TransportError, match="authenticated as gateway gw, not as a node"):
                 await near.dial("tls", certificates.credentials(Role.CLIENT, "alice"), far.url)
+            await far.end(await far.next())
 
     in_trio(test)
