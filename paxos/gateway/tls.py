@@ -6,6 +6,7 @@ Certificates are validated and reloaded by ``paxos.security``, exactly as on a n
 from __future__ import annotations
 
 import contextlib
+import socket
 import ssl
 from collections.abc import Sequence
 from dataclasses import replace
@@ -130,6 +131,7 @@ class _CallerStream(TlsStream):
         super().__init__(stream, session)
         self._socket = stream.socket
         self._heard = True  # a server has its peer's verdict once the handshake is complete
+        self._expelled = ""
 
     @property
     def who(self) -> Identity:
@@ -137,11 +139,19 @@ class _CallerStream(TlsStream):
 
     @property
     def closed(self) -> bool:
-        return self._socket.fileno() == -1
+        return bool(self._expelled) or self._socket.fileno() == -1
 
     def expel(self, why: str) -> None:
         note_refusal(remote_of(self._socket), why)
-        self._socket.close()
+        self._expelled = why
+        with contextlib.suppress(OSError):  # the client has already disconnected
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        data = await super().receive_some(max_bytes)
+        if self._expelled:  # requests that were already received must not run either
+            raise trio.BrokenResourceError(self._expelled)
+        return data
 
 
 async def _refuse(stream: trio.SocketStream, remote: str, why: str, answer: bytes) -> NoReturn:
