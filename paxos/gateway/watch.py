@@ -189,9 +189,9 @@ class _Stream:
             await self.backlog.room()
             idle = [watch for watch in self._watches.values() if watch.take_idleness()]
             if idle:
-                for watch in await _advance(idle, await self.current_revision()):
-                    position = min(watch.position, self.barrier or watch.position)
-                    self.backlog.add_progress(position, watch.id)
+                reached = await _advance(idle, await self.current_revision())
+                for watch in reached if self.barrier is None else ():  # else one is on its way
+                    self.backlog.add_progress(watch.position, watch.id)
 
 
 def _reason(failure: CommandFailed) -> str:
