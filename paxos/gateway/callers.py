@@ -18,7 +18,6 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import trio
-from statemachines.edge_config.kv.client import KvClient
 
 import transports
 from paxos.client.client import Client, LevelName
@@ -37,6 +36,7 @@ from paxos.security.credentials import Credentials
 from paxos.security.impersonation import impersonation_fault
 from paxos.security.token_credentials import TokenCredentials
 from paxos.security.tokens import hash_of
+from statemachines.edge_config.kv.client import KvClient
 from transports.tls.stream import monitor_certificates
 from transports.tls_only import tls_only
 
