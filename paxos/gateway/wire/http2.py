@@ -20,6 +20,9 @@ BACKLOG_BYTES_MAX = MIB
 """Unsent bytes above which the connection is not read. Flow control does not cover replies to PING
 or headers. Response bodies pause much earlier, so a client that reads does not reach this."""
 
+DISCARDED_BYTES_MAX = 1024 * MIB
+"""The window for the rest of a JSON request that has already been answered."""
+
 SETTINGS_COST = 100
 """How many resets a SETTINGS frame counts as, since it can cost time for every open stream."""
 
@@ -119,6 +122,8 @@ class Http2Connection:
         try:
             if stream.is_open:
                 await self.link.answer(stream)
+                if not stream.is_received:
+                    await stream.stop_request()
         finally:
             stream.close()
             del self._streams[stream.id]
@@ -168,6 +173,7 @@ class _Stream(Exchange):
         self._session = owner.session
         self._trailers: Headers | None = None
         self._window_used = 0
+        self._is_abandoned = False
 
     def receive(self, data: bytes, window_used: int) -> None:
         """Add a DATA frame to the request body."""
@@ -177,6 +183,7 @@ class _Stream(Exchange):
     def abandon(self) -> None:
         """Cancel the call, because the client can no longer receive its response."""
         self.is_open = False
+        self._is_abandoned = True
         self.unsent.clear()
         self.scope.cancel()
         self._notify()
@@ -235,5 +242,17 @@ class _Stream(Exchange):
             self._session.send_headers(self.id, trailers, end_stream=True)
         else:
             self._session.end_stream(self.id)
-        if not self.is_received:
-            self._session.reset_stream(self.id, ErrorCodes.NO_ERROR)  # the client can stop sending
+
+    async def stop_request(self) -> None:
+        """Close the stream after its response, although the request is incomplete."""
+        if not self._trailers and self._charged and not self._is_abandoned:
+            # curl drops a complete response if a reset follows, so plain HTTP clients may finish.
+            self._refuse()
+            self._session.increment_flow_control_window(DISCARDED_BYTES_MAX, self.id)
+            self._owner.collect()
+            with trio.move_on_after(self.link.limits.request_timeout_s):
+                while not (self.is_received or self._is_abandoned):
+                    await self._changed.park()
+        if not (self.is_received or self._is_abandoned):
+            self._session.reset_stream(self.id, ErrorCodes.NO_ERROR)
+            self._owner.collect()

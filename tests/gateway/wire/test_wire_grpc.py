@@ -134,6 +134,14 @@ async def test_half_closed_stream_ends_only_when_its_handler_returns():
         assert answer.status == OK
 
 
+async def test_stream_that_the_server_ends_is_reset_so_that_the_client_stops_sending():
+    async with port() as served:
+        client = await served.http2()
+        answer = await client.answer(client.open(WATCH, watch(b"fail"), end=False))
+        await client.ping()
+        assert (answer.status[0], answer.reset) == (Code.NOT_FOUND, ErrorCodes.NO_ERROR)
+
+
 async def test_server_stream_gets_its_one_request_even_if_that_is_empty():
     async with port() as served:
         answer = await (await served.http2()).call(OBSERVE, framed(messages.LeaderRequest()))

@@ -137,6 +137,16 @@ async def test_handler_is_canceled_when_the_http1_client_disconnects(trailing):
         await until(lambda: served.toys.canceled)
 
 
+async def test_http2_client_may_finish_its_upload_after_an_early_response():
+    async with port() as served:
+        client = await served.http2()
+        stream = client.open("/nowhere", end=False, headers={"content-type": "text/plain"})
+        answer = await client.answer(stream)
+        await client.ping()
+        assert (answer.headers[":status"], answer.reset) == ("404", None)
+        assert client.http.streams[stream].outbound_flow_control_window > 100_000_000
+
+
 async def test_grpc_over_http1_is_rejected_with_the_reason():
     async with port() as served:
         answer = await (await served.http1()).call(PUT, put(), "Content-Type: application/grpc")
