@@ -190,4 +190,6 @@ def _operation_response(
         case DeleteResult():
             return messages.ResponseOp(response_delete_range=_delete_response(result, header))
         case TxnResult():
-            return messages.ResponseOp(response_txn=_txn_response(result, header))
+            nested = _txn_response(result, header)
+            nested.header.Clear()  # as in etcd
+            return messages.ResponseOp(response_txn=nested)

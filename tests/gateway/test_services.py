@@ -62,6 +62,7 @@ async def test_nested_transaction_returns_a_response_for_each_operation():
         assert read.response_range.kvs[0].value == b"1"
         assert put.response_put.header.revision == done.header.revision == 3
         assert not inner.response_txn.succeeded
+        assert inner.response_txn.HasField("header") and not inner.response_txn.header.revision
         assert inner.response_txn.responses[0].response_delete_range.prev_kvs[0].key == b"a"
 
 
