@@ -9,8 +9,10 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.format import EDGE as EDGE
 from statemachines.edge_config.format import SCHEMAS as SCHEMAS
+from statemachines.edge_config.keys import is_binary, key_fault
 
 ROLLOUTS: Final = ".rollouts"
 """The parent of all rollout keys, with one child segment per rollout."""
@@ -59,4 +61,6 @@ def report_key(site: str, name: str, *, is_edge: bool) -> str:
 def parse_report_key(key: str) -> ReportKey | None:
     """Parse a report key. Return None if the key is not a report key."""
     found = _REPORT(key)
-    return found and ReportKey(found[1] or "", found[2] == "edges", found[3])
+    if found is None or key_fault(key, DEFAULT_LIMITS) or is_binary(key):
+        return None  # only an etcd client could have written such a key
+    return ReportKey(found[1] or "", found[2] == "edges", found[3])

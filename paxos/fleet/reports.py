@@ -36,6 +36,8 @@ class EdgeReport:
         since: When the edge received these settings, in Unix time on the cluster's clock, if that
             was before its last restart. It takes precedence over ``held``.
         stopped: Whether the edge wrote this report while it was shutting down.
+        any_key: Whether ``holding`` covers all keys. An edge of release 0.5.0 or earlier receives
+            only the keys that are paths.
     """
 
     holding: SyncStatus
@@ -46,6 +48,7 @@ class EdgeReport:
     heartbeat: float | None = None
     since: float | None = None
     stopped: bool = False
+    any_key: bool = True
 
     def received_at(self, written_at: float) -> float:
         """Return when the edge received its settings, given the Unix time of this report."""
@@ -69,6 +72,7 @@ class EdgeReport:
                 "heartbeat": self.heartbeat,
                 "since": self.since,
                 "stopped": self.stopped,
+                "any_key": self.any_key,
             }
         )
 
@@ -91,6 +95,7 @@ class EdgeReport:
                 _optional(fields.get("heartbeat")),
                 _optional(fields.get("since")),
                 fields.get("stopped") is True,
+                fields.get("any_key") is True,
             )
         except (KeyError, TypeError, ValueError, OverflowError):
             return None

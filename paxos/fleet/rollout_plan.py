@@ -23,7 +23,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.fleet.key_layout import ROLLOUTS
 from statemachines.edge_config.client import KeyValue, Put, RequestInvalid, json_value
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config.keys import key_fault
+from statemachines.edge_config.keys import key_fault, path_fault
 
 Phase = Literal["running", "paused", "stopped", "done", "rolling back", "rolled back", "forgotten"]
 """The phase of a rollout. An operator causes "paused"; bad health causes "stopped"."""
@@ -167,7 +167,7 @@ def check_name(name: str) -> None:
     Raises:
         RequestInvalid: The name is not a valid key, contains a slash or is too long.
     """
-    fault = key_fault(name, DEFAULT_LIMITS)
+    fault = path_fault(name, DEFAULT_LIMITS)
     if fault or "/" in name or len(name) > NAME_MAX:
         raise RequestInvalid(
             f"invalid rollout name {name!r}: use up to {NAME_MAX} characters without a"
@@ -261,9 +261,8 @@ def check_sites(name: str, sites: Sequence[str], settings: Sequence[str]) -> Non
         )
     seen: set[str] = set()
     for key in (f"{site}/{setting}" for site in sites for setting in settings):
-        fault = key_fault(key, DEFAULT_LIMITS) or key_fault(
-            f"{was_prefix(name)}{key}", DEFAULT_LIMITS
-        )
+        saved = was_prefix(name) + key.removeprefix("/")
+        fault = key_fault(key, DEFAULT_LIMITS) or key_fault(saved, DEFAULT_LIMITS)
         if fault is not None:
             raise RequestInvalid(f"a rollout cannot change {key!r}: {fault}")
         if key in seen:

@@ -30,6 +30,7 @@ from statemachines.edge_config.client import (
     decode_get,
     get_query,
 )
+from statemachines.edge_config.keys import VerbatimKey
 
 KEYS_MAX: Final = 60
 """Maximum number of keys per step. Each key uses two of a transaction's 128 operations."""
@@ -93,7 +94,9 @@ class Steps:
                 if room < 0 and operations:
                     break  # the next step writes this site's remaining settings
                 conditions.append(Condition(key, "revision", "==", _revision(now)))
-                was = Put(f"{was_prefix(seen.name)}{key}", b"", ABSENT)
+                # Verbatim, because the key may start with a slash and the value may be an etcd
+                # client's, which can exceed the native limit.
+                was = Put(VerbatimKey(f"{was_prefix(seen.name)}{key}"), b"", ABSENT)
                 if now is not None:
                     was = replace(was, value=now.value, content_type=now.content_type)
                 operations += [_change(key, value), was]
@@ -127,7 +130,7 @@ class Steps:
                 conditions.append(Condition(key, "revision", "==", _revision(now)))
                 conditions.append(Condition(was.key, "revision", "==", was.mod_revision))
                 before = None if was.content_type == ABSENT else was
-                operations += [_change(key, before), Delete(was.key)]
+                operations += [_change(VerbatimKey(key), before), Delete(was.key)]
             if operations:
                 is_over = False
                 if not (await self._store.transaction(conditions, operations)).succeeded:

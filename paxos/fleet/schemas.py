@@ -30,7 +30,7 @@ from statemachines.edge_config.client import (
     json_value,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config.keys import key_fault
+from statemachines.edge_config.keys import VerbatimKey, key_fault
 from statemachines.edge_config.listing import read_listing
 
 SCHEMAS_MAX: Final = 1000
@@ -83,7 +83,7 @@ class Schemas:
                 )
             listed = Put(SCHEMAS, json_value(sorted({*known, prefix})), JSON)
             done = await self._store.transaction(
-                [there], [listed, Put(f"{SCHEMAS}/{prefix}", value, JSON)]
+                [there], [listed, Put(VerbatimKey(f"{SCHEMAS}/{prefix}"), value, JSON)]
             )
             if done.succeeded:
                 return SchemaSet(done.revision, await self._misfits(prefix, judge))
@@ -142,7 +142,8 @@ class Schemas:
 def _checked(prefix: str) -> str:
     """Validate a prefix, and return it in stored form, without a trailing slash."""
     prefix = prefix.removesuffix("/")
-    fault = key_fault(prefix, DEFAULT_LIMITS) or key_fault(f"{SCHEMAS}/{prefix}", DEFAULT_LIMITS)
+    key = f"{SCHEMAS}/{prefix.removeprefix('/')}"
+    fault = key_fault(prefix, DEFAULT_LIMITS) or key_fault(key, DEFAULT_LIMITS)
     if fault is not None:
         raise RequestInvalid(f"invalid schema prefix: {fault}")
     return prefix

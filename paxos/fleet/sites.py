@@ -31,6 +31,7 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.inheritance import DEFAULTS
 from statemachines.edge_config.json_client import plain
+from statemachines.edge_config.kv.keys import is_path
 from statemachines.edge_config.listing import read_listing
 from statemachines.recipes.protocols import RecipeClient
 
@@ -268,6 +269,9 @@ class _Look:
         self, keys: Mapping[str, KeySummary], desired: Mapping[str, Any], now: float
     ) -> None:
         self._holdings = SyncStatuses((key, item.mod_revision) for key, item in keys.items())
+        self._path_holdings = SyncStatuses(
+            (key, item.mod_revision) for key, item in keys.items() if is_path(key)
+        )
         self._times = {item.mod_revision: item.time / 1e6 for item in keys.values()}
         self._desired = desired
         self._now = now
@@ -284,7 +288,7 @@ class _Look:
         if edges:
             # With several edges, the one furthest behind determines the site's status.
             report, at = min(edges, key=lambda edge: (edge[0].through, edge[1]))
-            holding = self._holdings.of(report.scope)
+            holding = (self._holdings if report.any_key else self._path_holdings).of(report.scope)
             lag = self._lag(report.holding, holding)
             revision, wanted = report.holding.revision, holding.revision
             since, age = report.received_at(at), report.age

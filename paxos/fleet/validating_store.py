@@ -37,6 +37,7 @@ from statemachines.edge_config.client import (
     transaction_command,
 )
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, EdgeConfigLimits
+from statemachines.edge_config.keys import printable_key
 
 ANY: Final = "*"
 """The wildcard that matches one segment in a schema prefix."""
@@ -61,7 +62,7 @@ class SchemaViolation:
 
     def __str__(self) -> str:
         told = "; ".join(map(str, self.faults))
-        return f"{self.key} does not fit the schema of {self.prefix}: {told}"
+        return f"{printable_key(self.key)} does not fit the schema of {self.prefix}: {told}"
 
 
 class ValueRefused(RequestInvalid):

@@ -99,7 +99,8 @@ class ClusterPage:
         """Return the cluster's state as JSON, a superset of ``paxos status --json``."""
         async with self._one_at_a_time:
             if trio.current_time() >= self._until:
-                self._latest = json.dumps(await self._look(), ensure_ascii=False).encode()
+                # ASCII, because a stored report may contain a lone surrogate, which UTF-8 cannot.
+                self._latest = json.dumps(await self._look()).encode()
                 self._until = trio.current_time() + EVERY_S
             return Page(200, self._latest, "application/json")
 

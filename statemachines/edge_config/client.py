@@ -11,7 +11,7 @@ before it is sent. A watch delivers every event once and in order, or raises an 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
 from paxos.core.state_machine import CommandFailed
@@ -31,10 +31,10 @@ from statemachines.edge_config.format import (
     DEFAULT_LIMITS,
     FORMAT,
     JSON,
-    SINCE,
     UNKNOWN_COMMAND,
     EdgeConfigLimits,
 )
+from statemachines.edge_config.keys import VerbatimKey
 from statemachines.edge_config.lease_requests import LeaseEnded as LeaseEnded
 from statemachines.edge_config.lease_requests import (
     LeaseGivenUp,
@@ -67,6 +67,7 @@ from statemachines.edge_config.requests import (
     put_command,
     range_query,
     retain_command,
+    since_query,
     stats_query,
     transaction_command,
     watch_query,
@@ -85,6 +86,7 @@ from statemachines.edge_config.responses import (
     decode_transaction,
     decode_value,
     decode_watch,
+    decode_watch_part,
 )
 from statemachines.edge_config.types import (
     CompareAndSetResult,
@@ -97,6 +99,7 @@ from statemachines.edge_config.types import (
     HistoryPage,
     ImportResult,
     KeySummary,
+    KeysUnavailable,
     KeyValue,
     Operation,
     Page,
@@ -127,6 +130,7 @@ __all__ = [
     "KeySummary",
     "KeyValue",
     "KeyValues",
+    "KeysUnavailable",
     "LeaseEnded",
     "Operation",
     "Page",
@@ -139,6 +143,7 @@ __all__ = [
     "Stats",
     "SummaryPage",
     "TransactionResult",
+    "VerbatimKey",
     "WatchBatch",
     "WatchBatches",
     "WatchEvents",
@@ -157,6 +162,7 @@ __all__ = [
     "decode_transaction",
     "decode_value",
     "decode_watch",
+    "decode_watch_part",
     "delete_command",
     "get_query",
     "history_query",
@@ -210,8 +216,10 @@ class EdgeConfigClient:
             done = await self.transaction([], [put])
             return PutResult(done.revision, done.slot)
         command = put_command(key, value, content_type, self._limits)
-        # A plain put has no typed errors, so ``_calls`` is not needed.
-        slot, data = await self._client.execute(self._machine, command)
+        try:  # ``_calls`` would do the same, at the cost of one more call on this hot path
+            slot, data = await self._client.execute(self._machine, command)
+        except CommandFailed as failure:
+            raise decode_failure(failure) from None
         return decode_put(data, slot)
 
     async def put_json(self, key: str, document: object) -> PutResult:
@@ -351,7 +359,13 @@ class EdgeConfigClient:
     ) -> Page:
         """Read one page of keys with their values; see ``range_query`` and ``get``."""
         query = range_query(
-            prefix, start=start, stop=stop, limit=limit, revision=revision, limits=self._limits
+            prefix,
+            start=start,
+            stop=stop,
+            limit=limit,
+            revision=revision,
+            any_key=True,
+            limits=self._limits,
         )
         return await self._query(decode_page, query, level, max_age)
 
@@ -374,6 +388,7 @@ class EdgeConfigClient:
             limit=limit,
             revision=revision,
             keys_only=True,
+            any_key=True,
             limits=self._limits,
         )
         return await self._query(decode_summary_page, query, level, max_age)
@@ -409,8 +424,12 @@ class EdgeConfigClient:
         self, prefixes: Sequence[str], after: int, level: Level = "linearizable"
     ) -> WatchBatch:
         """Read the next changes below several prefixes. Unlike a watch, this does not wait."""
-        slot, data = await self._calls.query(request(FORMAT, SINCE, tuple(prefixes), after), level)
-        return decode_watch(data, slot)
+        return await _whole_revisions(
+            lambda after, skip: self._calls.query(
+                since_query(prefixes, after, self._limits, skip=skip), level
+            ),
+            after,
+        )
 
     async def is_edge(self, level: Level = "linearizable") -> bool:
         """Return whether the server is an edge, not a replica."""
@@ -444,9 +463,12 @@ class EdgeConfigClient:
         Raises:
             RevisionCompacted: Events after ``after`` have been compacted.
         """
-        query = watch_query(pattern, after, exact, self._limits)
-        slot, data = await self._calls.watch(query)
-        batch = decode_watch(data, slot)
+        batch = await _whole_revisions(
+            lambda after, skip: self._calls.watch(
+                watch_query(pattern, after, exact, self._limits, any_key=True, skip=skip)
+            ),
+            after,
+        )
         if batch.revision <= after:
             raise AnswerInvalid(
                 f"a watch after revision {after} returned revision {batch.revision}"
@@ -463,6 +485,22 @@ class EdgeConfigClient:
         """Run a query that supports bounded staleness, and decode its response."""
         answer = await self._calls.query(query, level, max_age)
         return decode(answer[1], answer[0], age_of(answer))
+
+
+async def _whole_revisions(
+    ask: Callable[[int, int], Awaitable[tuple[int, bytes]]], after: int
+) -> WatchBatch:
+    """Return the next batch, joining the parts of a revision that exceeds one response."""
+    events: list[Event] = []
+    skip = 0
+    while True:
+        slot, data = await ask(after, skip)
+        part, skip = decode_watch_part(data, slot)
+        events += part.events
+        if not skip or part.revision > after:
+            # An incomplete last revision is requested again by the next call.
+            whole = [each for each in events if each.revision <= part.revision] if skip else events
+            return WatchBatch(tuple(whole), part.revision, slot)
 
 
 # These are iterators, not generators, so that leaving an ``async for`` early needs no cleanup.

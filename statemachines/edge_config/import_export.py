@@ -16,7 +16,13 @@ from paxos.input.json_document import parse_json
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import KeyValue, Put, RequestInvalid, json_value
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, JSON, TEXT
-from statemachines.edge_config.keys import key_fault
+from statemachines.edge_config.keys import (
+    VerbatimKey,
+    escape_key,
+    is_native,
+    key_fault,
+    parse_key,
+)
 
 _JSON_LITERAL = "$json"
 _TEXT_LITERAL = "$text"
@@ -44,6 +50,9 @@ def flatten(document: object) -> list[Put]:
     The content type defaults to text/plain for ``$text`` and to application/octet-stream for
     ``$base64``. Other names with a dollar sign have no special meaning.
 
+    A key that is not a path, with or without a leading slash, must be percent-encoded, as in
+    ``bytes://site-7/%00``.
+
     Raises:
         RequestInvalid: The document is not an object, a path is invalid or duplicated, or one of
             the three forms is malformed. The message names the path.
@@ -59,9 +68,10 @@ def flatten(document: object) -> list[Put]:
         if fits and isinstance(value, dict) and value and _LITERALS.isdisjoint(value):
             pending.extend((f"{path}/{name}", inner) for name, inner in value.items())
             continue
-        if path in entries:
+        entry = _entry(path, value)
+        if entry.key in entries:
             raise RequestInvalid(f"{path}: the document contains this path twice")
-        entries[path] = _entry(path, value)
+        entries[entry.key] = entry
     return [entries[path] for path in sorted(entries)]
 
 
@@ -80,17 +90,22 @@ def parse_document(text: str | bytes) -> list[Put]:
 
 def export_document(items: Iterable[KeyValue]) -> dict[str, Any]:
     """Return a flat document, keyed by path, that ``flatten`` converts to the same entries."""
-    return {item.key: _literal(item.value, item.content_type) for item in items}
+    return {_name(item): _literal(item.value, item.content_type) for item in items}
 
 
-def _entry(path: str, value: object) -> Put:
-    fault = key_fault(path, DEFAULT_LIMITS)
-    if fault is not None:
+def _name(item: KeyValue) -> str:
+    """Return an item's key, percent-encoded if only an etcd client could have written the item."""
+    return item.key if is_native(item.key, item.value) else escape_key(item.key)
+
+
+def _entry(path: Any, value: object) -> Put:
+    key = parse_key(path) if isinstance(path, str) else path
+    if not isinstance(key, VerbatimKey) and (fault := key_fault(key, DEFAULT_LIMITS)):
         raise RequestInvalid(fault)
     try:
         if value and isinstance(value, dict):
-            return _literal_entry(path, value)
-        return Put(path, json_value(value), JSON)
+            return _literal_entry(key, value)
+        return Put(key, json_value(value), JSON)
     except RequestInvalid as error:
         raise RequestInvalid(f"{path}: {error}") from None
 

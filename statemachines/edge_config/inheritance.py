@@ -10,7 +10,8 @@ from __future__ import annotations
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, RequestInvalid
 from statemachines.edge_config.format import DEFAULT_LIMITS, EDGE
-from statemachines.edge_config.keys import key_fault
+from statemachines.edge_config.keys import is_binary, key_fault
+from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 from statemachines.edge_config.listing import read_listing
 
 DEFAULTS = "defaults"
@@ -48,7 +49,9 @@ async def read_effective(
     for prefix, items in zip(prefixes, listed.groups, strict=True):
         for item in items:
             name = item.key.removeprefix(prefix)
+            if is_binary(item.key):
+                name = key_to_text(text_to_key(item.key).removeprefix(prefix.encode()))
             # Skip the defaults for the device's children, and the internal keys of edges.
-            if not name.startswith(f"{DEFAULTS}/") and EDGE not in name.split("/"):
+            if name and not name.startswith(f"{DEFAULTS}/") and EDGE not in name.split("/"):
                 found[name] = item
     return listed.revision, dict(sorted(found.items()))

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol, cast
 
+from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import AgedClient, Level, MachineClient
 from statemachines.common.errors import LeaseLost
 from statemachines.common.requests import age_of, names
@@ -30,6 +31,7 @@ from statemachines.edge_config.client import (
     PutResult,
     RequestInvalid,
     WatchEvents,
+    decode_failure,
     decode_value,
     get_query,
     json_value,
@@ -150,6 +152,8 @@ class ConfigStore:
     """A client for the cluster's configuration store, a versioned (MVCC) key-value store.
 
     Keys are paths such as ``site-7/fps``. Values are bytes, or anything that JSON can represent.
+    A new key may start with a slash, as is usual in etcd. A key that an etcd client has written can
+    be read, deleted and conditionally overwritten whatever it contains.
 
     Invalid arguments raise ``RequestInvalid`` before anything is sent. Every method can also raise
     the client's errors, such as ``RequestRefused`` and ``OutcomeUnknown``.
@@ -196,11 +200,14 @@ class ConfigStore:
         """
         # This bypasses ``_store``, whose result objects are too costly for this hot path.
         query = get_query(key)
-        if max_age is None:
-            answer = await self._client.query(self._machine, query, level)
-        else:
-            client = cast(AgedClient, self._client)
-            answer = await client.query(self._machine, query, level, max_age)
+        try:
+            if max_age is None:
+                answer = await self._client.query(self._machine, query, level)
+            else:
+                client = cast(AgedClient, self._client)
+                answer = await client.query(self._machine, query, level, max_age)
+        except CommandFailed as failure:
+            raise decode_failure(failure) from None
         revision, data, content_type, changed = decode_value(answer[1])
         value = None if data is None else plain(data, content_type)
         return Entry(key, value, changed, revision, age_of(answer))

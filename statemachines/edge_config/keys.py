@@ -1,45 +1,153 @@
-"""Client-side validation of keys and prefixes, with a suggested correction.
+"""Client-side validation of keys, with suggested corrections, and a printable form of any key.
+
+The store holds any non-empty key, because etcd clients may write any. Every such key can be read,
+watched, compared and deleted. A new key must also look intended: a path, optionally with a leading
+slash. Anything else is more often a typo, and a write that may create it needs a ``VerbatimKey``.
 
 The replicas' own errors (in ``statemachines.edge_config.format``) are replicated state, so they
 must stay the same in every release. This module produces more helpful messages before a request is
-sent. Reads are validated too, because an invalid key could never match anything.
+sent.
 """
 
 from __future__ import annotations
 
 import re
+from typing import Any, Final
+from urllib.parse import quote, unquote_to_bytes
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.edge_config.format import EdgeConfigLimits, check_key, check_pattern
+from statemachines.common.requests import RequestInvalid
+from statemachines.edge_config.format import (
+    DEFAULT_LIMITS,
+    EdgeConfigLimits,
+    check_key,
+    check_pattern,
+)
+from statemachines.edge_config.kv.keys import key_to_text, text_to_key
+
+ESCAPED: Final = "bytes://"
+"""The start of a percent-encoded key. A path has no double slash, so it cannot start with this."""
 
 _UNSEEN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
 _UNDECODED = re.compile(r"[\udc80-\udcff]")  # Python's surrogate escapes for non-UTF-8 bytes
+_BAD_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _SHOWN_MAX = 60
 
 
-def key_fault(key: str, limits: EdgeConfigLimits) -> str | None:
-    """Return an error message with a suggested fix if ``key`` is invalid, else None."""
+class VerbatimKey(str):
+    """A key that is known not to be a typo, such as one from an export.
+
+    A write to it is limited only by what the store can hold, like a write by an etcd client.
+    """
+
+    __slots__ = ()
+
+
+def path_fault(key: str, limits: EdgeConfigLimits) -> str | None:
+    """Return an error message with a suggested fix unless every release can name ``key``."""
     try:
         check_key(key, limits)
     except CommandFailed as failure:
-        return _explained(key, str(failure), limits)
+        return _explained(key, str(failure), limits, rooted=False)
+    return None
+
+
+def key_fault(key: Any, limits: EdgeConfigLimits) -> str | None:
+    """Like ``path_fault``, but allow a leading slash. This is the rule for a new key."""
+    rooted = isinstance(key, str) and key[:1] == "/"
+    try:
+        check_key(f"_{key[1:]}" if rooted and key[1:2] not in ("", "/") else key, limits)
+    except CommandFailed as failure:
+        return _explained(key, str(failure), limits, rooted=rooted)
     return None
 
 
 def prefix_fault(prefix: str, limits: EdgeConfigLimits) -> str | None:
-    """Return an error message with a suggested fix if no key can match ``prefix``, else None."""
+    """Return an error message with a suggested fix if no valid new key can match ``prefix``."""
     try:
         check_pattern(prefix, limits)
     except CommandFailed as failure:
         return str(failure)
-    if prefix[:1] != "/" and "//" not in prefix:
+    if "//" not in prefix:
         return None
-    meant = re.sub("/+", "/", prefix).removeprefix("/")
-    advice = f"write {meant!r}" if meant else "leave it out for all keys"
-    return f"no key begins with {_shown(prefix)}: a key has no leading or double slash; {advice}"
+    meant = re.sub("/+", "/", prefix)
+    return f"bad prefix {_shown(prefix)}: it contains two slashes in a row; write {_shown(meant)}"
 
 
-def _explained(key: object, failure: str, limits: EdgeConfigLimits) -> str:
+def similar_keys(key: str) -> list[str]:
+    """Return the keys that may have been meant instead of ``key``, the likeliest first."""
+    path = _as_path(key)
+    found = [f"/{path}", path] if key[:1] == "/" else [path, f"/{path}"]
+    return [each for each in found if path and each != key]
+
+
+def stored_key(key: str) -> str:
+    """Return the text under which the store holds ``key``, which may have surrogate escapes."""
+    return key_to_text(_encoded(key)) if _UNSEEN.search(key) and not _is_utf8(key) else str(key)
+
+
+def is_binary(key: str) -> bool:
+    """Return whether a key of the store stands for bytes other than its own UTF-8."""
+    return not key.isascii() and text_to_key(key) != key.encode()
+
+
+def is_native(key: str, value: bytes) -> bool:
+    """Return whether a key of the store can be written with this value without ``VerbatimKey``."""
+    fits = len(value) <= DEFAULT_LIMITS.value_bytes_max
+    return fits and key_fault(key, DEFAULT_LIMITS) is None and not is_binary(key)
+
+
+def escape_key(key: str) -> str:
+    """Return the percent-encoded form of a key of the store."""
+    return ESCAPED + quote(text_to_key(key), safe="/")
+
+
+def printable_key(key: str) -> str:
+    """Return ``key``, percent-encoded if it is binary or has control characters.
+
+    ``parse_key`` is the inverse.
+    """
+    key = stored_key(key)
+    is_plain = not (_UNSEEN.search(key) or key.startswith(ESCAPED) or is_binary(key))
+    return key if is_plain else escape_key(key)
+
+
+def parse_key(text: str) -> str:
+    """Decode a percent-encoded key to a ``VerbatimKey``, and return any other text unchanged.
+
+    Raises:
+        RequestInvalid: The encoding is invalid.
+    """
+    if not text.startswith(ESCAPED):
+        return text
+    if _BAD_ESCAPE.search(text):
+        raise RequestInvalid(
+            f"bad key {_shown(text)}: after {ESCAPED}, % must be followed by two hex digits; write"
+            " %25 for a percent sign"
+        )
+    return VerbatimKey(key_to_text(unquote_to_bytes(_encoded(text.removeprefix(ESCAPED)))))
+
+
+def _is_utf8(key: str) -> bool:
+    try:
+        key.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
+
+
+def _encoded(key: str) -> bytes:
+    try:
+        return key.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:
+        raise RequestInvalid(f"bad key {_shown(key)}: it cannot be written in UTF-8") from None
+
+
+def _as_path(key: str) -> str:
+    return "/".join(segment for segment in _UNSEEN.sub("", key).split("/") if segment)
+
+
+def _explained(key: object, failure: str, limits: EdgeConfigLimits, *, rooted: bool) -> str:
     if not isinstance(key, str) or len(key) > limits.key_bytes_max:
         return failure
     if not key.strip("/"):
@@ -48,10 +156,9 @@ def _explained(key: object, failure: str, limits: EdgeConfigLimits) -> str:
         return (
             f"bad key {_shown(key)}: it is not UTF-8; is the terminal or file in another encoding?"
         )
-    meant = "/".join(segment for segment in _UNSEEN.sub("", key).split("/") if segment)
     if _UNSEEN.search(key):
         wrong = "it contains a newline or another control character"
-    elif key[0] == "/":
+    elif key[0] == "/" and not rooted:
         wrong = "it begins with a slash"
     elif key[-1] == "/":
         wrong = "it ends with a slash"
@@ -59,7 +166,7 @@ def _explained(key: object, failure: str, limits: EdgeConfigLimits) -> str:
         wrong = "it contains two slashes in a row"
     else:
         return failure
-    return f"bad key {_shown(key)}: {wrong}; write {_shown(meant)}"
+    return f"bad key {_shown(key)}: {wrong}; write {_shown('/' * rooted + _as_path(key))}"
 
 
 def _shown(key: str) -> str:

@@ -12,6 +12,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import RequestInvalid, answer_fields, answer_list, request
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
+from statemachines.edge_config.request_formats import unfiltered_query
 
 _MACHINE = "the configuration store"
 
@@ -127,7 +128,7 @@ def end_command(lease: int) -> bytes:
 
 def lease_query(lease: int) -> bytes:
     """Build the query for a lease's TTL and keys."""
-    return request(FORMAT, form.LEASE, lease)
+    return unfiltered_query(FORMAT, form.LEASE, lease)
 
 
 def position_query(key: str, holders: str | None = None) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, NoReturn
 
 from paxos.core.state_machine import CommandFailed
@@ -22,11 +23,20 @@ from statemachines.edge_config.format import (
     BYTES,
     DEFAULT_LIMITS,
     FORMAT,
+    FORMAT_ANY_KEY,
     JSON,
     EdgeConfigLimits,
 )
-from statemachines.edge_config.keys import key_fault, prefix_fault
+from statemachines.edge_config.keys import key_fault, printable_key
 from statemachines.edge_config.lease_requests import LeaseEnded as LeaseEnded
+from statemachines.edge_config.request_formats import (
+    bound_format,
+    check_written,
+    lowest_format,
+    named_key,
+    prefix_format,
+    unfiltered_query,
+)
 from statemachines.edge_config.types import (
     COMPARISONS,
     FIELDS,
@@ -55,16 +65,22 @@ def put_command(
     Raises:
         RequestInvalid: The key, value or content type is invalid.
     """
-    _check_key(key, limits)
-    if content_type != BYTES or type(value) is not bytes or len(value) > limits.value_bytes_max:
-        _check_typed_value(value, content_type, limits)  # skipped in the common case
-    return request(FORMAT, form.PUT, key, value, content_type)
+    try:
+        form.check_key(key, limits)
+    except CommandFailed:
+        pass
+    else:
+        if content_type != BYTES or type(value) is not bytes or len(value) > limits.value_bytes_max:
+            _check_typed_value(value, content_type, limits)  # skipped in the common case
+        return request(FORMAT, form.PUT, key, value, content_type)
+    number, key = _written(key, value, content_type, limits, exists=False)
+    return request(number, form.PUT, key, value, content_type)
 
 
 def delete_command(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bytes:
     """Build a delete command. Deleting an absent key is not an error."""
-    _check_key(key, limits)
-    return _bytes(form.DELETE, key)
+    number, key = named_key(key, limits)
+    return request(number, form.DELETE, key)
 
 
 def compare_and_set_command(
@@ -87,11 +103,10 @@ def compare_and_set_command(
     Raises:
         RequestInvalid: An argument is invalid.
     """
-    _check_key(key, limits)
+    number, key = _written(key, value, content_type, limits, exists=expected not in (0, None))
     field = form.REVISION if type(expected) is int else form.VALUE
-    check(form.check_operand, field, expected, limits)
-    _check_typed_value(value, content_type, limits)
-    return _bytes(form.COMPARE_AND_SET, key, field, expected, value, content_type)
+    number = max(number, lowest_format(partial(form.check_operand, field, expected), limits))
+    return request(number, form.COMPARE_AND_SET, key, field, expected, value, content_type)
 
 
 def transaction_command(
@@ -109,16 +124,22 @@ def transaction_command(
     """
     packed = tuple(_condition_fields(condition) for condition in conditions)
     branches = [tuple(map(_operation_fields, branch)) for branch in (then, otherwise)]
-    _check_each(form.check_conditions, packed, 0, limits)
-    for branch in branches:
-        _check_each(form.check_operations, branch, 1, limits)
-    for operation in (*then, *otherwise):
-        if isinstance(operation, Put) and operation.content_type == JSON:
+    try:
+        _check_transaction(packed, branches, limits)
+        number = FORMAT
+    except RequestInvalid:
+        _check_puts(then, [each.key for each in conditions if _needs_key(each)], limits)
+        _check_puts(otherwise, (), limits)
+        packed = _with_stored_keys(packed, 0, limits)
+        branches = [_with_stored_keys(branch, 1, limits) for branch in branches]
+        number = lowest_format(partial(_check_transaction, packed, branches), limits)
+    for put in (*then, *otherwise):
+        if isinstance(put, Put) and put.content_type == JSON:
             try:
-                _check_typed_value(operation.value, JSON, limits)
+                _check_json(put.value)
             except RequestInvalid as error:
-                raise RequestInvalid(f"{operation.key}: {error}") from None
-    return _bytes(form.TRANSACTION, packed, *branches)
+                raise RequestInvalid(f"{printable_key(put.key)}: {error}") from None
+    return request(number, form.TRANSACTION, packed, *branches)
 
 
 def compact_command(revision: int) -> bytes:
@@ -146,7 +167,7 @@ def import_parts(
     size = 0
     for entry in entries:
         if entry.key in seen:
-            raise RequestInvalid(f"duplicate key in the import: {entry.key}")
+            raise RequestInvalid(f"duplicate key in the import: {printable_key(entry.key)}")
         seen.add(entry.key)
         full = len(pending) == limits.operations_max
         if pending and (full or size + len(entry.value) > IMPORT_BYTES_MAX):
@@ -191,10 +212,14 @@ def get_query(
     key: str, revision: int | None = None, limits: EdgeConfigLimits = DEFAULT_LIMITS
 ) -> bytes:
     """Build the query for one key, at the current or a retained revision."""
-    _check_key(key, limits)
+    number = FORMAT
+    try:
+        form.check_key(key, limits)
+    except CommandFailed:
+        number, key = named_key(key, limits)
     if revision is not None:
         _check_revision(revision)
-    return request(FORMAT, form.GET, key, revision)
+    return request(number, form.GET, key, revision)
 
 
 def range_query(
@@ -205,6 +230,7 @@ def range_query(
     limit: int | None = None,
     revision: int | None = None,
     keys_only: bool = False,
+    any_key: bool = False,
     limits: EdgeConfigLimits = DEFAULT_LIMITS,
 ) -> bytes:
     """Build the query for the keys in [start, stop) that begin with ``prefix``, in order.
@@ -216,19 +242,21 @@ def range_query(
         limit: The maximum number of keys. The state machine's page limits also apply.
         revision: The revision to read at, or None for the current revision.
         keys_only: Whether to omit the values. The response is then a ``SummaryPage``.
+        any_key: Whether to include the keys that are not paths, below a prefix that is one.
         limits: The state machine's limits.
 
     Raises:
         RequestInvalid: An argument is invalid.
     """
-    _check_prefix(prefix, limits)
+    number = prefix_format(prefix, limits)
     for bound in (start, "" if stop is None else stop):
-        check(form.check_pattern, bound, limits)
+        number = max(number, bound_format(bound, limits))
     if limit is None:
         limit = limits.answer_items_max
     check(form.check_count, limit, "the limit", 1)
     _check_revision(revision)
-    return _bytes(form.RANGE, prefix, start, stop, limit, revision, keys_only)
+    encode = unfiltered_query if any_key else request
+    return encode(number, form.RANGE, prefix, start, stop, limit, revision, keys_only)
 
 
 def history_query(
@@ -238,12 +266,12 @@ def history_query(
     limits: EdgeConfigLimits = DEFAULT_LIMITS,
 ) -> bytes:
     """Build the query for a key's retained changes after a revision, oldest first."""
-    _check_key(key, limits)
+    number, key = named_key(key, limits)
     check(form.check_count, after, "the revision")
     if limit is None:
         limit = limits.answer_items_max
     check(form.check_count, limit, "the limit", 1)
-    return _bytes(form.HISTORY, key, after, limit)
+    return request(number, form.HISTORY, key, after, limit)
 
 
 def stats_query() -> bytes:
@@ -252,31 +280,93 @@ def stats_query() -> bytes:
 
 
 def watch_query(
-    pattern: str, after: int, exact: bool = False, limits: EdgeConfigLimits = DEFAULT_LIMITS
+    pattern: str,
+    after: int,
+    exact: bool = False,
+    limits: EdgeConfigLimits = DEFAULT_LIMITS,
+    *,
+    any_key: bool = False,
+    skip: int = 0,
 ) -> bytes:
-    """Build a watch for changes after a revision, to a prefix or (if ``exact``) to one key."""
+    """Build a watch for changes after a revision, to a prefix or (if ``exact``) to one key.
+
+    With ``any_key``, the watch also reports keys that are not paths, and delivers a large revision
+    in parts. ``skip`` continues such a revision; see ``decode_watch_part``.
+    """
     if exact:
-        _check_key(pattern, limits)
+        number, pattern = named_key(pattern, limits)
     else:
-        _check_prefix(pattern, limits)
+        number = prefix_format(pattern, limits)
+    return _changes_query(number, form.WATCH, (pattern, exact), after, skip, any_key)
+
+
+def since_query(
+    prefixes: Sequence[str], after: int, limits: EdgeConfigLimits = DEFAULT_LIMITS, *, skip: int = 0
+) -> bytes:
+    """Like ``watch_query`` with ``any_key``, for several prefixes. As a query, it does not wait."""
+    number = max((prefix_format(prefix, limits) for prefix in prefixes), default=FORMAT)
+    return _changes_query(number, form.SINCE, (tuple(prefixes),), after, skip, True)
+
+
+def _changes_query(
+    number: int, kind: int, keys: tuple[object, ...], after: int, skip: int, any_key: bool
+) -> bytes:
     check(form.check_count, after, "the revision")
-    return _bytes(form.WATCH, pattern, exact, after)
+    if skip:
+        return request(FORMAT_ANY_KEY, kind, *keys, after, skip)
+    return (unfiltered_query if any_key else request)(number, kind, *keys, after)
 
 
 # --- validation and encoding ----------------------------------------------------------------------
 
 
-def _check_key(key: str, limits: EdgeConfigLimits) -> None:
-    try:
-        form.check_key(key, limits)
-    except CommandFailed:
-        raise RequestInvalid(key_fault(key, limits)) from None
+def _written(
+    key: str, value: bytes, content_type: str, limits: EdgeConfigLimits, *, exists: bool
+) -> tuple[int, str]:
+    """Validate a write. Return its format and the key's text in the store."""
+    check_written(key, value, limits, exists=exists)
+    number, key = named_key(key, limits)
+    return max(number, lowest_format(partial(_check_typed_value, value, content_type), limits)), key
 
 
-def _check_prefix(prefix: str, limits: EdgeConfigLimits) -> None:
-    fault = prefix_fault(prefix, limits)
-    if fault is not None:
-        raise RequestInvalid(fault)
+def _needs_key(condition: Condition) -> bool:
+    """Return whether a condition is false if its key does not exist."""
+    absent = None if condition.field == "value" else 0
+    if condition.comparison == "==":
+        return condition.operand != absent
+    return condition.comparison == ">" or (condition.comparison, condition.operand) == (
+        "!=",
+        absent,
+    )
+
+
+def _check_puts(
+    operations: Sequence[Operation], existing: Sequence[str], limits: EdgeConfigLimits
+) -> None:
+    for put in operations:
+        if isinstance(put, Put):
+            try:
+                check_written(put.key, put.value, limits, exists=put.key in existing)
+            except RequestInvalid as error:
+                if key_fault(put.key, limits):
+                    raise
+                raise RequestInvalid(f"{put.key}: {error}") from None
+
+
+def _with_stored_keys(
+    items: tuple[Any, ...], key_at: int, limits: EdgeConfigLimits
+) -> tuple[Any, ...]:
+    return tuple(
+        (*item[:key_at], named_key(item[key_at], limits)[1], *item[key_at + 1 :]) for item in items
+    )
+
+
+def _check_transaction(
+    conditions: tuple[Any, ...], branches: Sequence[tuple[Any, ...]], limits: EdgeConfigLimits
+) -> None:
+    _check_each(form.check_conditions, conditions, 0, limits)
+    for branch in branches:
+        _check_each(form.check_operations, branch, 1, limits)
 
 
 def _check_each(
@@ -293,8 +383,7 @@ def _check_each(
             try:
                 check((item,), limits)
             except CommandFailed as culprit:
-                key = item[key_at]
-                raise RequestInvalid(key_fault(key, limits) or f"{key}: {culprit}") from None
+                raise RequestInvalid(f"{item[key_at]}: {culprit}") from None
         raise RequestInvalid(str(failure)) from None
 
 
@@ -307,8 +396,11 @@ def _check_typed_value(value: bytes, content_type: str, limits: EdgeConfigLimits
     """Validate a value and its content type. JSON is parsed once here, not on every replica."""
     check(form.check_value, value, limits)
     check(form.check_content_type, content_type, limits)
-    if content_type != JSON:
-        return
+    if content_type == JSON:
+        _check_json(value)
+
+
+def _check_json(value: bytes) -> None:
     try:
         _JSON_DECODER.decode(value.decode())
     except (ValueError, RecursionError):

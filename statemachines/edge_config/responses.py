@@ -29,6 +29,7 @@ from statemachines.edge_config.types import (
     GetResult,
     HistoryPage,
     KeySummary,
+    KeysUnavailable,
     KeyValue,
     Page,
     PutResult,
@@ -42,6 +43,8 @@ from statemachines.edge_config.types import (
 )
 
 _MACHINE = "the configuration store"
+_ARRAY_OF_FOUR = b"\x94"
+_OLD_NODE = f"malformed: unknown format; this node knows format {FORMAT}"
 
 
 # --- responses ------------------------------------------------------------------------------------
@@ -130,14 +133,29 @@ def decode_stats(data: bytes, slot: int = 0) -> Stats:
 
 
 def decode_watch(data: bytes, slot: int = 0) -> WatchBatch:
-    """Decode the response to ``watch_query``."""
+    """Decode a response to ``watch_query`` that has only whole revisions."""
     revision, items = _fields(data, 2)
     return WatchBatch(tuple(map(_event, answer_list(items))), revision, slot)
+
+
+def decode_watch_part(data: bytes, slot: int = 0) -> tuple[WatchBatch, int]:
+    """Like ``decode_watch``, but accept a response that ends in the middle of a large revision.
+
+    Returns:
+        The events, and the ``skip`` with which to request the rest of the revision after the
+            batch's ``revision``. It is 0 if the batch has only whole revisions.
+    """
+    if data[:1] != _ARRAY_OF_FOUR:
+        return decode_watch(data, slot), 0
+    revision, items, skip = _fields(data, 3)
+    return WatchBatch(tuple(map(_event, answer_list(items))), revision, slot), skip
 
 
 def decode_failure(failure: CommandFailed) -> CommandFailed:
     """Return the typed error that matches a failure's message, or else the failure itself."""
     text = str(failure)
+    if text == _OLD_NODE:
+        return KeysUnavailable()
     found = form.parse_compacted(text)
     if found is not None:
         return RevisionCompacted(*found)

@@ -49,6 +49,17 @@ class RevisionInFuture(CommandFailed):
         self.present = present
 
 
+class KeysUnavailable(CommandFailed, RequestInvalid):
+    """The request has a key that is not a path, which this cluster or edge does not support."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "a key with a leading, trailing or double slash or a control character, and a value"
+            " above 1 MiB, need feature level 7: write a path like site-7/fps, or upgrade all nodes"
+            " and edges to 0.6.0 or later, then run `paxos upgrade`"
+        )
+
+
 # --- request types --------------------------------------------------------------------------------
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from statemachines.edge_config.client import RequestInvalid
 from statemachines.edge_config.format import DEFAULT_LIMITS
-from statemachines.edge_config.keys import key_fault
+from statemachines.edge_config.keys import path_fault
 
 MARK = "@"
 
@@ -28,7 +28,7 @@ def single_key(recipe: str, name: str) -> str:
     Raises:
         RequestInvalid: ``name`` cannot be part of a key.
     """
-    fault = key_fault(name, DEFAULT_LIMITS)
+    fault = path_fault(name, DEFAULT_LIMITS)
     if fault is not None:
         raise RequestInvalid(f"the name of a {recipe}: {fault}")
     if MARK in name.split("/"):

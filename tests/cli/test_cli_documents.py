@@ -138,26 +138,18 @@ def test_task_written_over_several_lines_is_submitted(tcp_cluster: Replicas) -> 
 @pytest.mark.parametrize(
     "command",
     [
-        ("get", "/site-7/fps"),
-        ("put", "/site-7/fps", "25"),
-        ("delete", "/site-7/fps"),
-        ("history", "/site-7/fps"),
-        ("watch", "/site-7/fps", "--exact"),
-        ("watch", "/site-7/fps"),
-        ("list", "/site-7/fps"),
-        ("list", "--keys-only", "/site-7/fps"),
-        ("list", "--start", "/site-7/fps"),
-        ("export", "/site-7/fps"),
+        ("put", "site-7//fps", "25"),
+        ("put", "site-7//fps", "25", "--if-absent"),
         ("txn", "-"),
         ("import", "-"),
     ],
 )
-def test_key_that_cannot_exist_is_refused_by_each_command_with_the_one_that_was_meant(
+def test_mistyped_new_key_is_refused_by_each_command_with_the_one_that_was_meant(
     tcp_cluster: Replicas, command: tuple[str, ...]
 ) -> None:
     documents = {
-        "txn": b'{"if": [{"key": "/site-7/fps", "absent": true}]}',
-        "import": b'{"/site-7/fps": "25"}',
+        "txn": b'{"then": [{"put": "site-7//fps", "value": "25"}]}',
+        "import": b'{"site-7//fps": "25"}',
     }
     refused = tcp_cluster("config", *command, stdin=documents.get(command[0], b""))
     assert refused.exit_code == 2, refused.output

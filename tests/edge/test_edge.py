@@ -232,7 +232,7 @@ async def test_directory_of_a_replica_is_not_taken_for_an_edge(tmp_path: Path) -
     ("scope", "rules", "why"),
     [
         (["a\n"], {}, "invalid scope: bad prefix"),
-        (["/site-7/"], {}, "invalid scope: no key begins with .*write 'site-7/'"),
+        (["//site-7/"], {}, "invalid scope: .*write '/site-7/'"),
         (["site-7/", "global//"], {}, "invalid scope: .*write 'global/'"),
         (["a" * 1000], {}, "invalid site: .* is limited to 924 bytes"),
         (SCOPE, {"/site-7/": "site-wins"}, r"can never match: .*\(site-7/\)"),

@@ -631,9 +631,12 @@ def test_watch_that_waits_is_refused_when_a_restored_state_begins_later() -> Non
     "key",
     ["", "/", "/a", "a/", "a//b", "a\x00b", "a/\n", "a\x7f", "a\x85", "x" * 1025, "é" * 513],
 )
-def test_key_that_is_no_path_is_refused_by_builder_and_by_machine(key: str) -> None:
-    with pytest.raises(client.RequestInvalid):
-        client.put_command(key, b"")
+def test_key_that_is_no_path_is_never_sent_or_accepted_in_format_1(key: str) -> None:
+    if key == "/a":
+        assert client.put_command(key, b"") == packb((2, form.PUT, key, b"", form.BYTES))
+    else:
+        with pytest.raises(client.RequestInvalid):
+            client.put_command(key, b"")
     with pytest.raises(CommandFailed):
         EdgeConfig().apply(packb((1, form.PUT, key, b"", form.BYTES)), AT)
     with pytest.raises(CommandFailed):

@@ -249,7 +249,8 @@ REFUSED: list[tuple[Callable[[], object], str]] = [
     (lambda: client.put_command("k", "text"), "not bytes"),  # type: ignore[arg-type]
     (lambda: client.put_command("k", b"x" * (1024 * 1024 + 1)), "value too long"),
     (lambda: client.put_command("k", b"", "text/\n"), "bad content type"),
-    (lambda: client.delete_command("/k"), "bad key"),
+    (lambda: client.delete_command(""), "the key is empty"),
+    (lambda: client.put_command("k/", b""), "bad key"),
     (lambda: client.compare_and_set_command("k", -1, b""), "operand"),
     (lambda: client.transaction_command([], [Put("k", b""), Delete("k")]), "changes a key twice"),
     (lambda: client.transaction_command([], [Get("k")] * 129), "too many operations"),
@@ -260,11 +261,11 @@ REFUSED: list[tuple[Callable[[], object], str]] = [
     (lambda: client.compact_command(-1), "revision"),
     (lambda: client.retain_command(0), "from 1"),
     (lambda: client.get_query("k", -1), "revision"),
-    (lambda: client.range_query("\n"), "control character"),
+    (lambda: client.range_query("\udcff"), "encoded as UTF-8"),
     (lambda: client.range_query(limit=0), "limit"),
     (lambda: client.history_query("k", -1), "revision"),
     (lambda: client.history_query("k", limit=0), "limit"),
-    (lambda: client.watch_query("k/", 0, exact=True), "bad key"),
+    (lambda: client.watch_query("", 0, exact=True), "the key is empty"),
     (lambda: client.watch_query("k", 2**63), "revision"),
 ]
 

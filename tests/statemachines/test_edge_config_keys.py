@@ -5,12 +5,23 @@ from __future__ import annotations
 import re
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from statemachines.edge_config.format import DEFAULT_LIMITS
-from statemachines.edge_config.keys import key_fault, prefix_fault
+from statemachines.edge_config.keys import (
+    key_fault,
+    parse_key,
+    path_fault,
+    prefix_fault,
+    printable_key,
+)
+from statemachines.edge_config.kv.keys import key_to_text
 
 
-@pytest.mark.parametrize("key", ["site-7/fps", "$edgeAgent", "a b/ü", "-5", "x" * 1024])
+@pytest.mark.parametrize(
+    "key", ["site-7/fps", "$edgeAgent", "a b/ü", "-5", "x" * 1024, "/a", "/a/b"]
+)
 def test_key_as_it_should_be_has_no_fault(key: str) -> None:
     assert key_fault(key, DEFAULT_LIMITS) is None
     assert prefix_fault(key, DEFAULT_LIMITS) is None
@@ -19,10 +30,11 @@ def test_key_as_it_should_be_has_no_fault(key: str) -> None:
 @pytest.mark.parametrize(
     ("key", "fault"),
     [
-        ("/site-7/fps", "'/site-7/fps': it begins with a slash; write 'site-7/fps'"),
+        ("/site-7/", "it ends with a slash; write '/site-7'"),
+        ("/" + "x" * 1024, "the limit is 1024 bytes"),
         ("site-7/", "it ends with a slash; write 'site-7'"),
         ("site-7//fps", "two slashes in a row; write 'site-7/fps'"),
-        ("//site-7//", "write 'site-7'"),
+        ("//site-7//", "write '/site-7'"),
         ("caf\udce9", "it is not UTF-8; is the terminal or file in another encoding?"),
         ("fps\n", "a newline or another control character; write 'fps'"),
         ("", "the key is empty"),
@@ -35,7 +47,18 @@ def test_key_that_cannot_exist_is_told_with_the_one_that_was_meant(key: str, fau
     assert fault in str(key_fault(key, DEFAULT_LIMITS))
 
 
-@pytest.mark.parametrize("prefix", ["", "site-7", "site-7/", "-", " "])
+def test_path_has_no_leading_slash() -> None:
+    assert "it begins with a slash; write 'a/b'" in str(path_fault("/a/b", DEFAULT_LIMITS))
+
+
+@given(st.binary(min_size=1) | st.text("a/%\n\x85ü", min_size=1).map(str.encode), st.booleans())
+def test_printable_key_has_no_control_character_and_parses_back(key: bytes, escaped: bool) -> None:
+    text = key_to_text(b"bytes://" * escaped + key)
+    assert not re.search(r"[\x00-\x1f\x7f-\x9f]", printable_key(text))
+    assert parse_key(printable_key(text)) == text
+
+
+@pytest.mark.parametrize("prefix", ["", "site-7", "site-7/", "-", " ", "/", "/site-7/"])
 def test_prefix_with_which_a_key_can_begin_has_no_fault(prefix: str) -> None:
     assert prefix_fault(prefix, DEFAULT_LIMITS) is None
 
@@ -43,9 +66,7 @@ def test_prefix_with_which_a_key_can_begin_has_no_fault(prefix: str) -> None:
 @pytest.mark.parametrize(
     ("prefix", "fault"),
     [
-        ("/site-7", "no key begins with '/site-7': .* write 'site-7'"),
         ("site-7//", "write 'site-7/'"),
-        ("/", "leave it out for all keys"),
         ("a\n", "control character"),
     ],
 )

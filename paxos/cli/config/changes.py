@@ -16,6 +16,7 @@ from paxos.cli.config.common import (
     open_store,
     store_options,
 )
+from paxos.cli.config.key_arguments import key_argument, key_hint
 from paxos.cli.config.transaction_document import parse_transaction
 from paxos.cli.config.typed_values import difference, is_as_typed, other_spellings
 from paxos.cli.connect import run
@@ -34,6 +35,7 @@ from statemachines.edge_config.client import (
     TransactionResult,
 )
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, TEXT
+from statemachines.edge_config.keys import printable_key
 
 TAKE_IF_FREE = (
     """echo '{"if": [{"key": "owner", "absent": true}],"""
@@ -59,7 +61,7 @@ TAKE_IF_FREE = (
     ],
     any_text=2,
 )
-@click.argument("key")
+@click.argument("key", callback=key_argument)
 @click.argument("value", required=False)
 @click.option(
     "--file",
@@ -102,6 +104,9 @@ def put(
 
     With an --if option, the write is a compare-and-set: if the condition is false, nothing changes
     and the exit status is 1.
+
+    A key with a trailing or double slash or a control character is rejected as a likely typo. To
+    write it anyway, percent-encode it, as in bytes://site-7/ or bytes://a%00b.
     """
     if (value is None) == (file is None):
         raise click.UsageError("give either a VALUE or --file")
@@ -129,10 +134,10 @@ def put(
     with changes(target):
         result = run(act)
     if isinstance(result, CompareAndSetResult) and not result.succeeded:
-        now = difference(key, result.current, typed)
+        now = difference(printable_key(key), result.current, typed)
         text = f"the condition is false: {now}; nothing was changed"
         report_change(target, "condition_false", result.revision, result.slot, text)
-    report_change(target, "done", result.revision, result.slot, f"put {key}")
+    report_change(target, "done", result.revision, result.slot, f"put {printable_key(key)}")
 
 
 @click.command(
@@ -140,7 +145,7 @@ def put(
     examples=[("delete a key", "paxos config delete site-7/cam-3/fps")],
     any_text=1,
 )
-@click.argument("key")
+@click.argument("key", callback=key_argument)
 @store_options
 def delete(target: Target, *, machine: str, key: str) -> None:
     """Delete KEY.
@@ -148,16 +153,18 @@ def delete(target: Target, *, machine: str, key: str) -> None:
     Exits with status 1 if the key does not exist.
     """
 
-    async def act() -> DeleteResult:
+    async def act() -> tuple[DeleteResult, str]:
         async with open_store(target, machine) as store:
-            return await store.delete(key)
+            result = await store.delete(key)
+            return result, "" if result else await key_hint(store, key)
 
     with changes(target):
-        result = run(act)
+        result, hint = run(act)
     if not result.deleted:
-        text = f"there is no key {key}; nothing was changed"
+        text = f"there is no key {printable_key(key)}; nothing was changed"
+        text = f"{text}. {hint}" if hint else text
         report_change(target, "absent", result.revision, result.slot, text)
-    report_change(target, "done", result.revision, result.slot, f"deleted {key}")
+    report_change(target, "done", result.revision, result.slot, f"deleted {printable_key(key)}")
 
 
 @click.command(

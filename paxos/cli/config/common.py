@@ -19,6 +19,7 @@ from paxos.errors import RequestRefused
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue
 from statemachines.edge_config.format import WAITING
+from statemachines.edge_config.keys import printable_key
 
 
 def store_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -115,7 +116,7 @@ async def open_checked_store(target: Target, machine: str) -> AsyncIterator[Edge
 def item_fields(item: KeyValue) -> dict[str, Any]:
     """Return the stable ``--json`` fields of an existing key."""
     fields = {
-        "key": item.key,
+        "key": printable_key(item.key),
         **value_fields(item.value),
         "content_type": item.content_type,
         "revision": item.mod_revision,

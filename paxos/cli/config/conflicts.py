@@ -17,6 +17,7 @@ from paxos.cli.output import print_json, print_line, value_fields, value_text
 from paxos.cli.standard_streams import stdout_ok
 from paxos.edge.saved_conflicts import read_saved
 from statemachines.edge_config.client import Delete, EdgeConfigClient
+from statemachines.edge_config.keys import printable_key
 from statemachines.edge_config.listing import read_listing
 
 DELETES = 100
@@ -71,11 +72,12 @@ async def _show(target: Target, store: EdgeConfigClient, kept_as: str, *, forget
     for key, site in (await read_saved(store, kept_as)).items():
         item = (await store.get(key)).item
         cluster = None if item is None else item.value
+        name = printable_key(key)
         if target.json:
             both = {"site": value_fields(site), "cluster": value_fields(cluster)}
-            print_json({"key": key, **both, "kept_as": kept_as})
+            print_json({"key": name, **both, "kept_as": printable_key(kept_as)})
         else:
-            print_line(f"{key}  site: {value_text(site)}  cluster: {value_text(cluster)}")
+            print_line(f"{name}  site: {value_text(site)}  cluster: {value_text(cluster)}")
     if forget:
         keys = [kept_as, *[item.key async for item in store.items(f"{kept_as}/")]]
         for start in range(0, len(keys), DELETES):

@@ -19,6 +19,7 @@ from paxos.cli.output import print_json, print_line, print_table, value_text
 from statemachines.common.client import Level
 from statemachines.edge_config.client import KeyValue
 from statemachines.edge_config.inheritance import read_effective
+from statemachines.edge_config.keys import printable_key
 
 
 @click.command(
@@ -56,12 +57,15 @@ def effective(
         async with open_store(target, machine) as store:
             return await read_effective(store, device, level, max_age)
 
-    revision, found = run(act)
+    revision, settings = run(act)
+    found = {printable_key(name): item for name, item in settings.items()}
     if target.json:
         for name, item in found.items():
             print_json({"name": name, **item_fields(item), "store_revision": revision})
     elif explain and found:
-        rows = [(name, value_text(item.value), item.key) for name, item in found.items()]
+        rows = [
+            (name, value_text(item.value), printable_key(item.key)) for name, item in found.items()
+        ]
         print_table(("setting", "value", "from"), rows, device, folds="value")
     else:
         for name, item in found.items():

@@ -17,6 +17,14 @@ from paxos.input.json_document import json_text
 from paxos.input.text import InputInvalid
 from statemachines.edge_config.client import Put
 from statemachines.edge_config.format import BYTES, TEXT
+from statemachines.edge_config.keys import (
+    VerbatimKey,
+    is_native,
+    parse_key,
+    printable_key,
+    stored_key,
+)
+from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 
 _OWN_FIELDS = {"key", "content_type", "revision"}
 _ETCD_HEADER = {"cluster_id", "member_id", "revision", "raft_term"}
@@ -34,11 +42,14 @@ class Found:
         what: A description of the detected format.
         entries: The keys and values.
         remark: An optional note for the user.
+        slash_is_optional: Whether the keys come from a store in which a leading slash is only a
+            convention.
     """
 
     what: str
     entries: list[Put]
     remark: str = ""
+    slash_is_optional: bool = False
 
 
 def text_entry(key: str, value: str) -> Put:
@@ -94,7 +105,7 @@ def _own(rows: Sequence[dict[str, Any]]) -> Found:
             raise InputInvalid("it lists keys without their values; leave out --keys-only")
         else:
             raise InputInvalid(f"{key}: it has no value")
-        entries.append(Put(key, value, content_type))
+        entries.append(_exact(Put(stored_key(parse_key(key)), value, content_type)))
     return Found("keys as `paxos config get --json` and `list --json` print them", entries)
 
 
@@ -111,14 +122,15 @@ def _is_etcd(document: dict[str, Any]) -> bool:
 def _etcd(document: dict[str, Any]) -> Found:
     entries = []
     for row in _field(document, "kvs", list, []):
-        key = _text(_decoded(_field(row, "key", str), "a key"))
-        entries.append(_any_entry(key, _decoded(row.get("value") or "", key)))
+        key = key_to_text(_decoded(_field(row, "key", str), "a key"))
+        value = _decoded(row.get("value") or "", printable_key(key))
+        entries.append(_exact(_any_entry(key, value)))
     missing = _field(document, "count", int, 0) - len(entries)
     options = "--limit" if entries else "--count-only"
     remark = (
         f"{missing} more keys are not in it: it was taken with {options}" if missing > 0 else ""
     )
-    return _without_slash(Found("an export of etcd (etcdctl get -w json)", entries, remark))
+    return Found("an export of etcd (etcdctl get -w json)", entries, remark, slash_is_optional=True)
 
 
 def _is_consul(row: object) -> bool:
@@ -134,18 +146,24 @@ def _consul(rows: Sequence[dict[str, Any]]) -> Found:
             entries.append(_any_entry(key, value))
     folders = len(rows) - len(entries)
     remark = f"{folders} empty folder{'s' * (folders > 1)} left out" if folders else ""
-    return _without_slash(Found("an export of Consul (consul kv export)", entries, remark))
+    return Found("an export of Consul (consul kv export)", entries, remark, slash_is_optional=True)
 
 
-def _without_slash(found: Found) -> Found:
-    """Strip the conventional leading slash of etcd and Consul keys, which is invalid here."""
-    begun = [entry for entry in found.entries if entry.key.startswith("/")]
+def without_slash(found: Found) -> Found:
+    """Strip the conventional leading slash of etcd and Consul keys."""
+    begun = [entry for entry in found.entries if entry.key.startswith("/") and entry.key != "/"]
     # If only some keys have a leading slash, stripping it could make two keys collide.
     if not begun or len(begun) < len(found.entries):
         return found
-    entries = [replace(entry, key=entry.key[1:]) for entry in begun]
-    remark = "removed the leading slash from each key"
+    entries = [replace(entry, key=_after_slash(entry.key)) for entry in begun]
+    remark = "removed the leading slash from each key (to keep it, add --keep-slash)"
     return Found(found.what, entries, "; ".join(filter(None, (found.remark, remark))))
+
+
+def _after_slash(key: str) -> str:
+    if isinstance(key, VerbatimKey):
+        return VerbatimKey(key_to_text(text_to_key(key)[1:]))
+    return key[1:]
 
 
 def _kubernetes(documents: Sequence[dict[str, Any]]) -> Found:
@@ -192,19 +210,19 @@ def _field(row: object, name: str, kind: type[T], default: T | None = None) -> T
     return value
 
 
+def _exact(entry: Put) -> Put:
+    """Exempt an entry that a store has exported from the checks for typed input."""
+    if is_native(entry.key, entry.value) or not entry.key:
+        return entry
+    return replace(entry, key=VerbatimKey(entry.key))
+
+
 def _any_entry(key: str, value: bytes) -> Put:
     try:
         value.decode()
     except UnicodeDecodeError:
         return Put(key, value, BYTES)
     return Put(key, value, TEXT)
-
-
-def _text(data: bytes) -> str:
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        raise InputInvalid(f"the key {data!r} is not text; keys must be UTF-8") from None
 
 
 def _decoded(text: object, where: str) -> bytes:

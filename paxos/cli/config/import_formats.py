@@ -15,7 +15,7 @@ from pathlib import PurePath
 from typing import Final
 
 from paxos.cli.config.import_csv import read_csv
-from paxos.cli.config.import_exports import Found, known_export, listed, text_entry
+from paxos.cli.config.import_exports import Found, known_export, listed, text_entry, without_slash
 from paxos.cli.config.import_ini import read_ini
 from paxos.input.json_document import parse_json_lines, written_number
 from paxos.input.text import InputInvalid
@@ -38,18 +38,22 @@ _SUFFIXES: Final = {
 _ESCAPE_IN_WINDOWS_PATH = re.compile(r'"[A-Za-z]:(?=\\)[^"]*(?<!\\)\\[abfnrtv]').match
 
 
-def read_entries(text: str, name: str, asked: str | None = None) -> Found:
+def read_entries(
+    text: str, name: str, asked: str | None = None, *, keep_slash: bool = False
+) -> Found:
     """Parse a file into keys and values, and report the detected format.
 
     Args:
         text: The file's contents.
         name: The file name, whose extension selects the format.
         asked: A key of ``FORMATS`` that overrides the extension.
+        keep_slash: Whether the keys of an etcd or Consul export keep their leading slash.
 
     Raises:
         InputInvalid, RequestInvalid: The text is not valid in that format, or has an invalid key.
     """
-    return FORMATS[asked or _format_of(text, name)](text)
+    found = FORMATS[asked or _format_of(text, name)](text)
+    return without_slash(found) if found.slash_is_optional and not keep_slash else found
 
 
 def _format_of(text: str, name: str) -> str:

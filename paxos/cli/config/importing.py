@@ -23,7 +23,16 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import changes, report_change
 from paxos.cli.output import print_json, print_line, value_text, warn
-from statemachines.edge_config.client import ImportResult, KeyValue, Put, import_commands
+from statemachines.edge_config.client import (
+    ImportResult,
+    KeyValue,
+    Put,
+    RequestInvalid,
+    import_commands,
+)
+from statemachines.edge_config.format import DEFAULT_LIMITS
+from statemachines.edge_config.keys import VerbatimKey, prefix_fault, printable_key
+from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 
 
 @click.command(
@@ -40,6 +49,10 @@ from statemachines.edge_config.client import ImportResult, KeyValue, Put, import
             "migrate from etcd, below a prefix",
             "etcdctl get --prefix '' -w json | paxos config import - --below old/",
         ),
+        (
+            "migrate from etcd, for programs that will use the gateway",
+            "etcdctl get --prefix '' -w json | paxos config import - --keep-slash",
+        ),
     ],
 )
 @click.argument("file", type=click.File("rb"))
@@ -55,6 +68,11 @@ from statemachines.edge_config.client import ImportResult, KeyValue, Put, import
     metavar="PREFIX",
     help="Prepend PREFIX to every key: with site-7/, fps becomes site-7/fps.",
 )
+@click.option(
+    "--keep-slash",
+    is_flag=True,
+    help="Keep the leading slash of the keys in an etcd or Consul export.",
+)
 @click.option("--dry-run", is_flag=True, help="Show what would change, and write nothing.")
 @store_options
 def import_(
@@ -64,6 +82,7 @@ def import_(
     file: BinaryIO,
     as_format: str | None,
     below: str,
+    keep_slash: bool,
     dry_run: bool,
 ) -> None:
     """Import keys and values from FILE (- for standard input).
@@ -81,7 +100,10 @@ def import_(
     It is safe to repeat an import.
     """
     name = os.fspath(getattr(file, "name", ""))
-    found = read_document(file, lambda text: _checked(read_entries(text, name, as_format), below))
+    found = read_document(
+        file,
+        lambda text: _checked(read_entries(text, name, as_format, keep_slash=keep_slash), below),
+    )
     count = len(found.entries)
     warn(f"read as {found.what}: {count} key{'s' * (count != 1)}")
     if found.remark:
@@ -112,10 +134,20 @@ def import_(
 def _checked(found: Found, below: str) -> Found:
     """Prepend the prefix and validate the entries now, so that an error can name the file."""
     below = f"{below.rstrip('/')}/" if below.strip("/") else ""
-    entries = [replace(entry, key=below + entry.key) for entry in found.entries]
+    entries = found.entries
+    if below:
+        if fault := prefix_fault(below, DEFAULT_LIMITS):
+            raise RequestInvalid(f"--below: {fault}")
+        entries = [replace(entry, key=_below(below, entry.key)) for entry in entries]
     for _ in import_commands(entries):
         pass
     return replace(found, entries=entries)
+
+
+def _below(prefix: str, key: str) -> str:
+    if isinstance(key, VerbatimKey):
+        return VerbatimKey(key_to_text(prefix.encode() + text_to_key(key).removeprefix(b"/")))
+    return prefix + key.removeprefix("/")
 
 
 # --- a dry run ------------------------------------------------------------------------------------
@@ -152,13 +184,13 @@ def _show_changes(target: Target, machine: str, entries: Sequence[Put]) -> None:
 
 
 def _print_change(target: Target, change: str, entry: Put, old: KeyValue | None) -> None:
-    new = value_text(entry.value)
+    key, new = printable_key(entry.key), value_text(entry.value)
     if target.json:
-        fields: dict[str, Any] = {"key": entry.key, "change": change}
+        fields: dict[str, Any] = {"key": key, "change": change}
         print_json(fields | {"old": old and value_text(old.value), "new": new})
     elif old is None:
-        print_line(f"+ {entry.key} = {new}")
+        print_line(f"+ {key} = {new}")
     elif old.value == entry.value:
-        print_line(f"~ {entry.key} = {new} ({old.content_type} -> {entry.content_type})")
+        print_line(f"~ {key} = {new} ({old.content_type} -> {entry.content_type})")
     else:
-        print_line(f"~ {entry.key} = {value_text(old.value)} -> {new}")
+        print_line(f"~ {key} = {value_text(old.value)} -> {new}")

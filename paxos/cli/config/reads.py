@@ -17,6 +17,7 @@ from paxos.cli.config.common import (
     open_store,
     store_options,
 )
+from paxos.cli.config.key_arguments import key_argument, key_hint, prefix_argument, prefix_hint
 from paxos.cli.connect import run, silence_option
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -39,9 +40,8 @@ from statemachines.edge_config.client import (
     KeySummary,
     KeyValue,
 )
-from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.import_export import export_document
-from statemachines.edge_config.keys import prefix_fault
+from statemachines.edge_config.keys import printable_key
 from statemachines.edge_config.listing import Listed, read_listing
 
 
@@ -62,7 +62,7 @@ from statemachines.edge_config.listing import Listed, read_listing
 @level_option
 @max_age_option
 @at_revision_option
-@click.argument("key")
+@click.argument("key", callback=key_argument)
 @click.option("--raw", is_flag=True, help="Print the value's bytes and nothing else.")
 @store_options
 def get(
@@ -87,18 +87,19 @@ def get(
     if raw and target.json:
         raise click.UsageError("give --raw or --json, not both")
 
-    async def act() -> GetResult:
+    async def act() -> tuple[GetResult, str]:
         async with open_store(target, machine) as store:
-            return await store.get(key, at_revision, level, max_age)
+            result = await store.get(key, at_revision, level, max_age)
+            return result, "" if result else await key_hint(store, key)
 
-    result = run(act)
+    result, hint = run(act)
     item: KeyValue | None = result.item
     if target.json:
         print_json(_get_fields(key, item) | _read_at(result))
     elif item is not None:
         print_value(item.value, exact=raw)
     if item is None:
-        raise CommandError(Exit.REFUSED, f"there is no key {key}")
+        raise CommandError(Exit.REFUSED, f"there is no key {printable_key(key)}", hint)
 
 
 def _read_at(answer: GetResult | Listed) -> dict[str, int | float]:
@@ -108,16 +109,8 @@ def _read_at(answer: GetResult | Listed) -> dict[str, int | float]:
 
 def _get_fields(key: str, item: KeyValue | None) -> dict[str, Any]:
     if item is None:
-        return {"key": key, "value": None, "content_type": None, "revision": 0}
+        return {"key": printable_key(key), "value": None, "content_type": None, "revision": 0}
     return item_fields(item)
-
-
-def _bound(_ctx: click.Context, _param: click.Parameter, key: str | None) -> str | None:
-    """Reject a range bound with a misplaced slash, which no key can match."""
-    fault = None if key is None else prefix_fault(key, DEFAULT_LIMITS)
-    if fault is not None:
-        raise click.BadParameter(fault)
-    return key
 
 
 @click.command(
@@ -132,11 +125,17 @@ def _bound(_ctx: click.Context, _param: click.Parameter, key: str | None) -> str
 @level_option
 @max_age_option
 @at_revision_option
-@click.argument("prefix", default="")
+@click.argument("prefix", default="", callback=prefix_argument)
 @click.option(
-    "--start", default="", callback=_bound, metavar="KEY", help="Start at this key (inclusive)."
+    "--start",
+    default="",
+    callback=prefix_argument,
+    metavar="KEY",
+    help="Start at this key (inclusive).",
 )
-@click.option("--stop", callback=_bound, metavar="KEY", help="Stop at this key (exclusive).")
+@click.option(
+    "--stop", callback=prefix_argument, metavar="KEY", help="Stop at this key (exclusive)."
+)
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="List at most N keys.")
 @click.option("-k", "--keys-only", is_flag=True, help="List the keys without their values.")
 @store_options
@@ -157,11 +156,14 @@ def list_(
 
     Keys are sorted, and all are read at the same revision. End PREFIX with a slash to select a
     subtree: site-7/ does not match site-70/.
+
+    A key that is binary or has control characters is shown percent-encoded, as in bytes://a/%00%FF.
+    All commands accept that form.
     """
 
     async def act() -> Listed:
         async with open_store(target, machine) as store:
-            return await read_listing(
+            listed = await read_listing(
                 store,
                 [prefix],
                 start=start,
@@ -172,6 +174,9 @@ def list_(
                 level=level,
                 max_age=max_age,
             )
+            if not listed.items and (hint := await prefix_hint(store, prefix)):
+                warn(hint)
+            return listed
 
     # Read everything before printing, so that a slow consumer does not prolong the read.
     listed = run(act)
@@ -184,18 +189,19 @@ def list_(
 def _print_item(
     target: Target, item: KeyValue | KeySummary, read_at: Mapping[str, int | float]
 ) -> None:
+    key = printable_key(item.key)
     if isinstance(item, KeyValue):
         if target.json:
             print_json({**item_fields(item), **read_at})
         else:
-            print_line(f"{item.key} = {value_text(item.value)}")
+            print_line(f"{key} = {value_text(item.value)}")
     elif target.json:
         revision = item.mod_revision
         size = {"size": item.size, "content_type": item.content_type}
         waiting = {"waiting": True} if item.pending else {}
-        print_json({"key": item.key, **size, "revision": revision, **waiting, **read_at})
+        print_json({"key": key, **size, "revision": revision, **waiting, **read_at})
     else:
-        print_line(item.key)
+        print_line(key)
 
 
 @click.command(
@@ -204,7 +210,7 @@ def _print_item(
     any_text=1,
 )
 @level_option
-@click.argument("key")
+@click.argument("key", callback=key_argument)
 @click.option(
     "--after",
     type=click.IntRange(min=0),
@@ -219,7 +225,7 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
     Exits with status 1 if there are none.
     """
 
-    async def act() -> list[Event]:
+    async def act() -> tuple[list[Event], str]:
         found: list[Event] = []
         start: int | None = after
         async with open_store(target, machine) as store:
@@ -227,17 +233,17 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
                 page = await store.history(key, start, level=level)
                 found += page.events
                 start = page.next_after
-        return found
+            return found, "" if found else await key_hint(store, key)
 
-    events = run(act)
+    events, hint = run(act)
     if target.json:
         for event in events:
             print_json(_event_fields(event))
     elif events:
         rows = [(str(one.revision), one.type, value_text(one.value)) for one in events]
-        print_table(("revision", "change", "value"), rows, key, folds="value")
+        print_table(("revision", "change", "value"), rows, printable_key(key), folds="value")
     if not events:
-        raise CommandError(Exit.REFUSED, f"{key} has no retained history")
+        raise CommandError(Exit.REFUSED, f"{printable_key(key)} has no retained history", hint)
 
 
 @click.command(
@@ -255,7 +261,7 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
         ("wait for the next change of one key", "paxos config watch k --exact --events 1"),
     ],
 )
-@click.argument("prefix", default="")
+@click.argument("prefix", default="", callback=prefix_argument)
 @click.option(
     "--from-revision",
     type=click.IntRange(min=1),
@@ -305,6 +311,8 @@ def watch(
                 after = from_revision - 1
             if present:
                 after = await _show_present(target, store, prefix, exact)
+            if hint := await prefix_hint(store, prefix):
+                warn(hint)
             shown = last = 0
             async for batch in store.watch_batches(prefix, after=after, exact=exact):
                 for event in batch.events:
@@ -336,11 +344,12 @@ def _print_event(target: Target, event: Event) -> None:
         print_json(_event_fields(event))
     else:
         text = "" if event.value is None else f" = {value_text(event.value)}"
-        print_line(f"{event.revision}  {event.type}  {event.key}{text}")
+        print_line(f"{event.revision}  {event.type}  {printable_key(event.key)}{text}")
 
 
 def _event_fields(event: Event) -> dict[str, Any]:
-    fields: dict[str, Any] = {"revision": event.revision, "type": event.type, "key": event.key}
+    key = printable_key(event.key)
+    fields: dict[str, Any] = {"revision": event.revision, "type": event.type, "key": key}
     return fields | value_fields(event.value) | {"content_type": event.content_type or None}
 
 
@@ -353,7 +362,7 @@ def _event_fields(event: Event) -> dict[str, Any]:
 )
 @level_option
 @at_revision_option
-@click.argument("prefix", default="")
+@click.argument("prefix", default="", callback=prefix_argument)
 @click.option(
     "--output",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -378,6 +387,8 @@ def export(
     async def act() -> list[KeyValue]:
         async with open_store(target, machine) as store:
             listed = await read_listing(store, [prefix], revision=at_revision, level=level)
+            if not listed.items and (hint := await prefix_hint(store, prefix)):
+                warn(hint)
             return list(listed.items)
 
     document = export_document(run(act))

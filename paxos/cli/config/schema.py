@@ -19,6 +19,7 @@ from paxos.cli.output import print_json, print_line, print_value, warn
 from paxos.fleet.schemas import Schemas
 from paxos.fleet.validating_store import SchemaViolation
 from paxos.input.json_document import parse_json
+from statemachines.edge_config.keys import printable_key
 
 WHOLE_NUMBER = """echo '{"type": "integer", "minimum": 1}' | paxos config schema set"""
 
@@ -180,6 +181,8 @@ def _report_violations(target: Target, misfits: Sequence[SchemaViolation]) -> No
     for misfit in misfits:
         if target.json:
             faults = [{"place": fault.place, "text": fault.text} for fault in misfit.faults]
-            print_json({"key": misfit.key, "prefix": misfit.prefix, "faults": faults})
+            print_json(
+                {"key": printable_key(misfit.key), "prefix": misfit.prefix, "faults": faults}
+            )
         else:
             warn(str(misfit))

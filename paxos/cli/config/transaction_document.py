@@ -24,6 +24,7 @@ from statemachines.edge_config.client import (
     json_value,
 )
 from statemachines.edge_config.format import BYTES, JSON, TEXT
+from statemachines.edge_config.keys import parse_key
 
 SECTIONS = ("if", "then", "else")
 NUMBERS = ("revision", "created", "version")
@@ -80,7 +81,7 @@ def _each(
 
 
 def _condition(entry: dict[str, Any]) -> Condition:
-    key = _text(entry, "key")
+    key = parse_key(_text(entry, "key"))
     comparison = entry.pop("comparison", "==")
     if len(entry) != 1:
         raise RequestInvalid(
@@ -108,7 +109,7 @@ def _operation(entry: dict[str, Any]) -> Operation:
     kinds = [kind for kind in ("put", "delete", "get") if kind in entry]
     if len(kinds) != 1:
         raise RequestInvalid('an operation has exactly one of "put", "delete" and "get", a key')
-    key = _text(entry, kinds[0])
+    key = parse_key(_text(entry, kinds[0]))
     if kinds == ["put"]:
         return _put(key, entry)
     if entry:

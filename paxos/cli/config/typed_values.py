@@ -19,6 +19,7 @@ from statemachines.edge_config.client import (
     TransactionResult,
 )
 from statemachines.edge_config.format import JSON
+from statemachines.edge_config.keys import printable_key
 
 SHOWN_MAX = 80
 """Maximum number of characters of a value to quote in a message."""
@@ -73,8 +74,9 @@ async def other_spellings(
         if field == "value" and comparison == "==" and isinstance(operand, bytes):
             item = (await store.get(key, before)).item
             if item is not None and item.value != operand and is_as_typed(item, operand):
+                name = printable_key(key)
                 told.append(
-                    f"{key} is {shown(item.value)}, not {shown(operand)}: write"
-                    f' {{"key": {json_text(key)}, "json": {item.value.decode()}}} to compare it'
+                    f"{name} is {shown(item.value)}, not {shown(operand)}: write"
+                    f' {{"key": {json_text(name)}, "json": {item.value.decode()}}} to compare it'
                 )
     return told

@@ -1,0 +1,84 @@
+"""The choice of a request's format, such that old nodes accept every request that they can serve.
+
+A request that names only paths is sent in format 1, and any other in format 2, which nodes up to
+release 0.5.0 reject. A query that could also *return* other keys is sent in a form that old nodes
+read as format 1, and newer ones as format 2. Falling back after an error would not work: a watch
+that is pending during an upgrade is resent unchanged, and would then miss those keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from paxos.core.state_machine import CommandFailed
+from statemachines.common.requests import RequestInvalid, check, request
+from statemachines.edge_config import format as form
+from statemachines.edge_config.format import (
+    FORMAT,
+    FORMAT_ANY_KEY,
+    EdgeConfigLimits,
+    any_key_limits,
+)
+from statemachines.edge_config.keys import VerbatimKey, escape_key, key_fault, stored_key
+
+_EITHER_FORMAT: Final = b"\xcc\x01"
+"""The number 1 in msgpack's two-byte encoding."""
+
+
+def unfiltered_query(number: int, kind: int, *fields: object) -> bytes:
+    """Encode a query from which no key is hidden. ``number`` is the format that its fields need."""
+    plain = request(number, kind, *fields)
+    return plain[:1] + _EITHER_FORMAT + plain[2:] if number == FORMAT else plain
+
+
+def lowest_format(validate: Callable[[EdgeConfigLimits], object], limits: EdgeConfigLimits) -> int:
+    """Return the lowest format with whose limits ``validate`` succeeds.
+
+    Raises:
+        RequestInvalid: It fails in both.
+    """
+    try:
+        validate(limits)
+    except (CommandFailed, RequestInvalid):
+        check(validate, any_key_limits(limits))
+        return FORMAT_ANY_KEY
+    return FORMAT
+
+
+def named_key(key: object, limits: EdgeConfigLimits) -> tuple[int, str]:
+    """Validate a key to read, compare or delete. Return its format and its text in the store."""
+    if not isinstance(key, str) or not key:
+        raise RequestInvalid(key_fault(key, limits))
+    text = stored_key(key)
+    return lowest_format(lambda each: form.check_key(text, each), limits), text
+
+
+def check_written(key: str, value: bytes, limits: EdgeConfigLimits, *, exists: bool) -> None:
+    """Reject a write with a likely typo or above the native limits, unless its key is verbatim.
+
+    ``exists`` is whether the write has a condition that fails for a new key.
+    """
+    if isinstance(key, VerbatimKey):
+        return
+    if not exists and (fault := key_fault(key, limits)):
+        if fault.startswith("bad key"):
+            escaped = escape_key(stored_key(key))
+            fault += f" (if the key is intended: {escaped}, or VerbatimKey in Python)"
+        raise RequestInvalid(fault)
+    check(form.check_value, value, limits)
+
+
+def prefix_format(prefix: str, limits: EdgeConfigLimits) -> int:
+    """Validate a prefix and return its format.
+
+    A prefix that no path can match gets format 2, so that an old node rejects it instead of
+    reporting that there are no such keys.
+    """
+    number = bound_format(prefix, limits)
+    return FORMAT_ANY_KEY if prefix[:1] == "/" or "//" in prefix else number
+
+
+def bound_format(bound: str, limits: EdgeConfigLimits) -> int:
+    """Validate the start or end of a range and return its format."""
+    return lowest_format(lambda each: form.check_pattern(bound, each), limits)
