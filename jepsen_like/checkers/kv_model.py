@@ -9,14 +9,15 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Iterable, Iterator
+from copy import copy
 from dataclasses import replace
 from itertools import combinations, product
 
+from paxos.core.state_machine import CommandFailed
 from statemachines.edge_config.kv import types as kv
+from statemachines.edge_config.kv.types import Operation, Result
 
 Keyspace = dict[bytes, kv.KeyValue]
-Operation = kv.Range | kv.Put | kv.DeleteRange | kv.Txn
-Result = kv.RangeResult | kv.PutResult | kv.DeleteResult | kv.TxnResult
 
 SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
 COMPARE_FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
@@ -30,7 +31,7 @@ ABSENT = kv.KeyValue(b"", b"", 0, 0, 0, 0)
 class Rejected(Exception):
     """A request must fail. If several ``errors`` apply, the store may report any of them."""
 
-    def __init__(self, *errors: type[kv.KvError]) -> None:
+    def __init__(self, *errors: type[CommandFailed]) -> None:
         super().__init__(" or ".join(error.__name__ for error in errors))
         self.errors = errors
 
@@ -47,19 +48,27 @@ class KvModel:
         states: The keyspace at each revision. The states are never modified.
         changed: The keys that each revision changed, in order.
         compacted: The highest revision passed to ``compact``.
+        oldest: The revision after which all events are retained.
         leases: The IDs of the live leases.
     """
 
     def __init__(self) -> None:
         self.states: list[Keyspace] = [{}]
         self.changed: list[list[bytes]] = [[]]
-        self.compacted = 0
+        self.compacted = -1
+        self.oldest = 0
         self.leases: set[int] = set()
 
     @property
     def revision(self) -> int:
         """The revision that etcd's clients see. An empty store is at revision 1."""
         return max(1, len(self.states) - 1)
+
+    def frozen(self) -> KvModel:
+        """Return a copy that later requests do not change."""
+        other = copy(self)
+        other.states, other.changed, other.leases = [*self.states], [*self.changed], {*self.leases}
+        return other
 
     def attached(self, lease: int) -> list[bytes]:
         """Return the keys of a lease, in order."""
@@ -78,10 +87,15 @@ class KvModel:
         draft = _Draft(self, len(self.states) if is_native else self.revision + 1)
         result = draft.run(request)
         if draft.changed:
-            if draft.next_revision > len(self.states):
-                self._commit({}, [])
+            if not is_native:
+                self.begin()
             self._commit(draft.state, draft.changed)
         return result
+
+    def begin(self) -> None:
+        """Leave revision 1 empty, unless a native write has taken it."""
+        if len(self.states) == 1:
+            self._commit({}, [])
 
     def end_lease(self, lease: int) -> None:
         """End a lease, and delete its keys at one revision."""
@@ -97,9 +111,9 @@ class KvModel:
         """
         if revision > self.revision:
             raise Rejected(kv.FutureRevision)
-        if revision <= self.compacted:
+        if revision <= self.compacted or revision < self.oldest:
             raise Rejected(kv.KeyCompacted)
-        self.compacted = revision
+        self.compacted, self.oldest = revision, max(self.oldest, revision - 1)
 
     def events(self, start: bytes, end: bytes, after: int, through: int) -> list[kv.Event]:
         """Return the events of a key range in the revisions (after, through]."""
@@ -148,7 +162,7 @@ class KvModel:
         elif isinstance(leaf, kv.Range):
             if leaf.revision > self.revision:
                 yield kv.FutureRevision
-            if 0 < leaf.revision < self.compacted:
+            if 0 < leaf.revision < max(self.compacted, self.oldest):
                 yield kv.KeyCompacted
 
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from dataclasses import replace
 
 from jepsen_like.sim import membership_plans as changes
 from jepsen_like.sim.administrator import Administrator, Task
 from jepsen_like.sim.node import SimNode
-from paxos.core.config import Configuration, Member, Part
+from paxos.core.config import FEATURE, Configuration, Member, Part
 from paxos.core.messages import TakeSnapshot, TransferLeader
 
 TaskOf = Callable[[Administrator, random.Random], Task]
@@ -121,6 +122,25 @@ def transfer_leader(admin: Administrator, rng: random.Random) -> Task:
 def take_snapshot(_admin: Administrator, _rng: random.Random) -> Task:
     """Request an immediate snapshot from some node."""
     yield TakeSnapshot(0)
+
+
+def upgrade_soon(admin: Administrator, rng: random.Random) -> None:
+    """Keep trying to raise the feature level, until the cluster is at the highest one."""
+    world, timeline = admin.cluster.world, admin.cluster.invariants.timeline
+
+    def raised(latest: Configuration) -> Configuration:
+        return replace(latest, version=latest.version + 1, feature=FEATURE)
+
+    def upgrade() -> Task:
+        if timeline.latest.feature < FEATURE:
+            yield raised
+
+    def attempt() -> None:
+        admin.take(upgrade, lambda: None)
+        upgrade_soon(admin, rng)
+
+    if timeline.latest.feature < FEATURE:
+        world.after(4 * rng.random() * world.plan.timing.election_timeout_s, attempt)
 
 
 def _is_member(admin: Administrator, node: SimNode) -> bool:

@@ -31,6 +31,7 @@ class Mark:
 
 
 _ROLLOUTS = "test_rollouts_reach_every_situation_around_a_version_change"
+_KV = "test_etcd_workload_reaches_upgrades_outages_and_compactions"
 
 MARKS = (
     # Phase 1.
@@ -146,6 +147,28 @@ MARKS = (
         "right was missing",
         "a request must be authorized against the ACL in effect at its slot",
         example="test_simulated_clients_do_what_the_log_allows_them_and_no_more",
+    ),
+    # The etcd workload.
+    Mark(
+        "etcd request was refused before the upgrade",
+        "other nodes may not know the command",
+        example=_KV,
+    ),
+    Mark(
+        "etcd request was applied after the upgrade",
+        "all replicas must switch at the same slot",
+        example=_KV,
+    ),
+    Mark("lease expired", "a lease that nobody renews must end, and not before its TTL"),
+    Mark(
+        "lease outlived an outage",
+        "its holder could not renew it while there was no leader",
+        example=_KV,
+    ),
+    Mark(
+        "watch fell behind a compaction",
+        "the watcher must be told that it has missed events",
+        example=_KV,
     ),
     # Snapshots.
     Mark("snapshot outran the log", "a node needs slots that its peers have compacted"),

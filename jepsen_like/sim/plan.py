@@ -10,7 +10,8 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
-from paxos.core.config import FEATURE, FEATURE_COPIES, FEATURE_FIRST
+from jepsen_like.sim.rng import stream
+from paxos.core.config import FEATURE, FEATURE_COPIES, FEATURE_FIRST, FEATURE_KV
 from paxos.core.limits import Limits, Timing
 
 SPELLS = (
@@ -73,6 +74,12 @@ READER_SHARE = 0.4
 
 This choice does not use the random stream that generates the main plan.
 """
+
+KV_SHARE = 0.1
+"""Fraction of eligible seeds of the default profile that add the etcd workload."""
+
+KV_UPGRADE_SHARE = 0.3
+"""Fraction of those that start below ``FEATURE_KV``, and raise the level during the faults."""
 
 REAL_LOG_ONLY = (*ROT, "second process")
 """Faults that require the production log, since ``SimDisk`` has no bit rot or directory lock."""
@@ -163,6 +170,7 @@ class Plan:
         reader: Whether an extra read-only client reads from any replica.
         rights: Whether clients authenticate and run only the ACL workload.
         versions: Whether nodes run a typed state machine whose code changes during the run.
+        kv: Whether all clients but the first send etcd's requests to a configuration store.
     """
 
     nodes: int
@@ -211,11 +219,14 @@ class Plan:
     reader: bool = False
     rights: bool = False
     versions: bool = False
+    kv: bool = False
 
 
 def draw_plan_of(profile: str, seed: int) -> Plan:
     """Generate the plan for a seed in one of ``PROFILES``."""
-    plan = draw_plan(seed)
+    if profile == PROFILES[0]:
+        return draw_plan(seed)
+    plan = _draw_common(seed)
     if profile == "tasks":
         # A task log run would test little if it exceeded the session or storage limits.
         return replace(
@@ -269,6 +280,19 @@ def _churning(seed: int, plan: Plan) -> Plan:
 
 def draw_plan(seed: int) -> Plan:
     """Generate the plan for a seed in the default profile."""
+    plan, rng = _draw_common(seed), stream(seed, "kv")
+    if rng.random() >= KV_SHARE or plan.feature < FEATURE_KV or plan.beyond:
+        return plan
+    upgrades = rng.random() < KV_UPGRADE_SHARE
+    return replace(
+        plan,
+        kv=True,
+        feature=FEATURE_KV - 1 if upgrades else plan.feature,
+        think_s=2 * plan.think_s / (1 + plan.burst),  # a turn has one request instead of a burst
+    )
+
+
+def _draw_common(seed: int) -> Plan:
     plan = _draw_any(seed)
     rng = random.Random(seed * 7919 + 2)
     if rng.random() < COPIES_SHARE and plan.faults and plan.feature >= FEATURE_COPIES:

@@ -121,9 +121,10 @@ class Observed:
         return None if self._timed is None else self._timed.due()
 
     def pass_time(self, at: Stamp) -> None:
-        """Delegate to the wrapped state machine."""
+        """Fire the timers and report that they fired."""
         if self._timed is not None:
             self._timed.pass_time(at)
+            self._runs_of.ticked(self._name, at)
 
     def command_needs(self, command: bytes) -> Iterable[Need | Ownership]:
         """Delegate to the wrapped state machine."""

@@ -277,6 +277,7 @@ def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
             p, clients=min(c, p.clients), watchers=min(c, p.watchers)
         )
     yield lambda p: replace(p, reader=False)
+    yield lambda p: replace(p, kv=False)
     yield lambda p: replace(p, keys=1)
     yield lambda p: replace(p, burst=1)
     yield lambda p: replace(p, outstanding=1)

@@ -16,13 +16,16 @@ from functools import partial
 
 from jepsen_like.checkers.fencing import Fence
 from jepsen_like.checkers.rights import Charter
+from jepsen_like.sim.admin_steps import upgrade_soon
 from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.client import SimClient
 from jepsen_like.sim.client_driver import Caller
-from jepsen_like.sim.cluster import Cluster
+from jepsen_like.sim.cluster import Cluster, Machines
 from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.faults.targets import Site
 from jepsen_like.sim.invariants import Violation, require
+from jepsen_like.sim.invariants.kv import KvLog, with_kv_store
+from jepsen_like.sim.kv_client import KvWorker
 from jepsen_like.sim.lock_client import LockClient
 from jepsen_like.sim.nemesis import Nemesis
 from jepsen_like.sim.node import SimNode
@@ -157,7 +160,9 @@ class Simulation:
         self.world = world
         self._plan = plan
         numbered = plan.locks or plan.rights  # both use a store with numbered commands
-        machines = partial(make_machines, plan.edge_config, plan.task_log, numbered)
+        machines: Machines = partial(make_machines, plan.edge_config, plan.task_log, numbered)
+        if plan.kv:
+            machines = partial(with_kv_store, machines)
         self._cluster = Cluster(
             world, factory, partial(machines_of, 1) if plan.versions else machines
         )
@@ -171,6 +176,7 @@ class Simulation:
         # Traced runs also record the history, which reports display.
         self.recorder = Recorder(world) if plan.recorded or world.tracing else None
         self._board = TaskBoard(world) if plan.task_log else None
+        self._kv = KvLog(self._invariants) if plan.kv else None
         self._fence = Fence()
         self._charter = Charter()
         self._clients = [self._make_client(caller, schedule) for caller in callers]
@@ -193,6 +199,8 @@ class Simulation:
             return LockClient(self.world, caller, schedule, self._invariants, self._fence)
         if self._plan.rights:
             return RightsClient(self.world, caller, schedule, self._invariants, self._charter)
+        if self._kv is not None and caller.number > 1:
+            return KvWorker(self.world, caller, schedule, histories, self._kv)
         if self._board is not None:
             return TaskClient(self.world, caller, schedule, histories, self._board)
         return SimClient(
@@ -286,6 +294,8 @@ class Simulation:
         for client in self._clients:
             client.start()
         self._nemesis.start()
+        if self._kv is not None:
+            upgrade_soon(self._admin, stream(self.world.seed, "upgrade"))
         if self._rollout is not None:
             self._rollout.start()
 

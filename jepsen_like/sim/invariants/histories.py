@@ -85,13 +85,19 @@ class Histories:
         client: int = 0,
     ) -> None:
         """Check a read result. ``floor`` is the minimum slot for its consistency level."""
+        self.read_at(query, floor, slot, linearizable, client)
+        text = "a read of {!r} at slot {} returned {!r}, but the log has {!r}"
+        expected = self._machines.value_at(query, slot)
+        require(data == expected, 11, text, query, slot, data, expected)
+
+    def read_at(
+        self, query: bytes, floor: Slot, slot: Slot, linearizable: bool, client: int = 0
+    ) -> None:
+        """Check only the slot that a read reflects."""
         text = (
             "a read of {!r} reflects slot {}, but its consistency level requires at least slot {}"
         )
         require(slot >= floor, 11, text, query, slot, floor)
-        text = "a read of {!r} at slot {} returned {!r}, but the log has {!r}"
-        expected = self._machines.value_at(query, slot)
-        require(data == expected, 11, text, query, slot, data, expected)
         if linearizable:
             self.ended_through = max(self.ended_through, slot)
         self._saw(client, slot)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from jepsen_like.sim.invariants.facts import NodeFacts
 from jepsen_like.sim.invariants.ledger import Ledger
@@ -44,6 +44,16 @@ def describe(error: Exception, at: Stamp) -> bytes:
     return f"{prefix}{type(error).__qualname__}".encode()
 
 
+class Observer(Protocol):
+    """A checker that follows one reference state machine. It is called after each of its steps."""
+
+    def ticked(self, at: Stamp) -> None:
+        """Check the timers that fired."""
+
+    def ran(self, ran: Ran) -> None:
+        """Check an applied command."""
+
+
 class StateMachines:
     """The reference log of applied commands.
 
@@ -53,6 +63,7 @@ class StateMachines:
 
     Attributes:
         canonical: If set, maps the wordings of an error text in different releases to one.
+        observers: Further checkers, by the name of their state machine.
     """
 
     def __init__(self, ledger: Ledger, models: Mapping[str, StateMachine]) -> None:
@@ -61,6 +72,8 @@ class StateMachines:
         self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
         self.canonical: Callable[[bytes], bytes] | None = None
+        self.observers: dict[str, Observer] = {}
+        self._ticked: dict[str, Slot] = {}  # the last slot at which each machine's timers fired
         self._ledger = ledger
         self._slots: list[Slot] = []  # the slot of each entry in ``ran``
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query
@@ -85,6 +98,14 @@ class StateMachines:
             ran = Ran(machine, at, command, result, failed)
             text = "applied command {} on {} is: {}; but on another node it is: {}"
             require(False, 6, text, index + 1, facts.voter, ran, self.ran[index])
+
+    def ticked(self, machine: str, at: Stamp) -> None:
+        """Fire the reference's timers too, because their effect may depend on how late they are."""
+        observer = self.observers.get(machine)
+        if observer is not None and at.slot > self._ticked.get(machine, 0):
+            self._ticked[machine] = at.slot
+            pass_time(self.models[machine], at)
+            observer.ticked(at)
 
     def restored(self, facts: NodeFacts) -> None:
         """Skip the commands covered by the snapshot that a node restored."""
@@ -112,6 +133,8 @@ class StateMachines:
         self.ran.append(ran)
         self._slots.append(at.slot)
         self._compare_model(ran)
+        if ran.machine in self.observers:
+            self.observers[ran.machine].ran(ran)
         if ran.machine == REGISTERS and not ran.failed:
             self._remember(at.slot, command)
 

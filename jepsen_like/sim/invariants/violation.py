@@ -26,6 +26,7 @@ NAMES = {
     18: "no response is older than its reported age",
     19: "requests are authorized according to the ACL",
     20: "a state machine version takes effect at one slot, once every member supports it",
+    21: "the configuration store follows etcd's semantics for keys and leases",
 }
 
 

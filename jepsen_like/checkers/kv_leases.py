@@ -1,0 +1,56 @@
+"""The interval in which each lease may expire, derived from the timestamps of the log.
+
+A native lease expires exactly one TTL after its last renewal. A lease granted through etcd's API
+gets its full TTL again after an outage. An outage shows in the log as a gap between timestamps. The
+store samples the time, so a gap between ``GAP_IGNORED`` and ``GAP_NOTICED`` may or may not count.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+SECOND = 1_000_000
+GAP_IGNORED = SECOND // 2
+GAP_NOTICED = SECOND
+RESTARTS = 3
+"""After this many outages without a renewal, a lease is extended only by the time that it lost."""
+
+
+@dataclass(slots=True)
+class Term:
+    """One lease since its last renewal. Times are replicated time, in microseconds.
+
+    Attributes:
+        ttl: The granted TTL.
+        survives: Whether outages extend it.
+        renewed: When it was last granted or renewed.
+        earliest: It must not expire before this time.
+        latest: It must expire in the first slot that reaches this time.
+        outages_min: The number of gaps that the store must have noticed.
+        outages_max: The number of gaps that the store may have noticed.
+    """
+
+    ttl: int
+    survives: bool
+    renewed: int
+    earliest: int
+    latest: int
+    outages_min: int = 0
+    outages_max: int = 0
+
+    @classmethod
+    def starting(cls, now: int, ttl: int, survives: bool) -> Term:
+        """Return the term of a lease that is granted or renewed at ``now``."""
+        return cls(ttl, survives, now, now + ttl, now + ttl)
+
+    def pass_gap(self, before: int, now: int) -> None:
+        """Account for two consecutive timestamps of the log."""
+        gap, full = now - before, now + self.ttl
+        if not self.survives or gap <= GAP_IGNORED:
+            return
+        self.latest = full if self.outages_min < RESTARTS else min(full, self.latest + gap)
+        if gap > GAP_NOTICED:
+            extended = min(full, self.earliest + gap - GAP_IGNORED)
+            self.earliest = full if self.outages_max < RESTARTS else extended
+            self.outages_min += 1
+        self.outages_max += 1

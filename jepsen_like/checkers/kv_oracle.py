@@ -1,0 +1,262 @@
+"""An oracle that follows the log of a configuration store, and checks each result against etcd's.
+
+``KvModel`` gives the keys and ``Term`` the lease times. Where the store has a choice (a lease ID,
+or the moment of an expiry), the oracle checks that choice and then adopts it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import msgpack
+
+from jepsen_like.checkers.kv_commands import Command, Compact, Grant, Native, NativeWrite, OnLease
+from jepsen_like.checkers.kv_leases import SECOND, Term
+from jepsen_like.checkers.kv_model import KvModel, Rejected
+from paxos.core.config import FEATURE_KV
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.edge_config import format as form
+from statemachines.edge_config.kv import calls, requests
+from statemachines.edge_config.kv import types as kv
+from statemachines.edge_config.kv.keys import text_to_key
+from statemachines.edge_config.machine import EdgeConfig
+
+TTL_MIN_S = 2
+COUNTED_MAX = 2**20
+"""Workloads choose lease IDs well below this number, or far out of the counter's way."""
+
+UNKNOWN_FORMAT = "malformed: unknown format; this node knows format 1"
+"""The result of every format 2 command on release 0.5.0, and so at every level below 7."""
+
+Response = bytes | CommandFailed
+
+
+class Mismatch(Exception):
+    """The store differs from the model."""
+
+
+def expect(what: object, found: object, expected: object) -> None:
+    """Raise ``Mismatch`` unless the two are equal."""
+    if found != expected:
+        raise Mismatch(f"{what} returned {found!r}, but the model has {expected!r}")
+
+
+def check_response(what: object, response: Response, check: Callable[[bytes], None]) -> None:
+    """Check a response. ``check`` raises ``Rejected`` if the request must fail.
+
+    A failure reaches ``check`` as empty bytes, which it must not decode before it has asked the
+    model.
+    """
+    try:
+        check(response if isinstance(response, bytes) else b"")
+    except Rejected as rejected:
+        found = response if isinstance(response, bytes) else calls.decode_failure(response)
+        if type(found) not in rejected.errors:
+            raise Mismatch(f"{what} returned {found!r}, but must raise {rejected}") from None
+    except Mismatch:
+        if isinstance(response, bytes):
+            raise
+        raise Mismatch(f"{what} must succeed, but failed: {response}") from None
+
+
+def check_read(model: KvModel, read: kv.Operation, response: Response) -> None:
+    """Check the response to a query that ``calls.read_query`` encoded."""
+
+    def check(data: bytes) -> None:
+        expected = model.run(read)
+        expect(read, data and calls.decode_result(data), expected)
+
+    check_response(read, response, check)
+
+
+def is_native(command: Command) -> bool:
+    """Return whether release 0.5.0 knows a command."""
+    return isinstance(command, Native) or (
+        isinstance(command, NativeWrite) and command.format == form.FORMAT
+    )
+
+
+class KvOracle:
+    """The expected state of one store.
+
+    Attributes:
+        model: The keys and their history.
+        terms: The live leases.
+        now: The latest timestamp.
+    """
+
+    def __init__(self) -> None:
+        self.model = KvModel()
+        self.terms: dict[int, Term] = {}
+        self.now = 0
+        self._issued: set[int] = set()  # every lease ID so far
+        self._reused: set[int] = set()  # live IDs that a native client may hold from the past
+        self._unrecorded: list[kv.KeyValue] = []  # leased keys from before ``_has_begun``
+        self._has_begun = False  # whether one of etcd's commands has succeeded
+
+    # --- time ---
+
+    def pass_time(self, now: int, store: EdgeConfig | None = None) -> list[Term]:
+        """Advance to the timestamp of the next slot, and return the leases that have expired.
+
+        Args:
+            now: The timestamp.
+            store: The store after its timers fired in this slot, or None if none fired.
+
+        Raises:
+            Mismatch: A lease has ended too early, or has not ended in time.
+        """
+        before, self.now = self.now, max(self.now, now)
+        # No query lists the leases, and the command that does would change an unused store.
+        live = self.terms if store is None else store._leases
+        for lease, term in self.terms.items():
+            term.pass_gap(before, self.now)
+            if lease in live and self.now >= term.latest:
+                raise Mismatch(f"lease {lease} has not expired at {self.now}: {term}")
+            if lease not in live and self.now < term.earliest:
+                raise Mismatch(f"lease {lease} expired early, at {self.now}: {term}")
+        ended = [lease for lease in self.terms if lease not in live]
+        if len(ended) > 1 and store is not None:
+            order = self._next_deletions(store)
+            ended.sort(key=lambda lease: order.index(lease) if lease in order else -1)
+        return [self._end(lease) for lease in ended]
+
+    def _next_deletions(self, store: EdgeConfig) -> list[int]:
+        """Return the lease of each key that the store has changed and the model has not."""
+        state, through = self.model.states[-1], len(self.model.states) - 1
+        order: list[int] = []
+        while True:
+            query = calls.changes_query(b"\0", b"\0", through)
+            page, is_cut = calls.decode_changes(store.query(query))
+            order += [state[each.kv.key].lease for each in page.events if each.kv.key in state]
+            through = page.through + bool(is_cut)
+            if through >= page.revision:
+                return order
+
+    # --- commands ---
+
+    def applied(self, command: Command, at: Stamp, response: Response) -> None:
+        """Apply a command to the model, and check the store's response.
+
+        Raises:
+            Mismatch: The response is wrong.
+        """
+        if at.feature < FEATURE_KV and not is_native(command):
+            expect(command, repr(response), repr(CommandFailed(UNKNOWN_FORMAT)))
+            return
+        check_response(command, response, lambda data: self._check(command, data))
+        self._forget_leases()
+        if isinstance(response, bytes) and not isinstance(command, Native | NativeWrite):
+            self._has_begun = True
+            self.model.begin()
+        if not self._has_begun:
+            self._unrecorded = [each for each in self.model.states[-1].values() if each.lease]
+
+    def _check(self, command: Command, data: bytes) -> None:
+        if isinstance(command, kv.Operation):
+            result = self.model.run(command)
+            expect(command, data and calls.decode_result(data), result)
+            return
+        found: list[Any] = msgpack.unpackb(data)[1:] if data else []
+        expected: list[Any]
+        match command:
+            case Grant(seconds, chosen):
+                seconds = max(seconds, TTL_MIN_S)
+                lease = self._grant(chosen, found, seconds * SECOND, survives=True)
+                expected = [self.model.revision, lease, seconds]
+            case OnLease():
+                expected = self._on_lease(command, found)
+            case Compact(revision):
+                self.model.compact(revision)
+                expected = [self.model.revision]
+            case NativeWrite():
+                expected = self._native_write(command)
+            case Native():
+                expected = self._native(command, found)
+        expect(command, found, expected)
+
+    def _grant(self, chosen: int, found: list[Any], ttl: int, *, survives: bool) -> int:
+        if chosen in self.terms:
+            raise Rejected(kv.LeaseExists)
+        lease: int = chosen or (found[1] if found else 0)
+        if not chosen and (lease <= 0 or lease in self._issued):
+            raise Mismatch(f"the store assigned the lease ID {lease}, which is not a new one")
+        if any(0 < chosen <= each < COUNTED_MAX for each in self._issued):
+            self._reused.add(lease)
+        self._issued.add(lease)
+        self.model.leases.add(lease)
+        self.terms[lease] = Term.starting(self.now, ttl, survives)
+        return lease
+
+    def _on_lease(self, command: OnLease, found: list[Any]) -> list[Any]:
+        lease, model = command.lease, self.model
+        term = self.terms.get(lease)
+        if command.kind == requests.REVOKE:
+            if term is None:
+                raise Rejected(kv.LeaseNotFound)
+            self._end(lease)
+            return [model.revision]
+        granted = 0 if term is None else -(-term.ttl // SECOND)
+        if command.kind == requests.KEEP_ALIVE:
+            if term is not None:
+                self._renew(lease)
+            return [model.revision, granted]
+        if term is None or not found:
+            return [model.revision, -1, 0, []]
+        least, most = ((end - self.now) // SECOND for end in (term.earliest, term.latest))
+        found[3] = list(map(text_to_key, found[3]))
+        return [model.revision, max(least, min(found[1], most), 0), granted, model.attached(lease)]
+
+    def _native_write(self, write: NativeWrite) -> list[Any]:
+        if write.value is None:
+            existed = write.key in self.model.states[-1]
+            self.model.run(kv.DeleteRange(write.key), is_native=True)
+            return [self._native_revision, existed]
+        if write.lease in self._reused:
+            raise Rejected(kv.LeaseNotFound)
+        self.model.run(kv.Put(write.key, write.value, write.lease), is_native=True)
+        return [True, self._native_revision, [True]] if write.lease else [self._native_revision]
+
+    def _native(self, command: Native, found: list[Any]) -> list[Any]:
+        number = command.argument
+        if command.kind == form.GRANT:
+            return [self._native_revision, self._grant(0, found, number, survives=False)]
+        if command.kind == form.COMPACT:
+            if number > self._native_revision:
+                raise Rejected(kv.FutureRevision)
+            self.model.oldest = max(self.model.oldest, number)
+            return [self.model.oldest]
+        is_held = number in self.terms and number not in self._reused
+        if command.kind == form.RENEW:
+            if not is_held:
+                raise Rejected(kv.LeaseNotFound)
+            self._renew(number)
+            return [self._native_revision]
+        count = len(self.model.attached(number)) if is_held else 0
+        if is_held:
+            self._end(number)
+        return [self._native_revision, count]
+
+    @property
+    def _native_revision(self) -> int:
+        return len(self.model.states) - 1
+
+    def _renew(self, lease: int) -> None:
+        term = self.terms[lease]
+        self.terms[lease] = Term.starting(self.now, term.ttl, term.survives)
+
+    def _end(self, lease: int) -> Term:
+        self.model.end_lease(lease)
+        self._reused.discard(lease)
+        self._forget_leases()
+        return self.terms.pop(lease)
+
+    def _forget_leases(self) -> None:
+        """Versions from before etcd's first command lose their lease when they are superseded."""
+        states = self.model.states
+        for old in [each for each in self._unrecorded if states[-1].get(each.key) != each]:
+            self._unrecorded.remove(old)
+            plain = {old.key: replace(old, lease=0)}
+            states[:] = [each | plain if each.get(old.key) == old else each for each in states]

@@ -1,0 +1,161 @@
+"""Invariant 21: the configuration store follows etcd's semantics for keys and leases.
+
+Clients declare each command before they send it. ``KvOracle`` then follows the log, including the
+slots without commands, whose timestamps determine when leases expire.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+
+from jepsen_like.checkers.kv_commands import Command, encode
+from jepsen_like.checkers.kv_model import KvModel
+from jepsen_like.checkers.kv_oracle import KvOracle, Mismatch, Response, check_read, is_native
+from jepsen_like.sim.invariants.checkers import Invariants
+from jepsen_like.sim.invariants.machines import Ran
+from jepsen_like.sim.invariants.violation import Violation, require
+from jepsen_like.workload.registers import NUMBER_BYTES, numbered
+from paxos.core.config import FEATURE_KV
+from paxos.core.ids import Slot
+from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
+from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.edge_config.kv import calls
+from statemachines.edge_config.kv import types as kv
+from statemachines.edge_config.machine import EdgeConfig
+
+KV = "kv"
+"""The name of the store that the etcd workload uses."""
+
+EVERY_KEY = (b"\0", b"\0")
+
+_LIMITS = EdgeConfigLimits(scan_max=5)
+"""A watch that is a few revisions behind gets its events in several responses."""
+
+
+class NumberedStore:
+    """A store whose commands have a numeric prefix, which is ignored but makes them unique."""
+
+    def __init__(self) -> None:
+        self.store = EdgeConfig(_LIMITS)
+        self.query, self.watch = self.store.query, self.store.watch
+        self.due, self.pass_time = self.store.due, self.store.pass_time
+
+    def apply(self, command: bytes, at: Stamp) -> bytes:
+        """Apply the command that follows the prefix."""
+        return self.store.apply(command[NUMBER_BYTES:], at)
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Delegate to the store."""
+        return self.store.snapshot()
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Delegate to the store."""
+        self.store.restore(chunks)
+
+
+def with_kv_store(others: Callable[[], Mapping[str, StateMachine]]) -> Mapping[str, StateMachine]:
+    """Return new state machines, with the store of the etcd workload among them."""
+    return {**others(), KV: NumberedStore()}
+
+
+@contextmanager
+def _checking() -> Iterator[None]:
+    try:
+        yield
+    except Mismatch as mismatch:
+        raise Violation(21, str(mismatch)) from mismatch
+
+
+class KvLog:
+    """Checks the store's commands, reads, watches and lease expiries.
+
+    Attributes:
+        oracle: The expected state after the last applied slot.
+    """
+
+    def __init__(self, invariants: Invariants) -> None:
+        self.oracle = KvOracle()
+        self._chosen = invariants.ledger.chosen
+        self._marks = invariants.marks
+        reference = invariants.machines.models[KV]
+        assert isinstance(reference, NumberedStore)
+        self._store = reference.store
+        self._commands: dict[bytes, Command] = {}
+        self._through: Slot = 0  # the last slot whose timestamp the oracle has seen
+        self._past: list[tuple[Slot, KvModel]] = [(0, KvModel())]
+        self._was_refused = False
+        invariants.machines.observers[KV] = self
+
+    def declare(self, command: Command) -> bytes:
+        """Register a command, and return the unique bytes to send."""
+        data = numbered(len(self._commands), encode(command))
+        self._commands[data] = command
+        return data
+
+    # --- the log ---
+
+    def ticked(self, at: Stamp) -> None:
+        """Check the leases that expired, and those that did not."""
+        self._pass_slots(at.slot - 1)
+        self._through = at.slot
+        with _checking():
+            ended = self.oracle.pass_time(at.time, self._store)
+        if any(term.survives for term in ended):
+            self._marks.hit("lease expired")
+        if any(t.outages_min and t.renewed + t.ttl < at.time for t in self.oracle.terms.values()):
+            self._marks.hit("lease outlived an outage")
+        if ended:
+            self._past.append((at.slot, self.oracle.model.frozen()))
+
+    def ran(self, ran: Ran) -> None:
+        """Check the result of a command."""
+        self._pass_slots(ran.at.slot)
+        command = self._commands[ran.command]
+        response = CommandFailed(ran.result.decode()) if ran.failed else ran.result
+        with _checking():
+            self.oracle.applied(command, ran.at, response)
+        self._past.append((ran.at.slot, self.oracle.model.frozen()))
+        if is_native(command):
+            return
+        if ran.at.feature < FEATURE_KV:
+            self._was_refused = True
+            self._marks.hit("etcd request was refused before the upgrade")
+        elif self._was_refused:
+            self._marks.hit("etcd request was applied after the upgrade")
+
+    def _pass_slots(self, through: Slot) -> None:
+        """Show the oracle the timestamps of slots in which no timer fired."""
+        with _checking():
+            for slot in range(self._through + 1, through + 1):
+                if (stamp := self._chosen[slot].stamp) is not None:
+                    self.oracle.pass_time(stamp)
+        self._through = max(self._through, through)
+
+    # --- responses ---
+
+    def _model_at(self, slot: Slot) -> KvModel:
+        return self._past[bisect_right(self._past, slot, key=lambda each: each[0]) - 1][1]
+
+    def read(self, read: kv.Operation, slot: Slot, response: Response) -> None:
+        """Check a read that reflects ``slot``."""
+        with _checking():
+            check_read(self._model_at(slot), read, response)
+
+    def watched(self, after: int, slot: Slot, response: Response) -> int:
+        """Check the response to a watch of all keys, and return the revision to resume after."""
+        model = self._model_at(slot)
+        if isinstance(response, CommandFailed):
+            error = calls.decode_failure(response)
+            is_right = isinstance(error, kv.KeyCompacted) and after < model.oldest
+            text = "a watch after revision {} failed with {!r}, but history starts after {}"
+            require(is_right, 12, text, after, error, model.oldest)
+            self._marks.hit("watch fell behind a compaction")
+            return model.oldest
+        page, _ = calls.decode_changes(response)
+        expected = model.events(*EVERY_KEY, after, page.through)
+        is_right = after < page.through <= model.revision and list(page.events) == expected
+        text = "a watch after revision {} delivered {}, but the model has {}"
+        require(is_right, 12, text, after, page, expected)
+        return page.through
