@@ -46,7 +46,7 @@ class KvModel:
 
     Attributes:
         states: The keyspace at each revision. The states are never modified.
-        changed: The keys that each revision changed, in order.
+        changed: The versions that each revision wrote, in order. A deletion has version 0.
         compacted: The highest revision passed to ``compact``.
         oldest: The revision after which all events are retained.
         leases: The IDs of the live leases.
@@ -54,7 +54,7 @@ class KvModel:
 
     def __init__(self) -> None:
         self.states: list[Keyspace] = [{}]
-        self.changed: list[list[bytes]] = [[]]
+        self.changed: list[list[kv.KeyValue]] = [[]]
         self.compacted = -1
         self.oldest = 0
         self.leases: set[int] = set()
@@ -101,7 +101,8 @@ class KvModel:
         """End a lease, and delete its keys at one revision."""
         self.leases.remove(lease)
         if keys := self.attached(lease):
-            self._commit({k: each for k, each in self.states[-1].items() if k not in keys}, keys)
+            kept = {key: each for key, each in self.states[-1].items() if key not in keys}
+            self._commit(kept, [kv.KeyValue(key, mod_revision=len(self.states)) for key in keys])
 
     def compact(self, revision: int) -> None:
         """Forget the states before ``revision``. The events of ``revision`` remain.
@@ -118,14 +119,10 @@ class KvModel:
     def events(self, start: bytes, end: bytes, after: int, through: int) -> list[kv.Event]:
         """Return the events of a key range in the revisions (after, through]."""
         return [
-            kv.Event(
-                self.states[revision].get(key, replace(ABSENT, key=key, mod_revision=revision)),
-                self.states[revision - 1].get(key),
-                key not in self.states[revision],
-            )
+            kv.Event(each, self.states[revision - 1].get(each.key), not each.version)
             for revision in range(after + 1, min(through + 1, len(self.states)))
-            for key in self.changed[revision]
-            if covers(start, end, key)
+            for each in self.changed[revision]
+            if covers(start, end, each.key)
         ]
 
     def branch(self, txn: kv.Txn) -> tuple[bool, Iterable[Operation]]:
@@ -133,7 +130,7 @@ class KvModel:
         succeeded = all(map(self._holds, txn.compare))
         return succeeded, txn.success if succeeded else txn.failure
 
-    def _commit(self, state: Keyspace, changed: list[bytes]) -> None:
+    def _commit(self, state: Keyspace, changed: list[kv.KeyValue]) -> None:
         self.states.append(state)
         self.changed.append(changed)
 
@@ -171,7 +168,7 @@ class _Draft:
 
     def __init__(self, model: KvModel, next_revision: int) -> None:
         self.state = dict(model.states[-1])
-        self.changed: list[bytes] = []
+        self.changed: list[kv.KeyValue] = []
         self.next_revision = next_revision
         self._model = model
 
@@ -200,14 +197,14 @@ class _Draft:
             before.version + 1,
             before.lease if put.ignore_lease else put.lease,
         )
-        self.changed.append(put.key)
+        self.changed.append(self.state[put.key])
         return kv.PutResult(self._revision, before if put.prev_kv and before.version else None)
 
     def _delete(self, delete: kv.DeleteRange) -> kv.DeleteResult:
         found = _within(self.state, delete.key, delete.end)
         for each in found:
             del self.state[each.key]
-            self.changed.append(each.key)
+            self.changed.append(kv.KeyValue(each.key, mod_revision=self.next_revision))
         return kv.DeleteResult(self._revision, len(found), tuple(found) if delete.prev_kv else ())
 
 
@@ -245,8 +242,11 @@ def _static_errors(request: Operation) -> Iterator[type[kv.KvError]]:
             for operation in operations:
                 yield from _static_errors(operation)
             for first, second in combinations(operations, 2):
-                pairs = product(_writes(first), _writes(second))
-                yield from (kv.DuplicateKey for a, b in pairs if _clash(a, b) or _clash(b, a))
+                # etcd lets a nested transaction delete what an earlier nested one has put.
+                are_nested = isinstance(first, kv.Txn) and isinstance(second, kv.Txn)
+                for a, b in product(_writes(first), _writes(second)):
+                    if _clash(b, a) or (_clash(a, b) and not are_nested):
+                        yield kv.DuplicateKey
         return
     if not request.key:
         yield kv.KeyMissing

@@ -255,8 +255,9 @@ class KvOracle:
 
     def _forget_leases(self) -> None:
         """Versions from before etcd's first command lose their lease when they are superseded."""
-        states = self.model.states
+        states, changed = self.model.states, self.model.changed
         for old in [each for each in self._unrecorded if states[-1].get(each.key) != each]:
             self._unrecorded.remove(old)
-            plain = {old.key: replace(old, lease=0)}
+            plain, at = {old.key: replace(old, lease=0)}, old.mod_revision
             states[:] = [each | plain if each.get(old.key) == old else each for each in states]
+            changed[at] = [plain[old.key] if each == old else each for each in changed[at]]

@@ -75,6 +75,9 @@ class Requests:
                 return self.txn(depth - 1)
             return rng.choices((self.put, self.range, self.delete), (4, 4, 1))[0]()
 
+        if depth and rng.random() < 0.05:  # the only way to change a key twice in one revision
+            put = self.put()
+            return kv.Txn(success=[kv.Txn((), [put]), kv.Txn((), [kv.DeleteRange(put.key)])])
         success, failure = ([operation() for _ in range(rng.randrange(n))] for n in (5, 3))
         return kv.Txn(self._compares(), success, failure)
 
