@@ -410,11 +410,11 @@ async def open_cluster(
             opening = open_edges(file, doors, logs / "edges", reaper.guard)
             cluster.edges = await stack.enter_async_context(opening)
         if gateways:
-            # Nodes that join later have no links, so a direct network is used without a proxy.
-            linked = () if network == "direct" else cluster.sites
-            doors = [_SiteTransport(cluster, site).doors for site in linked]
+            # The bootstrap file lacks the addresses that namespaces assign.
+            config = file.path.with_name("gateways.toml")
+            config.write_text(cluster_file.dump(file), encoding="utf-8")
             cluster.gateways = await stack.enter_async_context(
-                open_gateways(gateways, file, doors, logs / "gateways", reaper.guard)
+                open_gateways(gateways, config, logs / "gateways", reaper.guard)
             )
         yield cluster
 

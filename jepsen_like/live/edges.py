@@ -1,24 +1,32 @@
-"""The edge sites of a live run: one ``paxos edge`` process per site."""
+"""The edge sites of a live run: one ``paxos edge`` process per site.
+
+An edge discovers the nodes' addresses from the cluster, which would let it bypass a cut link. It
+therefore connects through a proxy that applies the site's network faults to every address.
+"""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import trio
 
-from jepsen_like.live.site_files import write_site_file
 from jepsen_like.workload.staleness import OFFERS, SCOPE
+from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.edge.follower import MACHINE
+from paxos.edge.relay_proxy import COPY, RelayProxy
 from paxos.errors import RequestRefused
 from paxos.exception_groups import plain_errors
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
 from statemachines.config_copy.requests import about_query, decode_about
 from statemachines.edge_config.client import EdgeConfigClient
+from transports import address
 
 POLL_S = 0.1
 FRESH_S = 10.0
@@ -100,8 +108,18 @@ async def open_edges(
     with plain_errors():
         async with trio.open_nursery() as nursery:
             for home, ways in zip(homes, doors, strict=True):
-                await write_site_file(Path(f"{home}.toml"), file, ways, nursery)
+                proxy = await nursery.start(_passage(ways).run, "tcp://127.0.0.1:0")
+                serving = replace(file.serving, connect_proxy=proxy.replace("tcp", "http"))
+                text = cluster_file.dump(replace(file, serving=serving))
+                await trio.Path(f"{home}.toml").write_text(text, encoding="utf-8")
             async with replica_processes(command_for, logs, started=started) as processes:
                 await processes.start_all(sites)
                 yield LiveEdges(file, processes, urls)
             nursery.cancel_scope.cancel()
+
+
+def _passage(doors: Mapping[str, str]) -> RelayProxy:
+    async def dial(scheme: str, url: str, _: address.Address, limit_s: float) -> trio.SocketStream:
+        return await address.dial(url, address.parse(doors[url], scheme), limit_s)
+
+    return RelayProxy(COPY, doors.keys, lambda scheme: partial(dial, scheme))

@@ -196,6 +196,8 @@ def misfit(workload: Workload, kinds: Sequence[str], network: NetworkKind, gatew
         return "'edge-reboot' needs edges: use --workload edges"
     if not gateways and "kill-gateway" in kinds:
         return "'kill-gateway' needs gateways: add --gateways 2"
+    if gateways and "client-cut" in kinds:
+        return "'client-cut' has no effect on gateways, which connect directly; omit that fault"
     if workload.asks == "edges" and network != "proxy":
         return "edges need the proxy network: omit --network, 'churn' and 'damage'"
     return ""

@@ -1,18 +1,18 @@
-"""The ``paxos gateway`` processes of a live run, which are spread over the client sites."""
+"""The ``paxos gateway`` processes of a live run.
+
+Gateways do not use a client site's links, so a partition does not keep them from reaching a node.
+"""
 
 from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import trio
 
-from jepsen_like.live.site_files import write_site_file
-from paxos.cluster import ClusterFile
-from paxos.exception_groups import plain_errors
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
 
 HOST = "127.0.0.1"
@@ -50,19 +50,13 @@ class LiveGateways:
 
 @asynccontextmanager
 async def open_gateways(
-    count: int,
-    file: ClusterFile,
-    doors: Sequence[Mapping[str, str]],
-    logs: Path,
-    started: Callable[[int], None],
+    count: int, config: Path, logs: Path, started: Callable[[int], None]
 ) -> AsyncIterator[LiveGateways]:
     """Run gateways for the duration of the context.
 
     Args:
         count: The number of gateways.
-        file: The cluster file.
-        doors: For each site, a map from each node URL to the proxy URL of that site's link. If it
-            is empty, the gateways connect to the nodes directly.
+        config: The cluster file.
         logs: The directory for the gateways' logs.
         started: Called with the PID of each new process.
 
@@ -71,19 +65,11 @@ async def open_gateways(
     """
     first = free_base_port(count)
     ports = range(first, first + count)
-    site_files = [file.path.with_name(f"site-{site}.toml") for site in range(len(doors))]
-    files = site_files or [file.path]
 
     def command_for(gateway: int) -> list[str]:
-        config = files[gateway % len(files)]
         return [*PROGRAM, "--config", str(config), "--listen", f"{HOST}:{ports[gateway]}"]
 
     await trio.Path(logs).mkdir()
-    with plain_errors():
-        async with trio.open_nursery() as nursery:
-            for path, site_doors in zip(site_files, doors, strict=True):
-                await write_site_file(path, file, site_doors, nursery)
-            async with replica_processes(command_for, logs, started=started) as processes:
-                await processes.start_all(range(count))
-                yield LiveGateways(processes, ports)
-            nursery.cancel_scope.cancel()
+    async with replica_processes(command_for, logs, started=started) as processes:
+        await processes.start_all(range(count))
+        yield LiveGateways(processes, ports)

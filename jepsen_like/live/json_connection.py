@@ -111,6 +111,9 @@ class JsonConnection:
                 if not wait and not self._stream.socket.is_readable():
                     break
                 self._http.receive_data(await self._stream.receive_some())
-        except (trio.BrokenResourceError, h11.RemoteProtocolError) as error:
+        except trio.BrokenResourceError as error:
             raise ConnectionLost(str(error)) from error
+        except h11.RemoteProtocolError as error:
+            is_closed = self._http.trailing_data[1]
+            raise ConnectionLost("connection closed" if is_closed else str(error)) from error
         return event

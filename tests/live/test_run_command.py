@@ -57,6 +57,7 @@ def result(directory: Path) -> dict[str, Any]:
         (("--workload", "register", "--nemesis", "damage", "--nodes", "2"), "needs 3 nodes"),
         (("--workload", "register", "--nemesis", "edge-reboot"), "use --workload edges"),
         (("--workload", "register", "--nemesis", "kill-gateway"), "add --gateways 2"),
+        (("--workload", "kv", "--gateways", "2", "--nemesis", "client-cut"), "no effect on gate"),
         (("--workload", "queue", "--gateways", "2"), "'queue' cannot run through gateways"),
         (("--workload", "edges", "--nemesis", "churn"), "edges need the proxy network"),
         (("--workload", "ages", "--nemesis", "clock-rate"), "'ages' checks timing"),
