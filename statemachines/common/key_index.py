@@ -12,7 +12,7 @@ so a third-party library is not worth the dependency.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from typing import Generic, TypeVar
 
@@ -20,6 +20,8 @@ Key = TypeVar("Key", str, int, tuple[int, int], tuple[int, str])
 
 _BLOCK_KEYS_MAX = 1024
 """A block is split when it exceeds this many keys, which limits the cost of an insert."""
+
+_SINGLE_REMOVALS_MAX = 16  # removing more keys from a block costs more than rebuilding it
 
 
 class KeyIndex(Generic[Key]):
@@ -80,6 +82,22 @@ class KeyIndex(Generic[Key]):
         else:
             del self._blocks[at], self._lasts[at], self._shared[at]
 
+    def remove_all(self, keys: Sequence[Key]) -> None:
+        """Remove keys that are in the set, given in ascending order."""
+        first = 0
+        while first < len(keys):
+            at = bisect_left(self._lasts, keys[first])
+            end = bisect_right(keys, self._lasts[at], first)
+            if end - first > _SINGLE_REMOVALS_MAX:
+                # The last of them is left to ``remove``, which maintains the block's bounds.
+                gone = set(keys[first : end - 1])
+                self._blocks[at] = [key for key in self._blocks[at] if key not in gone]
+                self._count -= len(gone)
+                first = end - 1
+            for key in keys[first:end]:
+                self.remove(key)
+            first = end
+
     def capture(self) -> list[list[Key]]:
         """Return a read-only, point-in-time view of the keys as sorted blocks.
 
@@ -115,3 +133,15 @@ class KeyIndex(Generic[Key]):
             begin = bisect_left(block, start) if start is not None and at == first else 0
             for position in range(begin, len(block)):
                 yield block[position]
+
+    def between(self, start: Key, stop: Key | None, count: int) -> list[Key]:
+        """Return the first ``count`` keys in ``[start, stop)``. A stop of None is unbounded."""
+        keys: list[Key] = []
+        for at in range(bisect_left(self._lasts, start), len(self._blocks)):
+            block = self._blocks[at]
+            begin = bisect_left(block, start)
+            end = len(block) if stop is None else bisect_left(block, stop)
+            keys += block[begin : min(end, begin + count - len(keys))]
+            if end < len(block) or len(keys) == count:
+                break
+        return keys

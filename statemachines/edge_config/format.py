@@ -191,8 +191,8 @@ class EdgeConfigLimits:
         request_bytes_max: The size of a value in format 2, and of all values in one request of
             ``KvClient``.
         result_bytes_max: The size of the result of a ``KvClient`` transaction. It must fit a frame.
-        steps_max: The work of one such transaction: a step for each version that it reads, and
-            another for each key that it deletes. The replica does nothing else in the meantime.
+        steps_max: The work of one such transaction: a step for each key that it scans, sorts or
+            deletes, and two for each that it returns. The replica does nothing else meanwhile.
         any_key: Whether these limits validate format 2; see ``any_key_limits``.
     """
 

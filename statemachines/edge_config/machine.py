@@ -518,7 +518,7 @@ class EdgeConfig:
         if kind == kv.WRITE:
             operation = kv.parse_operation(kv.arguments(fields, tuple)[0], limits)
             plan = Plan(operation, self._reader(), limits)
-            if plan.growth > 0 and store.state_bytes >= self._quota.state_bytes:
+            if store.state_bytes >= self._quota.state_bytes and plan.growth() > 0:
                 raise self._quota.exceeded()
             self._begin_kv()
             plan.stage(at)
@@ -799,10 +799,10 @@ class EdgeConfig:
                 found = [new for new in found if form.in_scope(new[KEY], pattern)]
         if not found:
             return found
+        if number == FORMAT and store.non_paths:
+            found = [new for new in found if not self._is_hidden(new[KEY])]
         # Clients expect one change per key and revision, so a deletion replaces an earlier write.
         net = {new[KEY]: new[: _ITEM_FIELDS[number]] for new in found}
-        if number == FORMAT and store.non_paths:
-            return [cast(Version, new) for key, new in net.items() if not self._is_hidden(key)]
         return cast(list[Version], list(net.values()))
 
     def _watch_span(self, query: bytes, fields: Fields, touched_at: int) -> bytes | None:

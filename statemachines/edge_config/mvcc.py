@@ -191,6 +191,21 @@ class MvccStore:
             self.latest[key] = version = cast(Version, (*version, lease))
             self._staged[-1] = version, before
 
+    def stage_deletions(self, keys: Iterable[str], time: int) -> None:
+        """Delete existing keys as ``stage`` would, without its calls."""
+        latest, revision, size = self.latest, self.revision + 1, 0
+        for key in keys:
+            before = latest[key]
+            latest[key] = tombstone = key, None, "", 0, revision, 0, time
+            size += ENTRY_BYTES + len(key) + len(before[VALUE] or b"")
+            self._deleted += 1
+            self._deletions.append(tombstone)
+            self._staged.append((tombstone, before))
+            if QUEUED in key:
+                self.queues.remove(key, before[CREATED])
+        self.state_bytes -= size
+        self.history_bytes += size
+
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
         """Write one key and return the new revision. Faster than ``stage`` plus ``commit``."""
         before = self.latest.get(key)
@@ -264,15 +279,20 @@ class MvccStore:
                 if before is not None and (value := before[VALUE]) is not None:
                     self.history_bytes -= ENTRY_BYTES + len(before[KEY]) + len(value)
         self.oldest = oldest
-        while self._deletions and self._deletions[0][REVISION] <= oldest:
-            # The deletion is now at or before the oldest revision, so its tombstone is not needed.
-            deletion = self._deletions.popleft()
-            if self.latest[deletion[KEY]] is deletion:
-                del self.latest[deletion[KEY]]
-                self._index.remove(deletion[KEY])
-                if self.non_paths:
-                    self.non_paths.discard(deletion[KEY])
-                self._deleted -= 1
+        if self._deletions and self._deletions[0][REVISION] <= oldest:
+            self._drop_tombstones()
+
+    def _drop_tombstones(self) -> None:
+        """Remove the keys that were deleted at or before the oldest revision."""
+        latest, deletions, keys = self.latest, self._deletions, []
+        while deletions and deletions[0][REVISION] <= self.oldest:
+            deletion = deletions.popleft()
+            if latest[key := deletion[KEY]] is deletion:
+                del latest[key]
+                keys.append(key)
+        self._index.remove_all(sorted(keys))
+        self.non_paths.difference_update(keys)
+        self._deleted -= len(keys)
 
     def oldest_within(self, history_bytes_max: int) -> int:
         """Return the revision to compact to so that history fits into ``history_bytes_max``.
@@ -283,7 +303,8 @@ class MvccStore:
         oldest, size = self.oldest, self.history_bytes
         while size > history_bytes_max and oldest < self.revision - 1:
             oldest += 1
-            size -= sum(version_bytes(before) for _, before in self.log[oldest])
+            if oldest < self.revision - 1:  # the size after the last step does not matter
+                size -= sum(version_bytes(before) for _, before in self.log[oldest])
         return oldest
 
     def begin_at(self, least: int) -> None:
@@ -355,6 +376,10 @@ class MvccStore:
     def scan(self, start: str) -> Iterator[str]:
         """Yield the retained keys from ``start`` on, in order, including deleted ones."""
         return self._index.scan(start)
+
+    def keys_between(self, start: str, stop: str | None, count: int) -> list[str]:
+        """Return the first ``count`` retained keys in ``[start, stop)``, including deleted ones."""
+        return self._index.between(start, stop, count)
 
     def history(self, key: str, after: int) -> list[Version]:
         """Return the retained versions of a key after revision ``after``, oldest first."""

@@ -185,7 +185,7 @@ class KvClient:
             if limit > 0 and ranges.is_in_key_order(read):
                 limit -= len(rows)
             elif limit > 0:
-                rows = ranges.arranged(asked, rows)
+                rows = ranges.merged(asked, rows)
             with_rows = not read.count_only and (limit > 0 or read.limit <= 0)
             at = read.revision if read.revision > 0 else revision
             query = calls.encode(
@@ -195,5 +195,5 @@ class KvClient:
             _, (_, more, counted, matched, start) = await self._read(5, query, serializable=True)
             rows += more
             count, matches = count + counted, matches + matched
-        kvs = tuple(map(calls.key_value, ranges.arranged(read, rows)))
+        kvs = tuple(map(calls.key_value, ranges.merged(read, rows)))
         return RangeResult(max(revision, 1), kvs, not read.count_only and len(kvs) < matches, count)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
+from typing import TypeVar, cast
 
 from statemachines.common.fields import Fields
 from statemachines.edge_config import format as form
@@ -29,14 +31,22 @@ Row = tuple[str, bytes, int, int, int, int]
 STEP_BYTES = 4096
 """Comparing this many bytes of values counts as one step."""
 
-_SORTED_BY = (0, 4, 2, 3, 1)  # the index in a row of each ``SortTarget``
+_REWIND_STEPS = 2  # finding the previous version of a key
+_CHUNK_KEYS = 512
+
+# The index of each ``SortTarget``.
+_ROW_SORTED_BY = (0, 4, 2, 3, 1)
+_VERSION_SORTED_BY = (KEY, VERSION, CREATED, REVISION, VALUE)
+
+_Item = TypeVar("_Item", Row, Version)
 
 
 class Reader:
     """Reads the store for one request.
 
     Attributes:
-        steps: The number of versions read so far. It depends only on replicated state.
+        steps: The work so far, about one for each version read. A command may fail because of it,
+            so it must depend only on replicated state.
     """
 
     def __init__(self, store: MvccStore, leases: Leases) -> None:
@@ -51,27 +61,49 @@ class Reader:
         if 0 < revision < (oldest := oldest_readable(self.store)):
             raise form.compacted(revision, oldest, self.store.begins)
 
-    def scan(self, span: Span, revision: int = 0) -> Iterator[tuple[str, Version | None]]:
-        """Yield each retained key of a span with its version, or None if it does not exist."""
+    def scan(
+        self, span: Span, revision: int = 0, chunk: int = _CHUNK_KEYS
+    ) -> Iterator[tuple[list[Version], str | None]]:
+        """Yield the versions that exist in a span, in chunks, each with the key that follows it."""
         store, (start, stop) = self.store, span
-        latest, revision = store.latest, revision if revision > 0 else store.revision
-        for key in (start,) if stop == start + "\0" else store.scan(start):
-            if stop is not None and key >= stop:
-                return
-            self.steps += 1
-            version = latest.get(key)
+        following: str | None = start
+        while following is not None:
+            if stop == start + "\0":
+                keys = [start] if start in store.latest else []
+            else:
+                keys = store.keys_between(following, stop, chunk + 1)
+            following = keys.pop() if len(keys) > chunk else None
+            self.steps += len(keys)
+            versions: Iterable[Version] = map(store.latest.__getitem__, keys)
+            if 0 < revision < store.revision:
+                versions = self._rewound(versions, revision)
+            yield [each for each in versions if each[VALUE] is not None], following
+
+    def _rewound(self, versions: Iterable[Version], revision: int) -> Iterator[Version]:
+        version: Version | None
+        for version in versions:
             while version is not None and version[REVISION] > revision:
-                self.steps += 1
-                version = store.before(version)
-            yield key, None if version is None or version[VALUE] is None else version
+                self.steps += _REWIND_STEPS
+                version = self.store.before(version)
+            if version is not None:
+                yield version
+
+    def lease(self, version: Version) -> int:
+        """Return the lease of a version, or 0."""
+        key, lease = version[KEY], recorded_lease(version)
+        if not lease and key in self.leases.lease_of and self.store.latest[key] is version:
+            return self.leases.lease_of[key]  # written before the store began to record leases
+        return lease
 
     def row(self, version: Version) -> Row:
         """Return the row of a version. That of a deletion has the version number 0."""
-        key, lease = version[KEY], recorded_lease(version)
-        if not lease and key in self.leases.lease_of and self.store.latest[key] is version:
-            lease = self.leases.lease_of[key]  # written before the store began to record leases
-        value = version[VALUE] or b""
-        return key, value, version[CREATED], version[REVISION], version[VERSION], lease
+        numbers = version[CREATED], version[REVISION], version[VERSION], self.lease(version)
+        return version[KEY], version[VALUE] or b"", *numbers
+
+    def rows(self, read: RangeOp, versions: list[Version]) -> list[Row]:
+        """Sort and limit versions as a range asks, and return their rows."""
+        rows = map(self.row, _ordered(read, versions, _VERSION_SORTED_BY))
+        return _without_values(rows) if read.keys_only else list(rows)
 
 
 def oldest_readable(store: MvccStore) -> int:
@@ -89,14 +121,15 @@ def text_bytes(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode())
 
 
-def passes(read: RangeOp, created: int, revision: int) -> bool:
-    """Return whether a version with these revisions passes the filters of a range."""
-    return not (
-        revision < read.min_mod_revision
-        or created < read.min_create_revision
-        or revision > read.max_mod_revision != 0
-        or created > read.max_create_revision != 0
-    )
+def filtered(read: RangeOp, versions: list[Version]) -> list[Version]:
+    """Return the versions that pass the filters of a range."""
+    for field, least, most in (
+        (REVISION, read.min_mod_revision, read.max_mod_revision or form.COUNT_MAX),
+        (CREATED, read.min_create_revision, read.max_create_revision or form.COUNT_MAX),
+    ):
+        if least or most != form.COUNT_MAX:
+            versions = [each for each in versions if least <= cast(int, each[field]) <= most]
+    return versions
 
 
 def is_in_key_order(read: RangeOp) -> bool:
@@ -104,21 +137,29 @@ def is_in_key_order(read: RangeOp) -> bool:
     return read.sort_target == SortTarget.KEY and read.sort_order != SortOrder.DESCEND
 
 
-def arranged(read: RangeOp, rows: list[Row]) -> list[Row]:
-    """Sort and limit rows as a range asks, and drop the values if it asks only for keys."""
+def merged(read: RangeOp, rows: list[Row]) -> list[Row]:
+    """Sort and limit the rows of consecutive pages, and drop their values if the range asks to."""
+    rows = _ordered(read, rows, _ROW_SORTED_BY)
+    return _without_values(rows) if read.keys_only else rows
+
+
+def _ordered(read: RangeOp, items: list[_Item], sorted_by: Sequence[int]) -> list[_Item]:
     if not is_in_key_order(read):
-        field = itemgetter(_SORTED_BY[read.sort_target])
-        rows = sorted(rows, key=field, reverse=read.sort_order == SortOrder.DESCEND)
-    if read.limit > 0:
-        rows = rows[: read.limit]
-    return [(row[0], b"", *row[2:]) for row in rows] if read.keys_only else rows
+        field = itemgetter(sorted_by[read.sort_target])
+        items = sorted(items, key=field, reverse=read.sort_order == SortOrder.DESCEND)
+    return items[: read.limit] if read.limit > 0 else items
 
 
-def sorting_steps(read: RangeOp, rows: Sequence[Row]) -> int:
+def _without_values(rows: Iterable[Row]) -> list[Row]:
+    return [(row[0], b"", *row[2:]) for row in rows]
+
+
+def sorting_steps(read: RangeOp, versions: Sequence[Version]) -> int:
     """Return the steps that sorting adds. Each value takes part in about ten comparisons."""
-    if read.sort_target != SortTarget.VALUE:
+    if is_in_key_order(read):
         return 0
-    return sum(len(row[1]) for row in rows) * 10 // STEP_BYTES
+    compared = versions if read.sort_target == SortTarget.VALUE else ()
+    return len(versions) + sum(len(each[VALUE] or b"") for each in compared) * 10 // STEP_BYTES
 
 
 def page(reader: Reader, read: RangeOp, with_rows: bool, limits: EdgeConfigLimits) -> Fields:
@@ -140,23 +181,26 @@ def page(reader: Reader, read: RangeOp, with_rows: bool, limits: EdgeConfigLimit
 def _page(
     reader: Reader, read: RangeOp, with_rows: bool, steps_max: int, bytes_max: int | None
 ) -> tuple[list[Row], int, int, str | None]:
-    rows: list[Row] = []
-    rows_max = read.limit if read.limit > 0 and is_in_key_order(read) else form.COUNT_MAX
+    kept: list[Version] = []
+    kept_max = read.limit if read.limit > 0 and is_in_key_order(read) else form.COUNT_MAX
     count = matches = size = reader.steps = 0
-    is_full = False
-    for key, version in reader.scan(span_of(read.key, read.end), read.revision):
-        if is_full:
-            return arranged(read, rows), count, matches, key
-        if version is not None:
-            count += 1
-            if passes(read, version[CREATED], version[REVISION]):
-                matches += 1
-                if with_rows and matches <= rows_max:
-                    rows.append(row := reader.row(version))
-                    size += row_bytes(row) - (len(row[1]) if read.keys_only else 0)
-                    reader.steps += sorting_steps(read, (row,))
-        is_full = reader.steps >= steps_max or (bytes_max is not None and size >= bytes_max)
-    return arranged(read, rows), count, matches, None
+    span = span_of(read.key, read.end)
+    for versions, following in reader.scan(span, read.revision, min(_CHUNK_KEYS, steps_max)):
+        found = filtered(read, versions)
+        wanted = found[: kept_max - len(kept)] if with_rows else []
+        for taken, version in enumerate(() if bytes_max is None else wanted):
+            key = version[KEY]
+            if bytes_max is not None and size >= bytes_max:
+                count += bisect_left(versions, key, key=itemgetter(KEY))
+                return reader.rows(read, kept + wanted[:taken]), count, matches + taken, key
+            size += ITEM_BYTES + text_bytes(key)
+            size += 0 if read.keys_only else len(version[VALUE] or b"")
+        kept += wanted
+        count, matches = count + len(versions), matches + len(found)
+        reader.steps += sorting_steps(read, wanted)
+        if reader.steps >= steps_max:
+            return reader.rows(read, kept), count, matches, following
+    return reader.rows(read, kept), count, matches, None
 
 
 def check_compaction(store: MvccStore, revision: int) -> None:

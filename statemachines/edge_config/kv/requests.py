@@ -145,6 +145,11 @@ def span_of(key: str, end: str) -> Span:
     return key, None if end == "\0" else end or key + "\0"
 
 
+def contains(span: Span, key: str) -> bool:
+    """Return whether a key is in a span."""
+    return span[0] <= key and (span[1] is None or key < span[1])
+
+
 def arguments(fields: Fields, *types: type) -> Fields:
     """Validate the types of the fields that follow a request's format and kind, and return them."""
     expect_fields(fields, 2 + len(types))

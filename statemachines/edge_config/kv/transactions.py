@@ -7,13 +7,14 @@ raised before the first change, and reads of old revisions never meet a staged v
 from __future__ import annotations
 
 import operator
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from itertools import repeat
+from typing import NamedTuple, cast
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import Fields
-from statemachines.common.quota import ENTRY_BYTES
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import ranges, requests
@@ -31,10 +32,23 @@ from statemachines.edge_config.kv.requests import (
     span_of,
 )
 from statemachines.edge_config.kv.types import CompareTarget
-from statemachines.edge_config.mvcc import CONTENT_TYPE
+from statemachines.edge_config.mvcc import (
+    CONTENT_TYPE,
+    CREATED,
+    KEY,
+    REVISION,
+    VALUE,
+    VERSION,
+    Version,
+    recorded_lease,
+    version_bytes,
+)
 
-_COMPARED = (4, 2, 3, 1, 5)  # the index in a row of each ``CompareTarget``
+_COMPARED = (VERSION, CREATED, REVISION, VALUE)  # by ``CompareTarget``, which ends with the lease
 _OPERATORS = (operator.eq, operator.gt, operator.lt, operator.ne)  # by ``CompareResult``
+_ROW_STEPS = 2  # building and encoding a row
+_MOVED_PER_STEP = 4096  # list items that an insertion shifts
+_key_of = operator.itemgetter(KEY)
 _ABSENT: Row = ("", b"", 0, 0, 0, 0)
 
 
@@ -53,7 +67,6 @@ class Plan:
 
     Attributes:
         result: The result; see ``kv.requests``.
-        growth: The number of bytes that the changes add to the state. It may be negative.
 
     Raises:
         CommandFailed: The operation cannot run, or exceeds a limit.
@@ -63,12 +76,10 @@ class Plan:
         self._reader = reader
         self._limits = limits
         self._begins = max(reader.store.revision, 1)
-        self._changes: list[tuple[str, bytes | None, str, int]] = []  # key, value, type, lease
-        self._written: dict[str, Row] = {}
-        self._deleted: set[str] = set()
-        self._attached: Counter[int] = Counter()  # the change in each lease's number of keys
+        self._changes: list[Version | list[Version]] = []  # a write, or what a deletion removes
+        self._written: dict[str, Version] = {}
+        self._deleted: list[Span] = []
         self._bytes = 0
-        self.growth = 0
         if isinstance(operation, PutOp):
             self._check_lease(operation.lease)  # etcd reports this first, except in a transaction
         selected = self._select(operation)
@@ -80,23 +91,34 @@ class Plan:
             if isinstance(step, RangeOp):
                 reader.check_revision(step.revision)
         self.result = self._run(selected)
-        bound = limits.lease_keys_max
-        for lease, more in self._attached.items():
-            if lease and more > 0 and reader.leases.count(lease) + more > bound:
-                raise CommandFailed(f"too many keys on one lease: the limit is {bound}")
+        self._check_attached()
+
+    def growth(self) -> int:
+        """Return the number of bytes that the changes add to the state. It may be negative."""
+        live = self._reader.store.live
+        return sum(
+            -sum(map(version_bytes, change))
+            if isinstance(change, list)
+            else version_bytes(change) - version_bytes(live(change[KEY]))
+            for change in self._changes
+        )
 
     def stage(self, at: Stamp) -> None:
         """Stage the changes in the store, and update the lease table."""
         store, leases, time = self._reader.store, self._reader.leases, at.calendar
-        for key, value, content_type, lease in self._changes:
+        for change in self._changes:
+            if isinstance(change, list):
+                store.stage_deletions(map(_key_of, change), time)
+                if leases.lease_of:
+                    for key in filter(leases.lease_of.__contains__, map(_key_of, change)):
+                        leases.untie(key)
+                continue
+            key, lease = change[KEY], recorded_lease(change)
             if lease:
                 leases.tie(key, lease, at.caller)
-            elif key in leases.lease_of:
-                leases.untie(key)
-            if value is None:
-                store.stage(key, None, "", time)
             else:
-                store.stage_any(key, value, content_type, time, lease)
+                leases.untie(key)
+            store.stage_any(key, change[VALUE], change[CONTENT_TYPE], time, lease)
 
     # --- conditions and validation ----------------------------------------------------------------
 
@@ -108,13 +130,15 @@ class Plan:
         return _Branch(succeeded, [self._select(each) for each in branch])
 
     def _holds(self, condition: Condition) -> bool:
-        rows = self._rows(span_of(condition.key, condition.end))
-        if condition.target == CompareTarget.VALUE:
-            if not rows:
-                return False
-            self._spend(len(rows) * (len(condition.operand) // ranges.STEP_BYTES))
-        field, compare = _COMPARED[condition.target], _OPERATORS[condition.result]
-        return all(compare(row[field], condition.operand) for row in rows or (_ABSENT,))
+        versions = self._versions(span_of(condition.key, condition.end))
+        compare, target, operand = _OPERATORS[condition.result], condition.target, condition.operand
+        if not versions:
+            return target != CompareTarget.VALUE and compare(0, operand)
+        if target == CompareTarget.VALUE:
+            self._spend(len(versions) * (len(operand) // ranges.STEP_BYTES))
+        is_lease = target == CompareTarget.LEASE
+        field = self._reader.lease if is_lease else operator.itemgetter(_COMPARED[target])
+        return all(map(compare, map(field, versions), repeat(operand)))
 
     def _check_put(self, put: PutOp) -> None:
         if (put.ignore_value or put.ignore_lease) and self._reader.store.live(put.key) is None:
@@ -124,6 +148,19 @@ class Plan:
     def _check_lease(self, lease: int) -> None:
         if lease and lease not in self._reader.leases:
             raise form.lease_ended(lease)
+
+    def _check_attached(self) -> None:
+        """Reject the plan if it leaves a lease with too many keys."""
+        leases, bound = self._reader.leases, self._limits.lease_keys_max
+        for lease, count in Counter(map(recorded_lease, self._written.values())).items():
+            if not lease or leases.count(lease) + count <= bound:
+                continue
+            kept = [key for key in leases.keys(lease) if key not in self._written]
+            self._spend(leases.count(lease) * (1 + len(self._deleted)))
+            for span in self._deleted:
+                kept = [key for key in kept if not requests.contains(span, key)]
+            if len(kept) + count > bound:
+                raise CommandFailed(f"too many keys on one lease: the limit is {bound}")
 
     def _spend(self, steps: int) -> None:
         self._reader.steps += steps
@@ -146,20 +183,23 @@ class Plan:
     def _revision(self) -> int:
         return self._begins + bool(self._changes)
 
-    def _rows(self, span: Span, revision: int = 0) -> list[Row]:
+    def _versions(self, span: Span, revision: int = 0) -> list[Version]:
         """Return the keys of a span, in order. The current revision includes planned changes."""
-        reader, steps_max = self._reader, self._limits.steps_max
-        deleted, written = (self._deleted, self._written) if revision <= 0 else (set(), {})
-        rows = []
-        for key, version in reader.scan(span, revision):
-            if reader.steps > steps_max:
-                break
-            if version is not None and key not in deleted and key not in written:
-                rows.append(reader.row(version))
-        self._spend(len(written) // 8)  # the test below is much cheaper than a step
-        start, stop = span
-        own = [row for key, row in written.items() if start <= key and (stop is None or key < stop)]
-        return sorted(rows + own) if own else rows
+        versions: list[Version] = []
+        for chunk, _ in self._reader.scan(span, revision):
+            self._spend(0)
+            versions += chunk
+        if revision > 0 or not self._changes:
+            return versions
+        # These loops cost much less than a step per change.
+        self._spend(len(self._written) // 8 + len(self._deleted))
+        for deleted in self._deleted:
+            del versions[_within(versions, deleted)]
+        for key, version in self._written.items():
+            if requests.contains(span, key):
+                versions[_within(versions, span_of(key, ""))] = (version,)
+                self._spend(1 + len(versions) // _MOVED_PER_STEP)
+        return versions
 
     def _run(self, step: _Step) -> Fields:
         if isinstance(step, PutOp):
@@ -172,11 +212,12 @@ class Plan:
         return requests.TXN, self._revision, step.succeeded, results
 
     def _range(self, read: RangeOp) -> Fields:
-        rows = self._rows(span_of(read.key, read.end), read.revision)
-        matches = [] if read.count_only else [r for r in rows if ranges.passes(read, r[2], r[3])]
+        versions = self._versions(span_of(read.key, read.end), read.revision)
+        matches = [] if read.count_only else ranges.filtered(read, versions)
         self._spend(ranges.sorting_steps(read, matches))
-        kept = self._returned(ranges.arranged(read, matches))
-        return requests.RANGE, self._revision, kept, len(kept) < len(matches), len(rows)
+        self._spend(_ROW_STEPS * len(matches[: read.limit] if read.limit > 0 else matches))
+        rows = self._returned(self._reader.rows(read, matches))
+        return requests.RANGE, self._revision, rows, len(rows) < len(matches), len(versions)
 
     def _put(self, put: PutOp) -> Fields:
         # Validation guarantees that no earlier operation has changed this key.
@@ -189,27 +230,24 @@ class Plan:
         else:
             value, content_type = put.value, _content_type(put.value)
         lease = old_lease if put.ignore_lease else put.lease
-        self._changes.append((key, value, content_type, lease))
-        self._written[key] = key, value, created or revision, revision, count + 1, lease
-        if lease != old_lease:
-            self._attached[lease] += 1
-            self._attached[old_lease] -= 1
-        self.growth += len(value) + (ENTRY_BYTES + len(key) if present is None else -len(old_value))
+        fields = key, value, content_type, created or revision, revision, count + 1, 0, lease
+        self._written[key] = version = cast(Version, fields)
+        self._changes.append(version)
         previous = self._returned([before])[0] if put.prev_kv and present is not None else None
         return requests.PUT, revision, previous
 
     def _delete(self, delete: DeleteOp) -> Fields:
-        rows = self._rows(span_of(delete.key, delete.end))
-        self._spend(len(rows))
-        previous = self._returned(rows) if delete.prev_kv else ()
-        for key, value, _, _, _, lease in rows:
-            self._changes.append((key, None, "", 0))
-            self._deleted.add(key)
-            self._written.pop(key, None)
-            self.growth -= ENTRY_BYTES + len(key) + len(value)
-            if lease:
-                self._attached[lease] -= 1
-        return requests.DELETE, self._revision, len(rows), previous
+        reader, span = self._reader, span_of(delete.key, delete.end)
+        versions = self._versions(span)
+        self._spend(len(versions) * (1 + _ROW_STEPS * delete.prev_kv))
+        previous = self._returned(list(map(reader.row, versions))) if delete.prev_kv else ()
+        if versions:
+            self._changes.append(versions)
+            self._deleted.append(span)
+            for key in [key for key in self._written if requests.contains(span, key)]:
+                del self._written[key]
+            self._spend(len(self._written) // 8)
+        return requests.DELETE, self._revision, len(versions), previous
 
 
 def result_too_large(limits: EdgeConfigLimits) -> CommandFailed:
@@ -218,6 +256,13 @@ def result_too_large(limits: EdgeConfigLimits) -> CommandFailed:
         f"{RESULT_TOO_LARGE}: its result would exceed {limits.result_bytes_max} bytes; ask for"
         " fewer keys or no previous values"
     )
+
+
+def _within(versions: Sequence[Version], span: Span) -> slice:
+    """Return the positions of a span among versions in key order."""
+    start, stop = span
+    end = None if stop is None else bisect_left(versions, stop, key=_key_of)
+    return slice(bisect_left(versions, start, key=_key_of), end)
 
 
 def _basic_steps(step: _Step) -> Iterator[RangeOp | PutOp | DeleteOp]:

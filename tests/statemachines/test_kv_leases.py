@@ -1,0 +1,117 @@
+"""Leases with etcd's semantics: chosen IDs, time to live and outages."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos.core.state_machine import CommandFailed
+from statemachines.edge_config import format as form
+from statemachines.edge_config.kv import types
+from statemachines.edge_config.kv.types import DeleteRange, Put, Range, Txn
+from statemachines.edge_config.leases import RESTARTS_MAX
+from tests.statemachines.kv_node import SECOND, KvNode
+
+
+def leased(seconds=10):
+    node = KvNode()
+    node.call("grant", seconds, -1)
+    node.call("put", Put(b"\xff", lease=-1))
+    return node
+
+
+def test_lease_expires_after_its_ttl_unless_it_is_renewed():
+    node = leased()
+    node.wait(6.5)
+    assert node.call("time_to_live", -1, keys=True) == (2, 3, 10, (b"\xff",))
+    assert node.call("keep_alive", -1) == (2, 10)
+    node.wait(9.9)
+    assert node.call("leases") == (2, (-1,))
+    node.wait(0.1)
+    assert (node.keys(), node.machine.due()) == ([], None)
+    assert node.call("keep_alive", -1) == (3, 0)
+    assert node.call("time_to_live", -1) == (3, -1, 0, ())
+    node.fails(types.LeaseNotFound, "revoke", -1)
+
+
+def test_grant_enforces_the_limits_of_the_ttl_and_unique_ids():
+    node = KvNode(leases_max=2)
+    assert node.call("grant", -5, 2**63 - 1) == (1, 2**63 - 1, 2)
+    node.fails(types.LeaseExists, "grant", 5, 2**63 - 1)
+    node.fails(types.LeaseTooLong, "grant", 2**63 - 1)
+    assert node.call("grant", 5) == (1, 1, 5)
+    node.fails(types.QuotaExceeded, "grant", 5)
+
+
+def test_counter_skips_chosen_ids():
+    node = KvNode()
+    node.call("grant", 5, 1)
+    node.call("revoke", 1)
+    assert node.command(1, form.GRANT, SECOND)[1] == 2
+    node.call("grant", 5, 10**9)
+    node.machine.skip_numbers(10**9 - 1)
+    assert node.call("grant", 5)[1] == 10**9 + 1
+
+
+def test_native_holder_of_an_ended_lease_cannot_use_a_new_lease_with_its_id():
+    node = KvNode()
+    _, lease = node.command(1, form.GRANT, SECOND)
+    node.wait(1)
+    node.call("grant", 5, lease)
+    node.call("put", Put(b"a", lease=lease))
+    node.restart()
+    for fields in (
+        (form.RENEW, lease),
+        (form.TRANSACTION, [], [(form.PUT, "b", b"", form.TEXT, lease)], []),
+    ):
+        with pytest.raises(CommandFailed, match="has ended"):
+            node.command(1, *fields)
+    assert node.command(1, form.END, lease) == [2, 0]
+    assert node.ask(1, form.LEASE, lease) == [2, None, []]
+    assert node.keys() == [b"a"]
+
+
+def test_outage_restarts_the_ttl_but_not_that_of_a_native_lease():
+    node = leased()
+    node.command(1, form.GRANT, 10 * SECOND)
+    node.wait(9)
+    node.restart()
+    node.wait(14, step=14)
+    assert node.call("leases")[1] == (-1,)
+    node.wait(9.9)
+    assert node.keys() == [b"\xff"]
+    node.wait(0.1)
+    assert node.keys() == []
+
+
+def test_lease_survives_repeated_outages_but_ends_even_if_every_tick_is_late():
+    node = leased(2)
+    node.wait(100 * (RESTARTS_MAX + 2), step=100)
+    node.restart()
+    assert node.keys() == [b"\xff"]
+    node.wait(6, step=2)
+    assert node.keys() == []
+
+
+def test_key_limit_of_a_lease_counts_what_the_transaction_leaves():
+    node = KvNode(lease_keys_max=2)
+    node.call("grant", 5, 1)
+    for key in (b"a", b"b", b"b"):
+        node.call("put", Put(key, lease=1))
+    node.fails(types.QuotaExceeded, "put", Put(b"c", lease=1))
+    node.call("txn", Txn(success=[Put(b"c", lease=1), DeleteRange(b"a")]))
+    node.call("txn", Txn(success=[Put(b"d", lease=1), Put(b"b")]))
+    node.call("put", Put(b"c", b"new", ignore_lease=True))
+    assert node.call("time_to_live", 1, keys=True)[3] == (b"c", b"d")
+
+
+def test_native_lease_shows_on_current_keys_and_is_recorded_after_the_first_kv_command():
+    node = KvNode()
+    node.command(1, form.GRANT, SECOND)
+    put = (1, form.TRANSACTION, [], [(form.PUT, "a", b"", form.TEXT, 1)], [])
+    node.command(*put)
+    assert node.call("range", Range(b"a")).kvs[0].lease == 1
+    assert len(node.ask(3, form.GET, "a", None)[1]) == 7
+    node.call("keep_alive", 1)
+    node.command(*put)
+    node.wait(1)
+    assert node.call("range", Range(b"a", revision=2)).kvs[0].lease == 1
