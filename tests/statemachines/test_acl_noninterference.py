@@ -2,7 +2,8 @@
 
 Two clusters run the same random history, in which several identities share leases and task IDs.
 They differ only in what the user ``eve`` may not read: the names, number and values of keys, and
-the kinds and data of tasks. Eve sends both clusters the same requests.
+the kinds and data of tasks. Eve sends both clusters the same requests. At feature level 7 these
+include etcd's requests and the native ones in formats 2 and 3, with keys that are not paths.
 
 * Confidentiality: she gets the same responses, except for the counts in statistics.
 * Integrity: none of her commands changes state outside her grants.
@@ -12,15 +13,21 @@ from __future__ import annotations
 
 from random import Random
 
+import msgpack
 import pytest
 
 from paxos.core.acl import Grant
+from paxos.core.config import FEATURE_KV
 from paxos.core.messages import Status
 from statemachines.common.quota import QUOTA, quota_command
 from statemachines.common.requests import request
 from statemachines.edge_config import client as config
 from statemachines.edge_config import format as config_form
 from statemachines.edge_config import lease_requests as leases
+from statemachines.edge_config.kv import calls
+from statemachines.edge_config.kv import requests as kv_form
+from statemachines.edge_config.kv import types as kv
+from statemachines.edge_config.kv.keys import key_to_text
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log import format as task_form
 from statemachines.task_log import requests as tasks
@@ -39,9 +46,23 @@ PROFILES = {
 OTHERS = [Grant(who, right) for who in ("bob", "carol") for right in ("read", "write", "lease")]
 KEYS = ("open/@/1", "open/@/2", "opens/1", "drop/1", "hidden/a")
 PREFIXES = ("", "open", "open/", "open/@/", "drop/", "hidden/")
+ODD_KEYS = (b"open", b"open/", b"open//\xff", b"open\0", b"open\xff", b"/open/a", b"drop/\0")
+SECRET_KEYS = (b"open-", b"open0", b"open\0/a", b"ope\xff", b"/open/b", b"drop0", b"\0", b"\xff")
+"""These exist in only one cluster. They sort right beside the keys that eve may use."""
+SPANS = (
+    *((b"open/", end) for end in (b"open0", b"open0\0", b"open1", b"open/\xff", b"\0")),
+    *((b"open", end) for end in (b"open\0", b"open/", b"open0", b"opeo")),
+    *((b"open.", b"open0"), (b"open/@/", b"open/@0"), (b"/open/", b"/open0"), (b"\0", b"\0")),
+    *((b"drop/", b"drop0"), (b"drop/", b"drop1"), (b"open0", b"open/")),
+)
 TASKS = ("t1", "t2", "t3")
 LONG = 10**9  # no lease expires, because every slot takes one microsecond
-COUNTS = {("config", config_form.STATS), ("config", QUOTA), ("jobs", QUOTA)}
+COUNTS = {
+    ("config", config_form.STATS),
+    ("config", QUOTA),
+    ("config", kv_form.STATUS),
+    ("jobs", QUOTA),
+}
 
 
 def covers(profile: str, rights: tuple[str, ...], path: str) -> bool:
@@ -55,12 +76,12 @@ def covers(profile: str, rights: tuple[str, ...], path: str) -> bool:
 class World:
     """One of the two clusters. ``secret`` is 0 or 1, and selects the state that eve cannot read."""
 
-    def __init__(self, profile: str, secret: int) -> None:
+    def __init__(self, profile: str, secret: int, feature: int = FEATURE_KV) -> None:
         self.profile, self.secret = profile, secret
         grants = [Grant("eve", right, "", path) for right, path in PROFILES[profile]]
         self.cluster = AclCluster(*OTHERS, *grants, feature=4)
         self.cluster.run("bob", "config", leases.grant_command(60))  # has no owner
-        self.cluster.feature = 6
+        self.cluster.feature = feature
         for owner in ("bob", "eve", "carol"):
             self.cluster.attempt(owner, "config", leases.grant_command(60))
         self.store = self.cluster.executor._machines["config"]
@@ -89,6 +110,13 @@ class World:
         elif chance < 0.13:
             command = leases.end_command(max(1, lease))
         self.cluster.attempt(who, "config", command)
+
+    def others_write_any_key(self, rng: Random) -> None:
+        key, who = rng.choice(ODD_KEYS), rng.choice(("carol", "bob", "admin"))
+        put = kv.Put(key, self.text(("read",), key.decode("latin-1")).encode(), rng.randrange(6))
+        more = [kv.Put(rng.choice(SECRET_KEYS), b"secret")] * self.secret
+        self.cluster.attempt(who, "config", calls.write_command(kv.Txn(success=[put, *more])))
+        self.cluster.attempt(who, "config", calls.encode(kv_form.GRANT, 60, rng.randint(1, 5)))
 
     def others_work(self, rng: Random) -> None:
         reading, task_id = ("read", "submit", "claim"), rng.choice(TASKS)
@@ -175,6 +203,55 @@ def config_requests(rng: Random, revision: int) -> tuple[list[bytes], list[bytes
     return commands, queries
 
 
+def in_format(number: int, data: bytes) -> bytes:
+    return request(number, *msgpack.unpackb(data)[1:])
+
+
+def kind_of(data: bytes) -> int:
+    return msgpack.unpackb(data)[1]
+
+
+def kv_requests(rng: Random, revision: int) -> tuple[list[bytes], list[bytes]]:
+    """Return etcd's commands and queries, and the native ones in formats 2 and 3."""
+    key = rng.choice((*ODD_KEYS, *SECRET_KEYS[:2], *map(str.encode, KEYS)))
+    span, other = (rng.choice((*SPANS, *[(key, b"")] * 6)) for _ in range(2))
+    lease, past, flag = rng.randint(1, 5), max(1, revision - rng.randrange(8)), rng.random() < 0.5
+    read = kv.Range(*span, revision=rng.choice((0, past)), count_only=rng.random() < 0.3)
+    guess = kv.Compare(*other, kv.CompareTarget.VALUE, kv.CompareResult.LESS, b"secrets")
+    operations = [
+        kv.Put(key, b"eve", rng.choice((0, lease)), prev_kv=flag),
+        kv.Put(key, lease=lease, prev_kv=flag, ignore_value=True),
+        kv.Put(key, b"eve", prev_kv=flag, ignore_lease=True),
+        kv.DeleteRange(*span, prev_kv=flag),
+        read,
+    ]
+    nested = kv.Txn([guess], [rng.choice(operations)], [rng.choice(operations)])
+    commands = [
+        *map(calls.write_command, (*operations, nested, kv.Txn(failure=[nested]))),
+        calls.write_command(kv.Txn(success=[kv.Txn(success=[nested])])),
+        calls.encode(kv_form.COMPACT, past),
+        calls.encode(kv_form.GRANT, 60, rng.choice((0, lease))),
+        calls.encode(kv_form.REVOKE, lease),
+        calls.encode(kv_form.KEEP_ALIVE, lease),
+        calls.encode(kv_form.TIME_TO_LIVE, lease, flag),
+        calls.encode(kv_form.LEASES, flag),
+    ]
+    queries = [
+        calls.read_query(kv.Txn(success=[read])),
+        calls.read_query(kv.Txn(success=[kv.Txn([guess])])),
+        calls.read_query(kv.Txn(success=[operations[0]])),
+        calls.encode(kv_form.PAGE, calls.to_range_op(read), flag),
+        calls.changes_query(*span, past),
+        calls.encode(kv_form.STATUS),
+        request(2, config_form.GET, key_to_text(key), None),
+    ]
+    commands.append(request(2, config_form.DELETE, key_to_text(key)))
+    native_commands, native_queries = config_requests(rng, revision)
+    commands += [in_format(2, each) for each in native_commands]
+    queries += [in_format(rng.choice((2, 3)), each) for each in native_queries]
+    return commands, queries
+
+
 def task_requests(rng: Random, world: World) -> tuple[list[bytes], list[bytes]]:
     """Return one command and one query of every kind. Eve guesses every token correctly."""
     task_id, kind = rng.choice(TASKS), rng.choice(("open", "open", "secret"))
@@ -218,7 +295,7 @@ def task_requests(rng: Random, world: World) -> tuple[list[bytes], list[bytes]]:
 def seen(world: World, machine: str, query: bytes) -> object:
     executor = world.cluster.executor
     status, data = executor.query(machine, query, "eve")
-    if status is Status.DONE and (machine, query[2]) in COUNTS:
+    if status is Status.DONE and (machine, kind_of(query)) in COUNTS:
         data = b""
     return status, data, executor.watch(machine, query, "eve")
 
@@ -236,37 +313,52 @@ def check_command(world: World, machine: str, command: bytes) -> object:
     return result
 
 
-def run(profile: str, seed: int) -> None:
-    worlds, rng = [World(profile, secret) for secret in (0, 1)], Random(seed)
+def run(profile: str, seed: int, feature: int) -> None:
+    worlds, rng = [World(profile, secret, feature) for secret in (0, 1)], Random(seed)
     for _ in range(40):
         step = rng.random()
         for world in worlds:
             world.others_write(Random(step))
             world.others_work(Random(-1 - step))
-        for machine, (commands, queries) in {
-            "config": config_requests(rng, worlds[0].store._store.revision),
-            "jobs": task_requests(rng, worlds[0]),
-        }.items():
+            if feature >= FEATURE_KV:
+                world.others_write_any_key(Random(1 + step))
+        revision = worlds[0].store._store.revision
+        groups = [("config", config_requests(rng, revision), 2)]
+        groups.append(("jobs", task_requests(rng, worlds[0]), 2))
+        if feature >= FEATURE_KV:
+            groups.append(("config", kv_requests(rng, revision), 8))
+        for machine, (commands, queries), count in groups:
             for query in queries:
                 first, second = (seen(world, machine, query) for world in worlds)
                 assert first == second, query
-            for command in rng.sample(commands, 2):
+            for command in rng.sample(commands, count):
                 first, second = (check_command(world, machine, command) for world in worlds)
                 assert first == second, command
 
 
-@pytest.mark.parametrize("seeds", [range(5), pytest.param(range(5, 15), marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    ("feature", "seeds"),
+    [
+        (6, range(3)),
+        (FEATURE_KV, range(1)),
+        pytest.param(6, range(3, 15), marks=pytest.mark.slow),
+        pytest.param(FEATURE_KV, range(1, 5), marks=pytest.mark.slow),
+    ],
+)
 @pytest.mark.parametrize("profile", PROFILES)
-def test_user_neither_sees_nor_changes_state_outside_their_grants(profile: str, seeds) -> None:
+def test_user_neither_sees_nor_changes_state_outside_their_grants(profile, feature, seeds) -> None:
     for seed in seeds:
-        run(profile, seed)
+        run(profile, seed, feature)
 
 
 def test_requests_cover_every_command_and_query() -> None:
     store, log, rng = EdgeConfig(), TaskLog(), Random(0)
-    commands, queries = ({each[2] for each in part} for part in config_requests(rng, 0))
+    commands, queries = (set(map(kind_of, part)) for part in config_requests(rng, 0))
     assert commands == {*store._commands, *store._later_commands}
     assert queries == {*store._queries, config_form.WATCH}
+    every_command, every_query = (set(map(kind_of, part)) for part in kv_requests(rng, 0))
+    assert every_command == {*commands, *kv_form.COMMANDS}
+    assert every_query == {*queries, *kv_form.QUERIES}
     drawn = task_requests(rng, World("site", 0))
     commands, queries = ({each[2] for each in part} for part in drawn)
     assert commands == {*log._commands, QUOTA}
