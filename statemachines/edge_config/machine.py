@@ -19,8 +19,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from hashlib import blake2b
-from itertools import chain, takewhile
-from typing import Any, cast
+from itertools import chain
+from typing import Any
 
 from msgpack import Packer
 
@@ -46,7 +46,6 @@ from statemachines.edge_config.kv.transactions import Plan
 from statemachines.edge_config.leases import Leases
 from statemachines.edge_config.mvcc import (
     CREATED,
-    KEY,
     REVISION,
     VALUE,
     VERSION,
@@ -55,11 +54,12 @@ from statemachines.edge_config.mvcc import (
     entry_bytes,
     version_bytes,
 )
-from statemachines.edge_config.paging import ResponseBudget, is_too_large, version_size
+from statemachines.edge_config.paging import ResponseBudget, version_size
+from statemachines.edge_config.scans import ITEM_FIELDS, is_hidden, item_of, scan_changes, scan_keys
+from statemachines.edge_config.scans import summary_fields as summary_fields
 from statemachines.edge_config.snapshots import snapshot_records, state_from
 
 _COMMON_CONTENT_TYPES = form.COMMON_CONTENT_TYPES
-_ITEM_FIELDS = {FORMAT: 7, FORMAT_ANY_KEY: 7, FORMAT_WITH_LEASES: 8}
 _KV_LEASE_COMMANDS = {
     kv.GRANT: leasing.grant,
     kv.KEEP_ALIVE: leasing.keep_alive,
@@ -309,7 +309,7 @@ class EdgeConfig:
         form.check_operand(field, expected, limits)
         present = self._store.live(key)
         if not holds(present, field, form.EQUAL, expected):
-            return FORMAT, False, self._store.revision, _item(present)
+            return FORMAT, False, self._store.revision, item_of(present)
         self._check_growth([(key, value)])
         self._leases.untie(key)
         self._store.stage_any(key, value, content_type, at.calendar)
@@ -479,7 +479,7 @@ class EdgeConfig:
             return True
         present = self._store.live(key)
         if kind == form.GET:
-            return _item(present)
+            return item_of(present)
         if present is None:
             return False
         self._leases.untie(key)
@@ -572,11 +572,7 @@ class EdgeConfig:
         form.check_key(key, self._limits_of[fields[0]])
         revision = self._check_revision(revision)
         version = self._store.at(key, revision)
-        return FORMAT, revision, version and version[: _ITEM_FIELDS[fields[0]]]
-
-    def _is_hidden(self, key: str) -> bool:
-        """Return whether format 1 hides a key."""
-        return key in self._store.non_paths and not form.is_path(key, self._limits)
+        return FORMAT, revision, version and version[: ITEM_FIELDS[fields[0]]]
 
     def _range(self, fields: Fields) -> Fields:
         return self._scan(fields, for_edge=False)
@@ -585,7 +581,7 @@ class EdgeConfig:
         """Run a RANGE query on the store. An edge overrides ``_range`` to add pending writes."""
         expect_fields(fields, 8)
         number, _, prefix, start, stop, limit, revision, keys_only = fields
-        limits, non_paths = self._limits_of[number], self._store.non_paths
+        limits = self._limits_of[number]
         form.check_pattern(prefix, limits)
         form.check_pattern(start, limits)
         if stop is not None:
@@ -593,27 +589,7 @@ class EdgeConfig:
         form.check_count(limit, "the limit", least=1)
         form.check_flag(keys_only, "keys_only")
         revision = self._check_revision(revision)
-        budget = ResponseBudget(self._limits, limit)
-        items: list[Fields | None] = []
-        fields_count = _ITEM_FIELDS[number]
-        for key in self._store.scan(max(start, prefix)):
-            if not key.startswith(prefix) or (stop is not None and key >= stop):
-                break
-            if for_edge and prefix == form.SCHEMAS and not form.in_scope(key, (prefix,)):
-                continue
-            version = self._store.at(key, revision)
-            key_size = 0  # the item limit already bounds a page of paths
-            if key in non_paths:
-                key_size = len(key)
-                if number == FORMAT and self._is_hidden(key):
-                    version = None
-            size = None if version is None else key_size if keys_only else version_size(version)
-            if not budget.take(size):
-                is_valid = number != FORMAT or key not in non_paths
-                return FORMAT, revision, items, key if is_valid else form.next_pattern(key, limits)
-            if version is not None:
-                items.append(summary_fields(version) if keys_only else version[:fields_count])
-        return FORMAT, revision, items, None
+        return FORMAT, revision, *scan_keys(self._store, self._limits, fields, revision, for_edge)
 
     def _history(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
@@ -626,7 +602,7 @@ class EdgeConfig:
         for version in self._store.history(key, after):
             if not budget.take(version_size(version)):
                 return FORMAT, self._store.revision, items, after
-            items.append(_item(version, fields[0]))
+            items.append(item_of(version, fields[0]))
             after = version[REVISION]
         return FORMAT, self._store.revision, items, None
 
@@ -646,7 +622,7 @@ class EdgeConfig:
         number = self._leases.native(fields[2])
         lease, keys = self._leases.get(number), self._leases.keys(number)
         if fields[0] == FORMAT:
-            keys = [key for key in keys if not self._is_hidden(key)]
+            keys = [key for key in keys if not is_hidden(self._store, key, self._limits)]
         return FORMAT, self._store.revision, None if lease is None else lease.length, keys
 
     def _position(self, fields: Fields) -> Fields:
@@ -671,11 +647,15 @@ class EdgeConfig:
         self._watches.advance(store.keys_at, store.revision)
         waiting = self._watches.find(self._pack(fields))
         if waiting is None:
-            return FORMAT, *self._changes(fields, prefixes, False, after + 1)
+            return FORMAT, *scan_changes(
+                self._store, self._watches, self._limits, fields, prefixes, False, after + 1
+            )
         touched_at = waiting.touched_at
         if not touched_at:
             return FORMAT, store.revision, ()
-        return FORMAT, *self._changes(fields, prefixes, False, touched_at)
+        return FORMAT, *scan_changes(
+            self._store, self._watches, self._limits, fields, prefixes, False, touched_at
+        )
 
     def _names(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
@@ -738,72 +718,15 @@ class EdgeConfig:
         self, query: bytes, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> bytes | None:
         """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
-        through, events, *skip = self._changes(fields, pattern, exact, first)
+        through, events, *skip = scan_changes(
+            self._store, self._watches, self._limits, fields, pattern, exact, first
+        )
         if events or through < self._store.revision:
             return self._pack((FORMAT, through, events, *skip))
         # A SINCE watcher polls periodically anyway, so it needs no progress notifications.
         after = min(fields[4], first - 1) if isinstance(pattern, str) else form.WAITING
         self._watches.wait(query, pattern, exact, after)
         return self._pack(_progress(through, is_kv=False)) if self._lags(after) else None
-
-    def _changes(
-        self, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
-    ) -> Fields:
-        """Scan from revision ``first`` on. Return the last revision scanned, and the changes.
-
-        The scan stops when the changes fill one response. If that is inside a revision, the
-        ``skip`` of the next request follows.
-        """
-        store = self._store
-        if first <= store.oldest:
-            raise form.compacted(first - 1, store.oldest, store.begins)
-        end = min(store.revision, first - 1 + self._limits.scan_max)
-        if self._watches.is_quiet(pattern, exact, first - 1):
-            # Skip the scan: many edges poll repeatedly, and each poll would otherwise scan the
-            # changes of all other edges.
-            return end, []
-        # For the same reason, stop at the last matching change if that is cheap to find.
-        patterns = (pattern,) if isinstance(pattern, str) else pattern
-        last = max((store.last_change(each, exact, end - first) for each in patterns), default=0)
-        budget = ResponseBudget(self._limits, self._limits.answer_items_max)
-        is_since = fields[1] == form.SINCE
-        (skip,) = fields[4 if is_since else 5 :] or (0,)
-        events: list[Fields | None] = []
-        through = first - 1
-        for revision in range(first, last + 1):
-            found = self._changed(fields[0], pattern, exact, revision)
-            if found[1:] and not events and (skip or is_too_large(found, for_edge=is_since)):
-                if fields[0] == FORMAT:
-                    raise form.compacted(revision - 1, revision)
-                part = list(takewhile(lambda each: budget.take(version_size(each)), found[skip:]))
-                skip += len(part)
-                return (revision - 1, part, skip) if skip < len(found) else (revision, part)
-            if not budget.take(sum(map(version_size, found)) if found else None, len(found)):
-                return through, events
-            events.extend(found)
-            through, skip = revision, 0
-        return end, events
-
-    def _changed(
-        self, number: int, pattern: str | tuple[str, ...], exact: bool, revision: int
-    ) -> list[Version]:
-        """Return the items of one revision that match a pattern, in the format ``number``."""
-        store = self._store
-        if exact:
-            assert isinstance(pattern, str)
-            change = store.change_at(revision, pattern)
-            found = [] if change is None else [change[0]]
-        else:
-            found = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
-            if found and not isinstance(pattern, str) and form.SCHEMAS in pattern:
-                found = [new for new in found if form.in_scope(new[KEY], pattern)]
-        if not found:
-            return found
-        if number == FORMAT and store.non_paths:
-            found = [new for new in found if not self._is_hidden(new[KEY])]
-        # Clients expect one change per key and revision, so a deletion replaces an earlier write.
-        net = {new[KEY]: new[: _ITEM_FIELDS[number]] for new in found}
-        return cast(list[Version], list(net.values()))
 
     def _watch_span(self, query: bytes, fields: Fields, touched_at: int) -> bytes | None:
         """Poll a watch of ``KvClient``.
@@ -838,17 +761,6 @@ class EdgeConfig:
 
 def _progress(revision: int, *, is_kv: bool) -> Fields:
     return (FORMAT, revision, revision, (), 0) if is_kv else (FORMAT, revision, ())
-
-
-def _item(version: Fields | None, number: int = FORMAT) -> Fields | None:
-    """Return a version as an item of a response to a request in the format ``number``."""
-    return version and version[: _ITEM_FIELDS[number]]
-
-
-def summary_fields(version: Version) -> Fields:
-    """Return a version for a keys-only response, with the value replaced by its size."""
-    key, value, *rest = version[:7]
-    return key, len(value or b""), *rest
 
 
 def holds(version: Version | None, field: int, comparison: int, operand: Any) -> bool:

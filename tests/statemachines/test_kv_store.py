@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from benchmarks.call_counter import CallCounter
+from paxos.core.state_machine import CommandFailed
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import quota_command
 from statemachines.edge_config import format as form
-from statemachines.edge_config.kv import calls, types
+from statemachines.edge_config.kv import calls, requests, types
 from statemachines.edge_config.kv.types import (
     Compare,
     CompareResult,
@@ -259,3 +264,46 @@ def test_index_after_a_bulk_removal_has_the_other_keys_and_its_capture_has_all(g
     assert (list(index.scan()), len(index)) == (left, len(left))
     assert index.between(50, 2950, 600) == [key for key in left if 50 <= key < 2950][:600]
     assert sum(map(len, capture)) == 3000
+
+
+NUMBERS = st.sampled_from([0, 1, 2, 3, 4, 7, -1, 2**63 - 1, -(2**63), 2**64 - 1])
+TEXTS = st.sampled_from(["", "\0", "a", "b", "z"])
+FLAGS = st.booleans()
+OPERATIONS = st.recursive(
+    st.tuples(st.just(requests.RANGE), TEXTS, TEXTS, *[NUMBERS] * 4, FLAGS, FLAGS, *[NUMBERS] * 4)
+    | st.tuples(st.just(requests.PUT), TEXTS, st.binary(max_size=1), NUMBERS, FLAGS, FLAGS, FLAGS)
+    | st.tuples(st.just(requests.DELETE), TEXTS, TEXTS, FLAGS)
+    | st.lists(NUMBERS | TEXTS, max_size=4),
+    lambda inner: st.tuples(
+        st.just(requests.TXN),
+        st.lists(st.tuples(TEXTS, TEXTS, NUMBERS, NUMBERS, NUMBERS | st.just(b"")), max_size=1),
+        *[st.lists(inner, max_size=3)] * 2,
+    ),
+    max_leaves=6,
+)
+
+
+@given(
+    st.tuples(st.sampled_from([requests.WRITE, requests.READ]), OPERATIONS)
+    | st.tuples(st.just(requests.PAGE), OPERATIONS, FLAGS)
+    | st.tuples(st.just(requests.CHANGES), TEXTS, TEXTS, NUMBERS, NUMBERS)
+    | st.tuples(st.sampled_from(requests.COMMANDS), NUMBERS | FLAGS)
+    | st.tuples(st.sampled_from(requests.COMMANDS), NUMBERS, NUMBERS | FLAGS)
+)
+def test_request_with_extreme_fields_raises_nothing_but_command_failed(fields):
+    node = KvNode()
+    node.apply(calls.write_command(Put(b"a")))
+    data, machine = calls.encode(*fields), node.machine
+    for run in (machine.command_needs, machine.query_needs, machine.query, machine.watch):
+        with suppress(CommandFailed):
+            list(run(data) or ())
+    with suppress(CommandFailed):
+        node.apply(data)
+    node.restart()
+
+
+def test_deepest_transaction_runs():
+    txn = Put(b"a")
+    for _ in range(128):
+        txn = Txn(success=[txn])
+    assert KvNode().call("txn", txn).revision == 2

@@ -1,0 +1,136 @@
+"""The scans behind listings and watches, and what each request format sees of their results."""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import Final, cast
+
+from statemachines.common.fields import Fields
+from statemachines.common.watch_index import WatchIndex
+from statemachines.edge_config import format as form
+from statemachines.edge_config.format import (
+    FORMAT,
+    FORMAT_ANY_KEY,
+    FORMAT_WITH_LEASES,
+    EdgeConfigLimits,
+)
+from statemachines.edge_config.mvcc import KEY, MvccStore, Version
+from statemachines.edge_config.paging import ResponseBudget, is_too_large, version_size
+
+ITEM_FIELDS: Final = {FORMAT: 7, FORMAT_ANY_KEY: 7, FORMAT_WITH_LEASES: 8}
+"""The greatest number of fields in an item, by the format of the request."""
+
+
+def item_of(version: Fields | None, number: int = FORMAT) -> Fields | None:
+    """Return a version as an item of a response to a request in the format ``number``."""
+    return version and version[: ITEM_FIELDS[number]]
+
+
+def summary_fields(version: Version) -> Fields:
+    """Return a version for a keys-only response, with the value replaced by its size."""
+    key, value, *rest = version[:7]
+    return key, len(value or b""), *rest
+
+
+def is_hidden(store: MvccStore, key: str, limits: EdgeConfigLimits) -> bool:
+    """Return whether format 1 hides a key."""
+    return key in store.non_paths and not form.is_path(key, limits)
+
+
+def scan_keys(
+    store: MvccStore, limits: EdgeConfigLimits, fields: Fields, revision: int, for_edge: bool
+) -> tuple[list[Fields | None], str | None]:
+    """Return the items and the next key for a validated RANGE query."""
+    number, _, prefix, start, stop, limit, _, keys_only = fields
+    non_paths = store.non_paths
+    budget = ResponseBudget(limits, limit)
+    items: list[Fields | None] = []
+    fields_count = ITEM_FIELDS[number]
+    for key in store.scan(max(start, prefix)):
+        if not key.startswith(prefix) or (stop is not None and key >= stop):
+            break
+        if for_edge and prefix == form.SCHEMAS and not form.in_scope(key, (prefix,)):
+            continue
+        version = store.at(key, revision)
+        key_size = 0  # the item limit already bounds a page of paths
+        if key in non_paths:
+            key_size = len(key)
+            if number == FORMAT and is_hidden(store, key, limits):
+                version = None
+        size = None if version is None else key_size if keys_only else version_size(version)
+        if not budget.take(size):
+            is_valid = number != FORMAT or key not in non_paths
+            return items, key if is_valid else form.next_pattern(key, limits)
+        if version is not None:
+            items.append(summary_fields(version) if keys_only else version[:fields_count])
+    return items, None
+
+
+def scan_changes(
+    store: MvccStore,
+    watches: WatchIndex,
+    limits: EdgeConfigLimits,
+    fields: Fields,
+    pattern: str | tuple[str, ...],
+    exact: bool,
+    first: int,
+) -> Fields:
+    """Scan from revision ``first`` on. Return the last revision scanned, and the changes.
+
+    The scan stops when the changes fill one response. If that is inside a revision, the
+    ``skip`` of the next request follows.
+    """
+    if first <= store.oldest:
+        raise form.compacted(first - 1, store.oldest, store.begins)
+    end = min(store.revision, first - 1 + limits.scan_max)
+    if watches.is_quiet(pattern, exact, first - 1):
+        # Skip the scan: many edges poll repeatedly, and each poll would otherwise scan the
+        # changes of all other edges.
+        return end, []
+    # For the same reason, stop at the last matching change if that is cheap to find.
+    patterns = (pattern,) if isinstance(pattern, str) else pattern
+    last = max((store.last_change(each, exact, end - first) for each in patterns), default=0)
+    budget = ResponseBudget(limits, limits.answer_items_max)
+    is_since = fields[1] == form.SINCE
+    (skip,) = fields[4 if is_since else 5 :] or (0,)
+    events: list[Fields | None] = []
+    through = first - 1
+    for revision in range(first, last + 1):
+        found = _changed(store, limits, fields[0], pattern, exact, revision)
+        if found[1:] and not events and (skip or is_too_large(found, for_edge=is_since)):
+            if fields[0] == FORMAT:
+                raise form.compacted(revision - 1, revision)
+            part = list(takewhile(lambda each: budget.take(version_size(each)), found[skip:]))
+            skip += len(part)
+            return (revision - 1, part, skip) if skip < len(found) else (revision, part)
+        if not budget.take(sum(map(version_size, found)) if found else None, len(found)):
+            return through, events
+        events.extend(found)
+        through, skip = revision, 0
+    return end, events
+
+
+def _changed(
+    store: MvccStore,
+    limits: EdgeConfigLimits,
+    number: int,
+    pattern: str | tuple[str, ...],
+    exact: bool,
+    revision: int,
+) -> list[Version]:
+    """Return the items of one revision that match a pattern, in the format ``number``."""
+    if exact:
+        assert isinstance(pattern, str)
+        change = store.change_at(revision, pattern)
+        found = [] if change is None else [change[0]]
+    else:
+        found = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
+        if found and not isinstance(pattern, str) and form.SCHEMAS in pattern:
+            found = [new for new in found if form.in_scope(new[KEY], pattern)]
+    if not found:
+        return found
+    if number == FORMAT and store.non_paths:
+        found = [new for new in found if not is_hidden(store, new[KEY], limits)]
+    # Clients expect one change per key and revision, so a deletion replaces an earlier write.
+    net = {new[KEY]: new[: ITEM_FIELDS[number]] for new in found}
+    return cast(list[Version], list(net.values()))
