@@ -88,7 +88,7 @@ class Cluster:
 
     async def _status(self, call: Call, _request: Message) -> Message:
         async with self._callers.of(call) as caller:
-            if not self._leader.has_leader:
+            if not await self._leader.has_leader():
                 return messages.StatusResponse(
                     header=self.header(0), version=ETCD_VERSION, raftTerm=_TERM, errors=[NO_LEADER]
                 )

@@ -20,19 +20,19 @@ INTERVAL_S = 0.5
 TIMEOUT_S = 3.0
 """How long a probe waits. It spans several elections, so that a failover ends no stream."""
 
+RECHECK_S = 0.5
+"""How long a call waits for a probe of its own while the cluster is considered unavailable."""
+
 
 class LeaderProbe:
-    """Tracks whether a leader with a quorum responds. An edge counts as one, even offline.
-
-    Attributes:
-        has_leader: The result of the last probe. It is True until a probe fails.
-    """
+    """Tracks whether a leader with a quorum responds. An edge counts as one, even offline."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._streams: set[trio.CancelScope] = set()
         self._log = logger()
-        self.has_leader = True
+        self._is_available = True
+        self._successes = 0
 
     async def run(self) -> NoReturn:
         """Probe until cancelled."""
@@ -41,33 +41,33 @@ class LeaderProbe:
             await trio.sleep(INTERVAL_S)
 
     async def probe(self) -> bool:
-        """Perform a read barrier, and return whether it succeeded."""
+        """Perform a read barrier, and return whether there is a leader."""
+        successes = self._successes
         try:
-            await self._client.read_barrier(timeout=TIMEOUT_S)
+            await self._client.read_barrier(timeout=TIMEOUT_S if self._is_available else RECHECK_S)
         except RequestRefused as error:
-            if self.has_leader:
+            if self._is_available and self._successes == successes:  # no other probe succeeded
                 self._log.warning("the cluster is unavailable", why=error.reason)
-            self.has_leader = False
-            for stream in self._streams:
-                stream.cancel()
+                self._is_available = False
+                for stream in self._streams:
+                    stream.cancel()
         else:
-            if not self.has_leader:
+            if not self._is_available:
                 self._log.info("the cluster is available again")
-            self.has_leader = True
-        return self.has_leader
+            self._is_available = True
+            self._successes += 1
+        return self._is_available
 
-    def require(self) -> None:
-        """Raise etcd's "no leader" error if the last probe failed."""
-        if not self.has_leader:
-            raise RpcError(Code.UNAVAILABLE, NO_LEADER)
+    async def has_leader(self) -> bool:
+        """Return whether there is a leader. A failure is rechecked, since it may be outdated."""
+        return self._is_available or await self.probe()
 
     @contextmanager
     def required(self) -> Iterator[None]:
-        """Cancel the body, and raise etcd's "no leader" error, when a probe fails.
+        """Cancel the body, and raise etcd's "no leader" error, when the leader is lost.
 
         That error tells the client that nothing was applied, so the body must not write keys.
         """
-        self.require()
         with trio.CancelScope() as stream:
             self._streams.add(stream)
             try:

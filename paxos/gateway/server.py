@@ -19,9 +19,9 @@ from paxos.exception_groups import plain_errors
 from paxos.gateway import kv, leases, locks, watch
 from paxos.gateway.callers import Callers, open_callers
 from paxos.gateway.cluster import Cluster
-from paxos.gateway.errors import to_rpc_error
+from paxos.gateway.errors import NO_LEADER, to_rpc_error
 from paxos.gateway.leader_probe import LeaderProbe
-from paxos.gateway.wire.rpc import Call, Message, Stream, Unary
+from paxos.gateway.wire.rpc import Call, Code, Message, RpcError, Stream, Unary
 from paxos.gateway.wire.server import Limits, serve
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
@@ -142,9 +142,11 @@ class _CallRules:
         try:
             if call.metadata.get("hasleader") != "true":
                 return await handler(call, *arguments)
+            if not await self._leader.has_leader():
+                raise RpcError(Code.UNAVAILABLE, NO_LEADER)
             # A unary call is only checked before it starts, because it may be a write.
-            self._leader.require()
-            with self._leader.required() if len(arguments) > 1 else nullcontext():
+            is_stream = len(arguments) > 1
+            with self._leader.required() if is_stream else nullcontext():
                 return await handler(call, *arguments)
         except Exception as error:
             causes = list(_leaves(error))

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from paxos import errors
 from paxos.gateway import leader_probe, leases
@@ -190,6 +191,7 @@ async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_l
 
         with monkeypatch.context() as patch:
             patch.setattr(leader_probe, "TIMEOUT_S", 0.05)
+            patch.setattr(leader_probe, "RECHECK_S", 0.05)
             with pytest.raises(RpcError, match=f"^{NO_LEADER}$"):
                 await strict.receive()
             assert await gateway.error("Put", HAS_LEADER, key=b"a") == (14, NO_LEADER)
@@ -204,3 +206,28 @@ async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_l
             while (await page(gateway, "/health"))[1]["health"] != "true":
                 pass
             assert (await gateway.call("Range", HAS_LEADER, key=b"a")).count == 0
+
+
+async def test_leader_is_reported_as_soon_as_it_is_back_and_a_late_failure_is_ignored():
+    outcomes, answers = trio.open_memory_channel(2)
+    slow_probe_may_fail = trio.Event()
+
+    class Client:
+        async def read_barrier(self, **_):
+            outcome = await answers.receive()
+            if outcome == "slow":
+                await slow_probe_may_fail.wait()
+            if outcome != "ok":
+                raise errors.NoQuorum("down")
+
+    probe = leader_probe.LeaderProbe(Client())
+    outcomes.send_nowait("down")
+    assert not await probe.probe()
+    async with trio.open_nursery() as nursery:
+        outcomes.send_nowait("slow")
+        nursery.start_soon(probe.probe)
+        await wait_all_tasks_blocked()
+        outcomes.send_nowait("ok")
+        assert await probe.has_leader()
+        slow_probe_may_fail.set()
+    assert await probe.has_leader()
