@@ -2,9 +2,9 @@
 
 One page is one session: the working directory, exported variables and the last exit status carry
 over from command to command. A command must exit with 0, unless ``echo $?`` follows and shows
-otherwise. What ends in ``&`` is started and left running till the page ends: ``paxos serve`` until
-it is ready, others at once, and ``kill %2`` means the second such one. Ports 7001 to 7009 are moved
-to free ones on the way in and back on the way out, so that pages run beside one another.
+otherwise. A command that ends in ``&`` runs until the page ends, and ``kill %2`` stops the second
+one. The session waits for the ready line of a replica, of a gateway, and of any command that shows
+one. Ports 7001 to 7009 are mapped to free ones and back, so that pages can run concurrently.
 """
 
 from __future__ import annotations
@@ -145,7 +145,8 @@ class Console:
         with (self._state / "background.log").open("ab") as log:
             process = self._bash(f"exec env {text}", stderr=log)
         self._background.append(process)
-        if text.startswith("paxos serve"):
+        shows_ready = any(line.startswith(READY.removesuffix("...")) for line in command.output)
+        if shows_ready or text.startswith(("paxos serve", "paxos gateway")):
             ready = command.output or (READY,)
             self._expect_lines(Command(command.line, command.text, ready), process)
         elif command.output:
