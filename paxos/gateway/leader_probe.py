@@ -37,14 +37,17 @@ class LeaderProbe:
     async def run(self) -> NoReturn:
         """Probe until cancelled."""
         while True:
-            await self.probe()
+            await self._probe(TIMEOUT_S)
             await trio.sleep(INTERVAL_S)
 
     async def probe(self) -> bool:
         """Perform a read barrier, and return whether there is a leader."""
+        return await self._probe(TIMEOUT_S if self._is_available else RECHECK_S)
+
+    async def _probe(self, timeout_s: float) -> bool:
         successes = self._successes
         try:
-            await self._client.read_barrier(timeout=TIMEOUT_S if self._is_available else RECHECK_S)
+            await self._client.read_barrier(timeout=timeout_s)
         except RequestRefused as error:
             if self._is_available and self._successes == successes:  # no other probe succeeded
                 self._log.warning("the cluster is unavailable", why=error.reason)

@@ -11,8 +11,10 @@ from dataclasses import replace
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 from trio.testing import trio_test
 
+from paxos.cli.cluster import gateway
 from paxos.gateway.server import FeatureLevelTooLow, open_gateway
 from tests.cli.replicas import END_TIMEOUT_S, paxos, replicas
 from tests.gateway.gateways import Cluster, Gateway
@@ -79,3 +81,13 @@ async def test_cluster_below_the_feature_level_is_rejected_at_startup():
         with pytest.raises(FeatureLevelTooLow, match="at feature level 6"):
             async with open_gateway(cluster.file):
                 pass
+
+
+@pytest.mark.parametrize(
+    ("url", "warns"),
+    [("http://0.0.0.0:1", True), ("https://0.0.0.0:1", False), ("http://[::1]:1", False)],
+)
+def test_plaintext_port_that_other_machines_can_reach_is_logged(url, warns):
+    with capture_logs() as logs:
+        gateway._warn_if_open(url)
+    assert any("NOT ENCRYPTED" in line["event"] for line in logs) == warns
