@@ -5,8 +5,8 @@ few seconds. After an error, it reconnects with backoff. Its source is a replica
 edge). Changes from a relay are served immediately, and verified against the cluster at least once a
 minute. A relay that fails verification is bypassed for ``RELAY_BYPASS_S``.
 
-``resync`` handles gaps in the history, ``digest_check`` does the verification, and
-``statemachines.config_copy.machine`` validates and applies the changes.
+``resync`` handles gaps in the history, ``digest_check`` does the verification, ``formats`` adapts
+to old releases, and ``statemachines.config_copy.machine`` validates and applies the changes.
 """
 
 from __future__ import annotations
@@ -18,12 +18,14 @@ from contextlib import AsyncExitStack
 from typing import NamedTuple
 
 import trio
+from statemachines.edge_config.request_formats import prefix_format
 
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.conflicts import Rules, UploadResult
-from paxos.edge.digest_check import fault_of
+from paxos.edge.digest_check import fault_of, is_complete
 from paxos.edge.failures import FAILURES, Cause, cause_of, store
+from paxos.edge.formats import format_of, whole_revisions
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
 from paxos.edge.staleness import CopyStaleness, elapsed
@@ -33,23 +35,24 @@ from paxos.edge.upstream import Opening
 from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
 from paxos.fleet.key_layout import SCHEMAS, own_prefix, report_key
 from paxos.logging.setup import NodeLog
-from statemachines.config_copy.machine import ANEW, CORRECTS, GOES_ON, UPLOAD_BYTES_MAX
+from statemachines.config_copy.machine import REPAIR, REPLACE, UPDATE
 from statemachines.config_copy.requests import (
     About,
     about_query,
+    confirm_command,
     decode_about,
     decode_names,
-    decode_since,
     names_query,
     since_query,
     take_command,
+    take_commands,
 )
 from statemachines.edge_config.client import (
     RevisionCompacted,
     RevisionInFuture,
     decode_failure,
 )
-from statemachines.edge_config.format import DEFAULT_LIMITS
+from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT
 
 MACHINE = "config"
 """The state machine name of the configuration store, in the cluster and at the edge."""
@@ -175,6 +178,7 @@ class Follower:
         self._tell = tell
         self.copied = trio.Event()
         self.replicas: tuple[str, ...] = ()
+        self._format = FORMAT  # in which the current connection replicates
         self._through = 0  # the last revision seen, which may be ahead of the stored one
         self._told_at = trio.current_time()  # when the copy was last updated
         self._moved = trio.Event()  # set when ``_through`` changes
@@ -239,11 +243,18 @@ class Follower:
             # Keep the copy if only the order of the prefixes differs.
             scope = present.scope if set(present.scope) == set(scope) else scope
             there = About(cluster.cluster, scope, 0)
-            if self._is_doubtful or present._replace(revision=0) != there:
-                how = CORRECTS if self._is_doubtful else ANEW
+            upstream = (cluster, source) if is_relayed else (cluster,)
+            self._format = await _common_format(upstream, scope)
+            how: int | None = REPAIR if self._is_doubtful else REPLACE
+            if not self._is_doubtful and present._replace(revision=0) == there:
+                how = await self._convert(cluster, present)
+            if how is not None:
                 max_age = None if is_relayed else 0.0
-                present = await self._resynchronizer.load(source, there, how, max_age=max_age)
+                present = await self._resynchronizer.load(
+                    source, there, how, self._format, max_age=max_age
+                )
                 self._is_doubtful = False
+                self._note_change()
             sender = Uploader(
                 writer, self._local, MACHINE, self._area, self._log, self._rules, self._tell
             )
@@ -254,6 +265,39 @@ class Follower:
                 nursery.start_soon(self._follow, source, present, is_relayed)
                 if is_relayed:
                     nursery.start_soon(self._check, cluster, present.scope)
+                if self._format == FORMAT:
+                    self._log.info("upstream is release 0.5.0 or earlier: replicating paths only")
+                    await self._upgraded(upstream, scope)
+                    nursery.cancel_scope.cancel()  # reconnect in the new format
+
+    async def _upgraded(self, upstream: Sequence[Client], scope: Sequence[str]) -> None:
+        """Wait until the upstream supports more than format 1."""
+        while True:
+            await trio.sleep_until(self._soon())
+            if await _common_format(upstream, scope) != FORMAT:
+                return
+
+    async def _convert(self, cluster: Client, present: About) -> int | None:
+        """Adapt the copy to the upstream's format. Return how to reload it, if that is necessary.
+
+        A copy from which nothing was hidden keeps its history, so its watches are not interrupted.
+        """
+        if await format_of(self._local, MACHINE, present.scope) == self._format:
+            return None
+        if self._format == FORMAT:
+            # Mark the copy as incomplete now, because hidden changes would never do so.
+            await store(self._local, MACHINE, take_command(present, present.revision, ()))
+            return None
+        try:
+            if not await is_complete(MACHINE, present, cluster, self._local):
+                return REPLACE
+        except CommandFailed as failure:
+            why = decode_failure(failure)
+            if not isinstance(why, RevisionCompacted | RevisionInFuture):
+                raise
+            return REPAIR if isinstance(why, RevisionInFuture) else REPLACE
+        await store(self._local, MACHINE, confirm_command(present))
+        return None
 
     async def _readable_scope(self, source: Client) -> tuple[str, ...]:
         """Return the scope, narrowed to ``.schemas/`` if the source refuses ``.schemas``.
@@ -293,20 +337,25 @@ class Follower:
         max_age = first_age = None if is_relayed else 0.0
         due = -math.inf  # when to poll next, even if nothing has changed
         goal: _Goal | None = None
+
+        async def read(query: bytes) -> bytes:
+            return (await source.read(MACHINE, query, max_age=max_age)).data
+
         while True:
             asked_at, is_due = elapsed(), trio.current_time() >= due
-            query = since_query(present.scope, self._through)
+            query = since_query(present.scope, self._through, self._format)
             try:
                 if is_due:
                     answer = await source.read(MACHINE, query, max_age=max_age)
                     data = answer.data
                     if answer.age is not None:  # the replica responded without a new read barrier
                         asked_at = elapsed() - int(answer.age * 1e6)
-                else:
-                    data = await _news(source, query, due)
+                elif not (data := await _news(source, query, due)):
+                    continue  # the watch timed out, so poll now
+                later, items, size = await whole_revisions(data, present.scope, read)
             except CommandFailed as failure:
                 why = decode_failure(failure)
-                # One revision's changes may not fit a frame. Resynchronization reads single keys.
+                # An old release cannot split a large revision. Resynchronization reads single keys.
                 is_too_large = isinstance(failure, ResultTooLarge)
                 if not (is_too_large or isinstance(why, RevisionCompacted | RevisionInFuture)):
                     raise
@@ -315,23 +364,14 @@ class Follower:
                     due = self._soon()
                     continue
                 # A replica has every real revision, so a future revision must have been forged.
-                how, max_age = CORRECTS if isinstance(why, RevisionInFuture) else GOES_ON, first_age
+                how, max_age = REPAIR if isinstance(why, RevisionInFuture) else UPDATE, first_age
                 present, goal = await self._resynchronize(source, present, how, max_age), None
                 continue
-            if not data:
-                continue  # the watch timed out, so poll now
-            later, items = decode_since(data)
             now = trio.current_time()
             is_far = later - present.revision > QUIET_REVISIONS and now > self._told_at + QUIET_S
             if items or is_far:
-                command = take_command(present, later, items)
-                if len(command) > UPLOAD_BYTES_MAX:
-                    # With their metadata, the changes of one large transaction exceed the limit
-                    # of a command. Resynchronization stores them in parts.
-                    present = await self._resynchronize(source, present, GOES_ON, first_age)
-                    goal = None
-                    continue
-                await store(self._local, MACHINE, command)
+                for command in take_commands(present, later, items, self._format):
+                    await store(self._local, MACHINE, command)
                 present, self._told_at = present._replace(revision=later), now
                 self._note_change()
             is_all = not items and later - self._through != SCAN
@@ -339,7 +379,7 @@ class Follower:
                 await trio.sleep(RETRY_MIN_S)  # an empty watch response means a faulty relay
             if later > self._through:
                 self._move(later)
-            await self._rate_limiter.spend(len(data))
+            await self._rate_limiter.spend(size)
             if not is_due:
                 continue
             if is_relayed:
@@ -355,7 +395,9 @@ class Follower:
     async def _resynchronize(
         self, source: Client, present: About, how: int, max_age: float | None
     ) -> About:
-        present = await self._resynchronizer.load(source, present, how, max_age=max_age)
+        present = await self._resynchronizer.load(
+            source, present, how, self._format, max_age=max_age
+        )
         self._move(present.revision)
         self._note_change()
         return present
@@ -365,7 +407,9 @@ class Follower:
         while True:
             asked_at = elapsed()
             try:
-                fault = await fault_of(MACHINE, scope, cluster, self._local, self._moved_to)
+                fault = await fault_of(
+                    MACHINE, scope, cluster, self._local, self._moved_to, self._format
+                )
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted):
                     raise
@@ -404,6 +448,21 @@ class Follower:
 
     def _soon(self) -> float:
         return trio.current_time() + REFRESH_S * (0.75 + self._rng.random() / 2)
+
+
+async def _common_format(upstream: Sequence[Client], scope: Sequence[str]) -> int:
+    """Return the newest format that both the cluster and the relay, if there is one, support.
+
+    Raises:
+        CommandFailed: That format cannot name the keys of ``scope``.
+    """
+    number = min([await format_of(each, MACHINE, scope) for each in upstream])
+    for prefix in scope if number == FORMAT else ():
+        if prefix_format(prefix, DEFAULT_LIMITS) != FORMAT:
+            raise CommandFailed(
+                f"the scope {prefix} needs release 0.6.0 or later: upgrade all replicas and relays"
+            )
+    return number
 
 
 async def _goal(cluster: Client, scope: Sequence[str]) -> _Goal:

@@ -18,6 +18,7 @@ import trio
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.failures import FAILURES, Cause, cause_of
+from paxos.edge.formats import format_of
 from paxos.edge.staleness import CopyStaleness, elapsed
 from paxos.fleet.reports import EdgeReport
 from paxos.fleet.sync_status import SyncStatus, sync_status_of
@@ -36,7 +37,7 @@ from statemachines.edge_config.client import (
     RevisionInFuture,
     decode_failure,
 )
-from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
+from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, JSON
 
 SETTLE_S: Final = 2.0
 """The debounce delay, which combines consecutive changes into one report."""
@@ -85,6 +86,7 @@ class Reporter:
         self._heartbeat_at = -math.inf  # when the next report is due even without a change
         self._held = SyncStatus()  # the last observed status; ``_held_since`` is when it began
         self._held_since = _now()
+        self._any_key = True  # whether ``_held`` covers the keys that are not paths
         self._before: tuple[SyncStatus, float] | None = None  # as of the last run, and since when
 
     async def run(self, upstream: MachineClient, moving: Callable[[], trio.Event]) -> None:
@@ -131,7 +133,14 @@ class Reporter:
         scope, held = (await self._about()).scope, now - self._held_since
         since = self._before[1] if self._before and self._before[0] == self._held else None
         report = EdgeReport(
-            self._held, through, scope, held, self._ages.age_s(), HEARTBEAT_S, since
+            self._held,
+            through,
+            scope,
+            held,
+            self._ages.age_s(),
+            HEARTBEAT_S,
+            since,
+            any_key=self._any_key,
         )
         self._next_at = now + PAUSE_S
         try:
@@ -178,10 +187,15 @@ class Reporter:
     async def _read(self) -> tuple[int, SyncStatus]:
         found = SyncStatus()
         revision: int | None = None
-        for prefix in (await self._about()).scope:
+        scope = (await self._about()).scope
+        number = await format_of(self._local, self._machine, scope)
+        self._any_key = number != FORMAT
+        for prefix in scope:
             start: str | None = ""
             while start is not None:
-                query = names_query(prefix, start, DEFAULT_LIMITS.answer_items_max, revision)
+                query = names_query(
+                    prefix, start, DEFAULT_LIMITS.answer_items_max, revision, number
+                )
                 answer = await self._local.read(self._machine, query)
                 revision, names, start = decode_names(answer.data)
                 found += sync_status_of((name.key, name.revision) for name in names)

@@ -12,26 +12,26 @@ to that state atomically.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import astuple
 
 import trio
 
 from paxos.client.client import Client
 from paxos.core.client_events import Done
 from paxos.edge.failures import store
+from paxos.edge.formats import whole_revisions
 from paxos.logging.setup import NodeLog
-from statemachines.config_copy.machine import GOES_ON
+from statemachines.config_copy.machine import UPDATE
 from statemachines.config_copy.requests import (
     About,
     Item,
     Name,
+    decode_item,
     decode_names,
-    decode_since,
+    item_query,
     names_query,
     since_query,
     switch_commands,
 )
-from statemachines.edge_config.client import decode_get, get_query
 from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.mvcc import KEY, REVISION
 
@@ -70,12 +70,13 @@ class _Source:
     """
 
     def __init__(
-        self, client: Client, machine: str, scope: Sequence[str], max_age: float | None
+        self, client: Client, machine: str, scope: Sequence[str], max_age: float | None, number: int
     ) -> None:
         self._client = client
         self._machine = machine
         self._scope = scope
         self._max_age = max_age
+        self._number = number
         self.changes: dict[str, Item] = {}
         self.through = self.seen = 0
 
@@ -83,7 +84,7 @@ class _Source:
         self, prefix: str, start: str, limit: int
     ) -> tuple[list[Name], str | None, int]:
         """Return one page of current keys, the start of the next page, and the bytes received."""
-        data = await self._read(names_query(prefix, start, limit, None))
+        data = await self._read(names_query(prefix, start, limit, None, self._number))
         revision, names, following = decode_names(data)
         self.seen = max(self.seen, revision)
         return names, following, len(data)
@@ -97,30 +98,31 @@ class _Source:
         """Return the current versions of those ``keys`` that exist, and the bytes received."""
         # Without a revision, a relay would return its own pending writes.
         revision = await self.revision() if self._max_age is None else None
-        queries = [get_query(key, revision) for key in keys]
+        queries = [item_query(key, revision, self._number) for key in keys]
         items, size = [], 0
         for outcome in await self._client.read_many(self._machine, queries, max_age=self._max_age):
             if not isinstance(outcome, Done):
                 raise self._client.error(outcome)
-            result = decode_get(outcome.data)
-            self.seen, size = max(self.seen, result.revision), size + len(outcome.data)
-            if result.item is not None:
-                items.append(astuple(result.item))
+            read_at, item = decode_item(outcome.data)
+            self.seen, size = max(self.seen, read_at), size + len(outcome.data)
+            if item is not None:
+                items.append(item)
         return items, size
 
     async def watch(self) -> None:
         """Collect changes until cancelled. A pending watch survives compaction."""
         while True:
-            query = since_query(self._scope, self.through)
+            query = since_query(self._scope, self.through, self._number)
             await self._collect((await self._client.watch_once(self._machine, query))[1])
 
     async def catch_up(self) -> None:
         """Collect the changes up to the highest revision seen."""
         while self.through < self.seen:
-            await self._collect(await self._read(since_query(self._scope, self.through)))
+            query = since_query(self._scope, self.through, self._number)
+            await self._collect(await self._read(query))
 
     async def _collect(self, data: bytes) -> None:
-        through, items = decode_since(data)
+        through, items, _ = await whole_revisions(data, self._scope, self._read)
         if through <= self.through:
             await trio.sleep(PAUSE_S)
             return
@@ -148,21 +150,24 @@ class Resynchronizer:
         self._log = log
         # The values of an interrupted attempt, which the next one reuses if they are still current.
         self._fetched: dict[str, Item] = {}
-        self._fetched_from = ("", False)  # the cluster ID, and whether a relay sent them
+        self._fetched_from = ("", False, 0)  # the cluster ID, whether it was a relay, the format
 
-    async def load(self, client: Client, to: About, how: int, *, max_age: float | None) -> About:
+    async def load(
+        self, client: Client, to: About, how: int, number: int, *, max_age: float | None
+    ) -> About:
         """Bring the copy to the source's current state, and return its new position.
 
         Args:
             client: A client of the source: the cluster or a relay.
             to: The cluster ID and scope. Its revision is ignored.
             how: The resynchronization mode; see ``switch_commands``.
+            number: The format in which to replicate.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
         """
-        if self._fetched_from != (origin := (to.life, max_age is None)):
+        if self._fetched_from != (origin := (to.life, max_age is None, number)):
             self._fetched, self._fetched_from = {}, origin
-        known = await self._local_names(to.scope) if how == GOES_ON else {}
-        source = _Source(client, self._machine, to.scope, max_age)
+        known = await self._local_names(to.scope, number) if how == UPDATE else {}
+        source = _Source(client, self._machine, to.scope, max_age, number)
         source.through = await source.revision()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(source.watch)
@@ -171,15 +176,15 @@ class Resynchronizer:
         await source.catch_up()
         items |= source.changes
         to = to._replace(revision=source.through)
-        for command in switch_commands(to, items.values(), how):
+        for command in switch_commands(to, items.values(), how, number):
             await store(self._local, self._machine, command)
         self._fetched = {}
         self._log.info("copy brought up to date", revision=to.revision, changed=len(items))
         return to
 
-    async def _local_names(self, scope: Sequence[str]) -> dict[str, Name]:
+    async def _local_names(self, scope: Sequence[str], number: int) -> dict[str, Name]:
         """Return the keys of the copy, which does not change during a resynchronization."""
-        local = _Source(self._local, self._machine, scope, None)
+        local = _Source(self._local, self._machine, scope, None, number)
         return await _all_names(local, scope, DEFAULT_LIMITS.answer_items_max, None)
 
     async def _differences(
@@ -192,7 +197,7 @@ class Resynchronizer:
         lacking = [name for key, name in there.items() if known.get(key) != name]
         fetched = self._fetched
         wanted = {
-            key: size
+            key: len(key) + size
             for key, revision, size in lacking
             if key not in fetched or fetched[key][REVISION] != revision
         }

@@ -90,6 +90,11 @@ def _checked(site: str, scope: tuple[str, ...]) -> str:
         )
     if site and (fault := key_fault(site, DEFAULT_LIMITS)):
         raise ConfigurationInvalid(f"invalid site: {fault}")
+    if not site and "/" in scope and not own_prefix(site).startswith(scope):
+        raise ConfigurationInvalid(
+            "the scope / cannot name this edge's site: choose a path below it with --site (in"
+            " Python: site=), such as /site-7"
+        )
     if not own_prefix(site).startswith(scope):
         raise ConfigurationInvalid(
             f"the site {site!r} is outside the scope ({', '.join(scope)}): the edge stores internal"

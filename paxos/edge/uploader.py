@@ -37,6 +37,7 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain
+from statemachines.edge_config.keys import VerbatimKey
 
 DONE, OTHERWISE, ASIDE = b"w", b"o", b"a"
 """The outcome byte of a mark: applied as written, changed by a rule, or saved as a conflict."""
@@ -65,7 +66,7 @@ class Head(NamedTuple):
     def operations(self) -> list[Put | Delete]:
         """Return the write's changes as transaction operations."""
         return [
-            Delete(key) if value is None else Put(key, value, content_type)
+            Delete(key) if value is None else Put(VerbatimKey(key), value, content_type)
             for key, value, content_type in self.changes
         ]
 

@@ -9,7 +9,14 @@ cluster ID ``life``; a cluster that is restored from a backup has a new ID.
 The follower (``paxos.edge``) updates the copy in two ways. ``TAKE`` applies all changes in a range
 of revisions. ``PART`` stages changed keys, and ``SWITCH`` installs all staged parts atomically. The
 follower uses ``PART`` and ``SWITCH`` if the copy is new, or if the cluster has compacted the
-changes that the copy lacks.
+changes that the copy lacks. ``TAKE_PARTS`` is a ``TAKE`` of the staged parts, for a revision that
+is too large for one command.
+
+A copy is *complete* if it has keys of any form, and their leases. Otherwise it was last updated by
+or through release 0.5.0 or earlier. It then acts like an edge of that release, so that it never
+reports a hidden key as missing. A complete update has its format in the two-byte encoding (see
+``edge_config.format``), so that an edge can still be downgraded until its cluster is upgraded. Any
+other update makes the copy incomplete. ``CONFIRM`` records that a digest has proved it complete.
 
 Local writes wait in a queue, the *outbox*, until they are uploaded. ``get`` and ``list`` overlay
 these pending writes on the copy, while watches and history report only the cluster's changes. The
@@ -20,6 +27,8 @@ identifies the site's last upload.
 Requests and responses::
 
     TAKE, life, scope, after, through, items -> revision
+    TAKE_PARTS, life, scope, after, through, parts -> revision
+    CONFIRM, life, scope, revision           -> revision
     PART, number, items                      -> number of staged parts
     SWITCH, life, scope, through, parts, how -> revision
     JUDGE, number, revision or nil, mark     -> number of pending writes
@@ -32,18 +41,29 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.snapshot_records import SnapshotDamaged
 from statemachines.common.watch_index import WatchIndex
 from statemachines.config_copy.outbox import Change, Outbox
+from statemachines.config_copy.scope import check_in_scope, check_spans_in_scope
 from statemachines.config_copy.views import Views
 from statemachines.edge_config import format as form
-from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, WAITING, EdgeConfigLimits
+from statemachines.edge_config.format import (
+    DEFAULT_LIMITS,
+    FORMAT,
+    FORMAT_ANY_KEY,
+    FORMAT_WITH_LEASES,
+    WAITING,
+    EdgeConfigLimits,
+)
+from statemachines.edge_config.kv import requests as kv
+from statemachines.edge_config.kv.ranges import Reader
+from statemachines.edge_config.leases import Leases
 from statemachines.edge_config.machine import EdgeConfig, holds, summary_fields
-from statemachines.edge_config.mvcc import VALUE, MvccStore, Version
+from statemachines.edge_config.mvcc import LEASE, VALUE, MvccStore, Version
 
 TAKE: Final = 40
 PART: Final = 41
@@ -51,13 +71,15 @@ SWITCH: Final = 42
 ABOUT: Final = form.ABOUT
 JUDGE: Final = 44
 HEAD: Final = 45
+CONFIRM: Final = 46
+TAKE_PARTS: Final = 47
 
-GOES_ON: Final = 0
-ANEW: Final = 1
-CORRECTS: Final = 2
+UPDATE: Final = 0
+REPLACE: Final = 1
+REPAIR: Final = 2
 """The modes of ``SWITCH``: update the current state, replace it, or replace forged data.
 
-Only ``CORRECTS``, which replaces forged data, may lower the revision.
+Only ``REPAIR``, which replaces forged data, may lower the revision.
 """
 
 PART_ITEMS_MAX: Final = 1000
@@ -72,11 +94,15 @@ An older data directory keeps its level, because its log must replay with the sa
 UPLOAD_BYTES_MAX: Final = 2 * 1024 * 1024
 """The size limit of an upload: a cluster's default ``command_bytes_max``."""
 
+PATHS_ONLY: Final = "this edge may lack keys, because it last followed release 0.5.0 or earlier"
+"""The start of the error for a request that only a complete copy can serve."""
+
 _UPLOAD_RESERVE_BYTES = 4096  # for the condition on the site's mark, and its new value
 _ENTRY_BYTES = 24  # an upper bound on the framing of one condition or operation
 
 _SNAPSHOT_NAME = "config_copy"
 _SNAPSHOT_FORMAT = 1
+_COMPLETE_RECORD = "complete"
 
 
 class ConfigCopy(EdgeConfig):
@@ -95,11 +121,14 @@ class ConfigCopy(EdgeConfig):
         self._parts: list[Fields] = []  # items staged by PART
         self._parts_count = 0
         self._untrue_through = 0  # the highest forged revision that clients may have seen
+        self._complete_from: int | None = None  # the first revision at which the copy is complete
         self._mark = b""  # the hash of the current command
         self._outbox = Outbox()
         self._views = Views()
         self._copying: dict[int, Callable[[Fields], Fields]] = {
             TAKE: self._take,
+            TAKE_PARTS: self._take_parts,
+            CONFIRM: self._confirm,
             PART: self._part,
             SWITCH: self._switch,
             JUDGE: self._judge,
@@ -113,10 +142,18 @@ class ConfigCopy(EdgeConfig):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply an update from the cluster, or add a local write to the outbox."""
-        fields = unpack_fields(command, FORMAT)
+        # An edge keeps the feature level of its data directory, so the log itself enables format 2.
+        # A write that an earlier release rejected is then also rejected when it is replayed.
+        newest = FORMAT if self._complete_from is None else FORMAT_ANY_KEY
+        fields = unpack_fields(command, FORMAT, newest)
         kind = fields[1]
         if kind in self._copying:
-            return self._pack(self._copying[kind](fields))
+            return self._pack(self._copying[kind](form.unpack_request(command)))
+        if fields[0] != FORMAT and kind in kv.COMMANDS:
+            raise CommandFailed(
+                "an edge cannot do this: it serves only reads and watches to etcd clients; send"
+                " writes, leases and locks to a gateway of the cluster"
+            )
         if kind not in self._writing:
             raise CommandFailed("an edge cannot do this: ask the cluster that it follows")
         # Never change this formula: the hash is part of the write's idempotency key, so log replay
@@ -127,22 +164,18 @@ class ConfigCopy(EdgeConfig):
 
     def query(self, query: bytes) -> bytes:
         """Run a query. Keys outside the scope cause an error, since their existence is unknown."""
-        fields = unpack_fields(query, FORMAT)
+        fields = form.unpack_request(query)
         if fields[1] == ABOUT:
             about = (self._life, self._scope, self._store.revision, self._outbox.waiting)
             return self._pack((FORMAT, *about))
-        if len(fields) > 2:
-            asked = fields[2] if fields[1] == form.SINCE else (fields[2],)
-            self._check_scope(asked)
-        return super().query(query)
+        return super().query(self._admitted(query, fields))
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch, with the same scope check as ``query``."""
-        fields = unpack_fields(query, FORMAT)
+        fields = form.unpack_request(query)
         if fields[1] == HEAD:
             return self._head()
-        self._check_scope(fields[2] if fields[1] == form.SINCE else fields[2:3])
-        return super().watch(query)
+        return super().watch(self._admitted(query, fields))
 
     def stirs(self) -> bool:
         """Always return True, so that every watch is polled.
@@ -165,25 +198,61 @@ class ConfigCopy(EdgeConfig):
         # cluster's next change.
         return pattern, exact, self._store.revision if after >= WAITING else after
 
+    def _decode_since(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
+        prefixes, exact, after = super()._decode_since(fields)
+        if fields[0] == FORMAT_WITH_LEASES:
+            self._check_complete_at(after)
+        return prefixes, exact, after
+
+    def _resume_after(self, after: int) -> int:
+        if self._store.revision < after <= self._untrue_through:
+            raise form.compacted(after, self._store.oldest)
+        self._check_complete_at(after)
+        return after
+
+    def _reader(self) -> Reader:
+        return _CopyReader(self._store, self._leases, self._check_complete_at)
+
+    def _check_complete_at(self, revision: int) -> None:
+        """Reject a retained revision at which the copy may have lacked keys."""
+        first = self._complete_from or 0
+        if revision < first > self._store.oldest:
+            raise form.compacted(revision, first)
+
+    def _admitted(self, query: bytes, fields: Fields) -> bytes:
+        """Reject a query or watch that the copy cannot answer fully. Return the one to run."""
+        number, kind = fields[:2]
+        is_kv = number != FORMAT and kind in kv.QUERIES
+        if is_kv:
+            self._check_scope(())
+            check_spans_in_scope(kv.spans(fields, self._limits), self._scope)
+        elif len(fields) > 2:
+            self._check_scope(fields[2] if kind == form.SINCE else fields[2:3])
+        # The follower compares a digest to find out whether the copy is complete.
+        if number == FORMAT or self._complete_from is not None or kind == form.DIGEST:
+            return query
+        try:
+            # A query that suits either format runs as format 1, which hides any outdated keys.
+            return self._pack(unpack_fields(query, FORMAT))
+        except CommandFailed:
+            raise CommandFailed(
+                f"{PATHS_ONLY}: upgrade the cluster and any relay, and let the edge reconnect"
+            ) from None
+
     def _check_scope(self, asked: Any) -> None:
         if not self._life:
             raise CommandFailed("this edge has not reached the cluster that it follows yet")
-        for text in asked if type(asked) is tuple else ():
-            if type(text) is str and not text.startswith(self._scope):
-                told = ", ".join(self._scope)
-                if not text:
-                    raise CommandFailed(f"this edge has a part only: name a prefix, such as {told}")
-                raise CommandFailed(f"{text!r} is not in the scope of this edge, which is {told}")
+        check_in_scope(asked, self._scope)
 
     # --- pending writes ---------------------------------------------------------------------------
 
     def _put(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 5)
-        return FORMAT, self._write((), (fields[1:],), (), at)[1]
+        return FORMAT, self._write(fields[0], (), (fields[1:],), (), at)[1]
 
     def _delete(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
-        _, revision, results = self._write((), (fields[1:],), (), at)
+        _, revision, results = self._write(fields[0], (), (fields[1:],), (), at)
         return FORMAT, revision, results[0]
 
     def _compare_and_set(self, fields: Fields, at: Stamp) -> Fields:
@@ -191,21 +260,23 @@ class ConfigCopy(EdgeConfig):
         _, _, key, field, expected, value, content_type = fields
         then = (form.PUT, key, value, content_type)
         condition = (key, field, form.EQUAL, expected)
-        done, revision, results = self._write((condition,), (then,), ((form.GET, key),), at)
+        otherwise = ((form.GET, key),)
+        done, revision, results = self._write(fields[0], (condition,), (then,), otherwise, at)
         return FORMAT, done, revision, None if done else results[0]
 
     def _transaction(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 5)
         _, _, conditions, then, otherwise = fields
-        return FORMAT, *self._write(conditions, then, otherwise, at)
+        return FORMAT, *self._write(fields[0], conditions, then, otherwise, at)
 
     def _write(
-        self, conditions: Any, then: Any, otherwise: Any, at: Stamp
+        self, number: int, conditions: Any, then: Any, otherwise: Any, at: Stamp
     ) -> tuple[bool, int, list[object]]:
         """Run a transaction on the local view, and add its changes to the outbox."""
-        form.check_conditions(conditions, self._limits)
-        form.check_operations(then, self._limits, with_leases=False)
-        form.check_operations(otherwise, self._limits, with_leases=False)
+        limits = self._limits_of[number]
+        form.check_conditions(conditions, limits)
+        form.check_operations(then, limits, with_leases=False)
+        form.check_operations(otherwise, limits, with_leases=False)
         asked = [each[0] for each in conditions]
         self._check_scope((*asked, *(each[1] for each in (*then, *otherwise))))
         if at.feature >= FEATURE_UPLOAD_LIMIT:
@@ -230,7 +301,7 @@ class ConfigCopy(EdgeConfig):
             elif key in changes:
                 results.append(self._outbox.version(changes[key], at.calendar))
             else:
-                results.append(present)
+                results.append(present and present[:LEASE])
         if not changes:
             return done, self._store.revision, results
         # Reserve two operations of the upload transaction, for the site's mark (the key that
@@ -266,7 +337,7 @@ class ConfigCopy(EdgeConfig):
     def _range(self, fields: Fields) -> Fields:
         """List a range of keys, and overlay the pending writes; see ``Views``."""
         _, revision, items, next_key = super()._range(fields)
-        _, _, prefix, start, stop, limit, asked, keys_only = fields
+        number, _, prefix, start, stop, limit, asked, keys_only = fields
         shown: Mapping[str, Version] = self._outbox.shown
         if asked is None:
             self._views.note(revision, shown, self._store.oldest)
@@ -280,6 +351,7 @@ class ConfigCopy(EdgeConfig):
             key: version
             for key, version in shown.items()
             if key.startswith(prefix) and key >= start and all(key < end for end in ends)
+            if number != FORMAT or form.is_path(key, self._limits)
         }
         merged = {item[0]: item for item in items if item[0] not in over}
         for key, version in over.items():
@@ -308,25 +380,42 @@ class ConfigCopy(EdgeConfig):
 
     def _take(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
-        _, _, life, scope, after, through, items = fields
+        number, _, life, scope, after, through, items = fields
         form.check_count(after, "the revision")
         form.check_count(through, "the revision")
         store = self._store
         if (life, scope) != (self._life, self._scope) or after > store.revision:
             raise CommandFailed("this edge is not where these changes begin")
         for item in items:
-            key, value, content_type, _, revision, _, time = item
+            key, value, content_type, _, revision, _, time, *_ = item
             if revision <= store.revision:
                 continue  # already applied
             if revision > store.revision + 1:
                 store.commit()
                 self._skip_to(revision - 1)
             if value is not None or store.live(key) is not None:
-                store.stage(key, value, content_type, time)
+                store.stage_any(key, value, content_type, time, *item[LEASE : LEASE + 1])
         store.commit()
         self._skip_to(through)
         self._outbox.followed(store.revision)
+        if number == FORMAT:
+            self._complete_from = None
         return FORMAT, self._trim(store.revision)
+
+    def _take_parts(self, fields: Fields) -> Fields:
+        expect_fields(fields, 7)
+        if fields[6] != self._parts_count:
+            raise CommandFailed("parts are missing: begin again with the first")
+        result = self._take((*fields[:6], self._parts))
+        self._parts, self._parts_count = [], 0
+        return result
+
+    def _confirm(self, fields: Fields) -> Fields:
+        expect_fields(fields, 5)
+        if fields[2:] != (self._life, self._scope, self._store.revision):
+            raise CommandFailed("this edge is not where these changes begin")
+        self._complete_from = self._store.revision
+        return FORMAT, self._store.revision
 
     def _skip_to(self, revision: int) -> None:
         """Advance to ``revision``, skipping any number of revisions with no changes in scope."""
@@ -349,26 +438,28 @@ class ConfigCopy(EdgeConfig):
 
     def _switch(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
-        _, _, life, scope, through, parts, how = fields
+        number, _, life, scope, through, parts, how = fields
         form.check_prefixes(scope, self._limits)
         form.check_count(through, "the revision")
         form.check_count(how, "how it goes over")
         if parts != self._parts_count:
             raise CommandFailed("parts are missing: begin again with the first")
         same = (life, scope) == (self._life, self._scope)
-        if how == GOES_ON and not same:
+        if how == UPDATE and not same:
             raise CommandFailed("this edge is not where these changes begin")
         if same and through < self._store.revision:
-            if how != CORRECTS:
+            if how != REPAIR:
                 raise CommandFailed("this edge has a later revision")
             self._untrue_through = self._store.revision
         # The new store starts without history: it has only the latest version of each key.
-        kept = self._store.latest.values() if how == GOES_ON else ()
+        kept = self._store.latest.values() if how == UPDATE else ()
         items = {item[0]: item for item in chain(kept, self._parts)}
         base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]
         self._store = MvccStore(self._store.keep, through, base)
         self._watches, self._views = WatchIndex(), Views()
         self._life, self._scope = life, scope
+        is_complete = number != FORMAT and (how != UPDATE or self._complete_from is not None)
+        self._complete_from = through if is_complete else None
         self._parts, self._parts_count = [], 0
         self._outbox.followed(through)
         return FORMAT, through
@@ -376,10 +467,14 @@ class ConfigCopy(EdgeConfig):
     # --- snapshots --------------------------------------------------------------------------------
 
     def _records(self) -> Iterator[Fields]:
-        parts = (self._parts_count, len(self._parts))
-        about = (self._life, self._scope, self._untrue_through, *parts)
+        parts = list(self._parts)
+        if self._complete_from is not None:
+            # Earlier releases ignore staged items, so this record does not prevent a downgrade.
+            # They may copy it into their own snapshots; its revision shows if it is outdated.
+            parts.append((_COMPLETE_RECORD, self._complete_from, self._store.revision))
+        about = (self._life, self._scope, self._untrue_through, self._parts_count, len(parts))
         head = (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *about)
-        return chain((head, *self._parts, *self._outbox.records()), super()._records())
+        return chain((head, *parts, *self._outbox.records()), super()._records())
 
     def _take_records(self, records: Iterator[Fields], *, gaps: bool = True) -> None:
         name, number, *about = next(records, (None, None))
@@ -390,8 +485,26 @@ class ConfigCopy(EdgeConfig):
         outbox = Outbox.restored(records)
         super()._take_records(records, gaps=gaps)
         self._life, self._scope, self._untrue_through = life, scope, untrue_through
+        self._complete_from = None
+        if parts and len(parts[-1]) == 3 and parts[-1][0] == _COMPLETE_RECORD:
+            _, first, revision = parts.pop()
+            self._complete_from = first if revision == self._store.revision else None
         self._parts, self._parts_count = parts, parts_count
         self._outbox, self._views = outbox, Views()
+
+
+class _CopyReader(Reader):
+    """A reader that also applies ``check`` to a past revision."""
+
+    def __init__(self, store: MvccStore, leases: Leases, check: Callable[[int], None]) -> None:
+        super().__init__(store, leases)
+        self._check = check
+
+    def check_revision(self, revision: int) -> None:
+        """See ``Reader``."""
+        if revision > 0:
+            self._check(revision)
+        super().check_revision(revision)
 
 
 def _check_upload_size(asked: list[str], operations: Fields) -> None:
@@ -410,5 +523,5 @@ def _check_upload_size(asked: list[str], operations: Fields) -> None:
 
 
 def _version(item: Fields) -> Version:
-    key, value, content_type, created, revision, version, time = item
-    return key, value, content_type, created, revision, version, time
+    key, value, content_type, created, revision, version, time, *lease = item
+    return cast(Version, (key, value, content_type, created, revision, version, time, *lease[:1]))

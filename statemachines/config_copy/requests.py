@@ -1,14 +1,25 @@
-"""Encoding and decoding of the requests that synchronize an edge's copy with its cluster."""
+"""Encoding and decoding of the requests that synchronize an edge's copy with its cluster.
+
+The argument ``number`` is the format in which the edge replicates: 1, or 3 for a complete copy.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from statemachines.common.requests import answer_fields, answer_list, answer_row, request
+from statemachines.common.requests import (
+    AnswerInvalid,
+    answer_fields,
+    answer_list,
+    answer_row,
+    request,
+)
 from statemachines.config_copy import machine as copy
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import FORMAT
+from statemachines.edge_config.paging import ITEM_BYTES
+from statemachines.edge_config.request_formats import unfiltered_query
 
 PART_BYTES_MAX = 512 * 1024
 """The size limit of the items in one ``PART`` command. A larger item is sent alone."""
@@ -33,15 +44,35 @@ class Copy(NamedTuple):
     waiting: int
 
 
-def since_query(scope: Sequence[str], after: int) -> bytes:
-    """Build a query for all changes in ``scope`` after the revision ``after``."""
-    return request(FORMAT, form.SINCE, tuple(scope), after)
+def since_query(scope: Sequence[str], after: int, number: int = FORMAT, skip: int = 0) -> bytes:
+    """Build a query for all changes in ``scope`` after ``after``, except the first ``skip``."""
+    return request(number, form.SINCE, tuple(scope), after, *((skip,) if skip else ()))
 
 
 def decode_since(data: bytes) -> tuple[int, list[Item]]:
     """Return the last revision that the response covers, and the changes."""
     through, items = answer_fields(data, 2, FORMAT, _MACHINE)
     return through, list(answer_list(items))
+
+
+def decode_since_part(data: bytes) -> tuple[int, list[Item], int]:
+    """Like ``decode_since``, but add the next ``skip``, which is 0 at the end of a revision."""
+    try:
+        return *decode_since(data), 0
+    except AnswerInvalid:
+        through, items, skip = answer_fields(data, 3, FORMAT, _MACHINE)
+        return through, list(answer_list(items)), skip
+
+
+def item_query(key: str, revision: int | None, number: int) -> bytes:
+    """Build a query for the version of a key at ``revision``."""
+    return request(number, form.GET, key, revision)
+
+
+def decode_item(data: bytes) -> tuple[int, Item | None]:
+    """Return the revision of the read, and the version if the key exists."""
+    revision, item = answer_fields(data, 2, FORMAT, _MACHINE)
+    return revision, None if item is None else answer_list(item)
 
 
 def about_query() -> bytes:
@@ -63,9 +94,11 @@ class Name(NamedTuple):
     size: int
 
 
-def names_query(prefix: str, start: str, limit: int, revision: int | None) -> bytes:
+def names_query(
+    prefix: str, start: str, limit: int, revision: int | None, number: int = FORMAT
+) -> bytes:
     """Build a query that lists the keys with ``prefix`` from ``start`` on, at ``revision``."""
-    return request(FORMAT, form.NAMES, prefix, start, limit, revision)
+    return request(number, form.NAMES, prefix, start, limit, revision)
 
 
 def decode_names(data: bytes) -> tuple[int, list[Name], str | None]:
@@ -74,9 +107,11 @@ def decode_names(data: bytes) -> tuple[int, list[Name], str | None]:
     return revision, [Name(*answer_row(name, 3)) for name in answer_list(names)], start
 
 
-def digest_query(prefix: str, start: str, stop: str | None, revision: int | None) -> bytes:
+def digest_query(
+    prefix: str, start: str, stop: str | None, revision: int | None, number: int = FORMAT
+) -> bytes:
     """Build a query for a digest of the keys with ``prefix`` in [start, stop), at ``revision``."""
-    return request(FORMAT, form.DIGEST, prefix, start, stop, revision)
+    return request(number, form.DIGEST, prefix, start, stop, revision)
 
 
 def decode_digest(data: bytes) -> tuple[int, bytes, str | None]:
@@ -103,25 +138,54 @@ def judge_command(number: int, revision: int | None, before: bytes | None) -> by
     return request(FORMAT, copy.JUDGE, number, revision, before)
 
 
-def take_command(of: About, through: int, items: Sequence[Item]) -> bytes:
+def take_command(of: About, through: int, items: Sequence[Item], number: int = FORMAT) -> bytes:
     """Build a command that applies all changes after ``of.revision``, up to ``through``."""
-    return request(FORMAT, copy.TAKE, *of, through, tuple(items))
+    return _update(number, copy.TAKE, *of, through, tuple(items))
 
 
-def switch_commands(to: About, items: Iterable[Item], how: int) -> Iterator[bytes]:
+def take_commands(of: About, through: int, items: Sequence[Item], number: int) -> Iterator[bytes]:
+    """Like ``take_command``, for changes of any size. Only the last command changes the copy."""
+    if len(items) <= copy.PART_ITEMS_MAX:
+        command = take_command(of, through, items, number)
+        if len(command) <= copy.UPLOAD_BYTES_MAX:
+            yield command
+            return
+    parts = yield from _part_commands(items)
+    yield _update(number, copy.TAKE_PARTS, *of, through, parts)
+
+
+def confirm_command(of: About) -> bytes:
+    """Build a command that marks the copy as complete from its current position, ``of``, on."""
+    return request(FORMAT, copy.CONFIRM, *of)
+
+
+def switch_commands(
+    to: About, items: Iterable[Item], how: int, number: int = FORMAT
+) -> Iterator[bytes]:
     """Yield the commands that switch a copy to a new state atomically.
 
     Args:
         to: The new position.
         items: The keys that differ between the copy and the new state. A value of None deletes the
             key.
-        how: ``GOES_ON``, ``ANEW`` or ``CORRECTS`` from ``statemachines.config_copy.machine``.
+        how: ``UPDATE``, ``REPLACE`` or ``REPAIR`` from ``statemachines.config_copy.machine``.
+        number: The format in which the items were read.
     """
+    parts = yield from _part_commands(items)
+    yield _update(number, copy.SWITCH, *to, parts, how)
+
+
+def _update(number: int, kind: int, *fields: object) -> bytes:
+    return (request if number == FORMAT else unfiltered_query)(FORMAT, kind, *fields)
+
+
+def _part_commands(items: Iterable[Item]) -> Generator[bytes, None, int]:
+    """Yield the commands that stage ``items``, and return their number."""
     parts = 0
     for part in _parts(items):
         yield request(FORMAT, copy.PART, parts, part)
         parts += 1
-    yield request(FORMAT, copy.SWITCH, *to, parts, how)
+    return parts
 
 
 def _parts(items: Iterable[Item]) -> Iterator[tuple[Item, ...]]:
@@ -129,7 +193,7 @@ def _parts(items: Iterable[Item]) -> Iterator[tuple[Item, ...]]:
     part: list[Item] = []
     size = 0
     for item in items:
-        length = len(item[0]) + len(item[1] or b"")
+        length = ITEM_BYTES + len(item[0].encode()) + len(item[1] or b"") + len(item[2])
         if len(part) == copy.PART_ITEMS_MAX or (part and size + length > PART_BYTES_MAX):
             yield tuple(part)
             part, size = [], 0

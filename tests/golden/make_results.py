@@ -27,6 +27,7 @@ from tests.golden.replay import REQUESTS_MAX, Divide, Replica
 SECOND = 10**6
 HOUR = 3600 * SECOND
 TEXT = "text/plain"
+UPDATE, REPLACE = 0, 1  # the modes of SWITCH, whose names differ between releases
 INVALID = (None, -1, 0, 99, 2**63, "", "a//b", "\n", "é" * 30, "x" * 130, b"x" * 41, (), (0,) * 6)
 
 
@@ -124,7 +125,7 @@ def executor_errors(log: Recorder) -> None:
 
 def config_errors(log: Recorder) -> None:
     log.run("edge", config.PUT, "a/1", b"", TEXT)
-    log.run("edge", copy.SWITCH, "id", ("a/",), 5, 0, copy.ANEW)
+    log.run("edge", copy.SWITCH, "id", ("a/",), 5, 0, REPLACE)
     log.run("config", config.GRANT, HOUR)
     log.run("config", config.PUT, "a/long", b"x" * 40, TEXT)
     put, get = (config.PUT, "a/1", b"1", TEXT), (config.GET, "a/long")
@@ -150,7 +151,7 @@ def config_errors(log: Recorder) -> None:
     item = ("a/1", b"1", TEXT, 6, 6, 1, 0)
     log.search("edge", copy.TAKE, "id", ("a/",), 5, 6, (item,))
     log.search("edge", copy.PART, 0, (item,))
-    log.search("edge", copy.SWITCH, "id", ("a/",), 5, 0, copy.GOES_ON)
+    log.search("edge", copy.SWITCH, "id", ("a/",), 5, 0, UPDATE)
     log.run("edge", config.TRANSACTION, (), (put, get, get, get), ())
 
 

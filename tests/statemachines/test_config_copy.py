@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from benchmarks.call_counter import CallCounter
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Watchable
 from statemachines.common.snapshot_records import SnapshotDamaged
-from statemachines.config_copy.machine import ANEW, CORRECTS, GOES_ON, ConfigCopy
+from statemachines.config_copy.machine import REPAIR, REPLACE, UPDATE, ConfigCopy
 from statemachines.config_copy.requests import (
     About,
     Name,
@@ -66,7 +66,7 @@ def follow(source: EdgeConfig, copy: ConfigCopy, life: str = "one") -> bool:
         if before.get(v.key) != v
     ]
     gone = [(key, None, "", 0, 0, 0, 0) for key in before if key not in there]
-    how = GOES_ON if known else ANEW
+    how = UPDATE if known else REPLACE
     for command in switch_commands(About(life, SCOPE, revision), [*changed, *gone], how):
         copy.apply(command, at())
     return False
@@ -122,7 +122,7 @@ def test_changes_with_a_gap_before_them_are_refused() -> None:
 def test_state_of_which_a_part_was_lost_is_refused() -> None:
     copy = copy_of(EdgeConfig())
     item = ("a/1", b"v", client.BYTES, 1, 1, 1, 5)
-    first, last = switch_commands(About("one", SCOPE, 7), [item], GOES_ON)
+    first, last = switch_commands(About("one", SCOPE, 7), [item], UPDATE)
     with pytest.raises(CommandFailed, match="parts are missing"):
         copy.apply(last, at())
     copy.apply(first, at())
@@ -137,7 +137,7 @@ def test_copy_never_goes_back_in_the_same_life() -> None:
     for _ in range(5):
         source.apply(client.put_command("a/1", b""), at())
     copy = copy_of(source)
-    commands = list(switch_commands(About("one", SCOPE, 3), [], ANEW))
+    commands = list(switch_commands(About("one", SCOPE, 3), [], REPLACE))
     copy.apply(commands[0], at())
     with pytest.raises(CommandFailed, match="has a later revision"):
         copy.apply(commands[1], at())
@@ -174,7 +174,7 @@ def test_copy_of_what_never_was_goes_back_and_tells_who_watched_it() -> None:
         source.apply(client.put_command("a/1", b""), at())
     copy = copy_of(source)
     item = ("a/1", b"v", client.BYTES, 1, 3, 3, 5)
-    for command in switch_commands(About("one", SCOPE, 3), [item], CORRECTS):
+    for command in switch_commands(About("one", SCOPE, 3), [item], REPAIR):
         copy.apply(command, at())
     assert [each.value for each in items_of(copy, "a/")] == [b"v"]
     with pytest.raises(CommandFailed, match="compacted"):
@@ -302,7 +302,7 @@ def test_watch_of_a_whole_scope_tells_every_change_in_it_and_no_other() -> None:
 def test_copy_passes_over_any_number_of_quiet_revisions_at_the_same_cost() -> None:
     def calls(through: int) -> int:
         copy = ConfigCopy(EdgeConfigLimits(keep_revisions=100))
-        for command in switch_commands(About("one", SCOPE, 1), [], ANEW):
+        for command in switch_commands(About("one", SCOPE, 1), [], REPLACE):
             copy.apply(command, at())
         assert copy.watch(since_query(SCOPE, 1)) is None
         item = ("a/1", b"new", "t", through, through, 1, 0)

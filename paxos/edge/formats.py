@@ -1,0 +1,50 @@
+"""The query format in which an edge replicates, and the changes that it reads in that format.
+
+Releases up to 0.5.0 know only format 1, which hides leases and every key that is not a path. An
+edge uses that format while its source or its cluster is that old, and format 3 otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from paxos.client.client import Client
+from paxos.core.state_machine import CommandFailed
+from statemachines.common.requests import AnswerInvalid
+from statemachines.config_copy.machine import PATHS_ONLY
+from statemachines.config_copy.requests import Item, decode_since_part, names_query, since_query
+from statemachines.edge_config.format import FORMAT, FORMAT_WITH_LEASES
+
+
+async def format_of(client: Client, machine: str, scope: Sequence[str]) -> int:
+    """Return the newest format in which a replica or an edge can serve ``scope``."""
+    try:
+        query = names_query(scope[0], "", 1, None, FORMAT_WITH_LEASES)
+        await client.read(machine, query, level="session")
+    except CommandFailed as failure:
+        if str(failure).startswith(("malformed: unknown format", PATHS_ONLY)):
+            return FORMAT
+        raise
+    return FORMAT_WITH_LEASES
+
+
+async def whole_revisions(
+    data: bytes, scope: Sequence[str], read: Callable[[bytes], Awaitable[bytes]]
+) -> tuple[int, list[Item], int]:
+    """Decode a SINCE response. If it ends inside a large revision, ``read`` the rest of that.
+
+    Returns:
+        The last revision that is covered, the changes, and the number of bytes received.
+    """
+    through, items, skip = decode_since_part(data)
+    size = len(data)
+    while skip:
+        if skip != len(items):
+            raise AnswerInvalid("invalid response: the parts of a revision do not fit together")
+        data = await read(since_query(scope, through, FORMAT_WITH_LEASES, skip))
+        through, more, skip = decode_since_part(data)
+        if not more:
+            raise AnswerInvalid("invalid response: a part of a revision is empty")
+        items += more
+        size += len(data)
+    return through, items, size

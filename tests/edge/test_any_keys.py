@@ -1,0 +1,292 @@
+"""Replication of keys that are not paths, of leases and of large revisions, beside old releases."""
+
+from __future__ import annotations
+
+import random
+from contextlib import asynccontextmanager
+from functools import partial, wraps
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxos.core.config import FEATURE_KV
+from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.edge.formats import format_of
+from paxos.exception_groups import plain_errors
+from statemachines.common.fields import unpack_fields
+from statemachines.common.requests import request
+from statemachines.config_copy.machine import PATHS_ONLY, REPLACE, UPLOAD_BYTES_MAX, ConfigCopy
+from statemachines.config_copy.requests import About, switch_commands, take_commands
+from statemachines.edge_config import client
+from statemachines.edge_config import format as form
+from statemachines.edge_config.kv.client import KvClient
+from statemachines.edge_config.kv.types import (
+    Compare,
+    DeleteRange,
+    KeyCompacted,
+    OutOfScope,
+    Put,
+    Range,
+    ReadOnlyEdge,
+    Txn,
+)
+from statemachines.edge_config.machine import EdgeConfig
+from tests.edge import world
+
+ALL = Range(b"a/", b"a0")
+ODD_KEYS = (b"a/", b"a//b", b"a/\xff\xfe", b"a/\0", b"a/" + b"k" * 60_000)
+
+
+class Downgradable:
+    """While ``is_old``, a state machine reads queries as release 0.5.0 does."""
+
+    is_old = False
+
+    def query(self, query):
+        return super().query(self._as_read(query))
+
+    def watch(self, query):
+        return super().watch(self._as_read(query))
+
+    def _as_read(self, query):
+        return request(*unpack_fields(query, form.FORMAT)) if self.is_old else query
+
+
+class Store(Downgradable, EdgeConfig):
+    pass
+
+
+class Proxy:
+    """Forwards to a relay or to its state machine."""
+
+    def __init__(self, target):
+        self._target = target
+
+    def __getattr__(self, name):
+        return getattr(self._target, name)
+
+    def query(self, query):
+        return self._target.query(query)
+
+    def watch(self, query):
+        return self._target.watch(query)
+
+
+class RelayedCopy(Downgradable, Proxy):
+    pass
+
+
+class Cluster(world.Cluster):
+    def __init__(self):
+        super().__init__(keep=1)
+        self.machine = Store()
+
+    def apply(self, command):
+        self.slot += 1
+        at = Stamp(self.slot, 0, 1, 1)
+        at.feature = FEATURE_KV
+        try:
+            return self.machine.apply(command, at)
+        finally:
+            self.changed.set()
+            self.changed = trio.Event()
+
+
+def wire_to(place):
+    return world.Wire(place, None, random.Random(0))
+
+
+def kv_of(place):
+    return KvClient(wire_to(place))
+
+
+def virtual(test):
+    @wraps(test)
+    def run(**arguments):
+        trio.run(partial(test, **arguments), clock=MockClock(autojump_threshold=0))
+
+    return run
+
+
+@asynccontextmanager
+async def following(*edges):
+    with plain_errors():
+        async with trio.open_nursery() as nursery:
+            for edge in edges:
+                nursery.start_soon(edge.run)
+            await settle()
+            yield
+            nursery.cancel_scope.cancel()
+
+
+async def settle():
+    await trio.sleep(150)  # virtual time, which covers a restart and a digest check
+
+
+async def events_after(place, after):
+    events, kv = [], kv_of(place)
+    while (changes := await kv.changes(ALL.key, ALL.end, after, wait=False)).through > after:
+        events += changes.events
+        after = changes.through
+    return [event for event in events if b".edge" not in event.kv.key]
+
+
+async def same_keys(edge, cluster):
+    return (await kv_of(edge).range(ALL)).kvs == (await kv_of(cluster).range(ALL)).kvs
+
+
+@pytest.mark.parametrize("is_relayed", [False, True])
+@virtual
+async def test_keys_leases_and_large_values_arrive_by_download_and_by_update(is_relayed):
+    cluster, rng = Cluster(), random.Random(1)
+    relay = world.Edge(cluster, rng)
+    edge = world.Edge(cluster, rng, relay) if is_relayed else relay
+    kv = kv_of(cluster)
+    _, lease, _ = await kv.grant(600, -7)
+
+    async def write():
+        for key in ODD_KEYS:
+            await kv.put(Put(key, key[:9], lease))
+        return (await kv.put(Put(b"a/large", bytes(1536 * 1024)))).revision
+
+    downloaded = await write()
+    async with following(*{relay: 0, edge: 0}):
+        assert await same_keys(edge, cluster)
+        start = (await kv_of(edge).status()).revision
+        assert await write() > start >= downloaded
+        await kv.put(Put(ODD_KEYS[0], b"no lease"))
+        await settle()
+        edge.crash()
+        await settle()
+        assert await same_keys(edge, cluster)
+        assert await events_after(edge, start) == await events_after(cluster, start)
+    assert edge.errors == []
+
+
+@virtual
+async def test_large_revision_is_applied_atomically_and_keeps_its_events():
+    cluster, rng = Cluster(), random.Random(2)
+    relay = world.Edge(cluster, rng)
+    edge = world.Edge(cluster, rng, relay)
+    kv = kv_of(cluster)
+    async with following(relay, edge):
+        for first in range(0, 1200, 100):
+            await kv.txn(Txn(success=[Put(b"a/k/%d" % n) for n in range(first, first + 100)]))
+        await settle()
+        start, counts = (await kv_of(edge).status()).revision, set()
+        edge.look = lambda edge: counts.add(sum("/k/" in k for k in world.state_of(edge.machine)))
+        await kv.delete(DeleteRange(b"a/k/", b"a/k0"))
+        await settle()
+        assert counts == {1200, 0}
+        assert len(await events_after(edge, start)) == 1200
+
+
+def test_commands_for_long_keys_fit_the_command_limit():
+    items = [("\U0001f600" * 60_000 + str(n), None, "", 0, 1, 0, 0) for n in range(20)]
+    commands = list(take_commands(About("id", ("",), 0), 1, items, form.FORMAT_WITH_LEASES))
+    assert max(map(len, commands)) <= UPLOAD_BYTES_MAX
+
+
+@virtual
+async def test_edge_behind_an_old_relay_serves_paths_and_picks_up_the_rest_after_its_upgrade():
+    cluster, rng = Cluster(), random.Random(3)
+    relay = world.Edge(cluster, rng)
+    seen = Proxy(relay)
+    seen.machine = RelayedCopy(relay.machine)
+    seen.machine.is_old = True
+    edge = world.Edge(cluster, rng, seen)
+    kv = kv_of(cluster)
+    _, lease, _ = await kv.grant(600)
+    await kv.put(Put(b"a/path", b"1", lease))
+    await kv.put(Put(b"a//hidden"))
+    async with following(relay, edge):
+        assert set(world.state_of(edge.machine)) >= {"a/path"}
+        listing = client.range_query("a/p", any_key=True)
+        assert client.decode_page(edge.machine.query(listing)).items
+        with pytest.raises(CommandFailed, match=PATHS_ONLY):
+            edge.machine.query(client.get_query("a//hidden"))
+        with pytest.raises(CommandFailed, match=PATHS_ONLY):
+            await kv_of(edge).range(ALL)
+        seen.machine.is_old = False
+        await settle()
+        assert await same_keys(edge, cluster)
+    assert edge.errors == []
+
+
+@virtual
+async def test_upgrade_of_the_cluster_keeps_the_history_of_a_copy_that_lacked_nothing():
+    cluster = Cluster()
+    cluster.machine.is_old = True
+    edge = world.Edge(cluster, random.Random(4))
+    async with following(edge):
+        cluster.apply(client.put_command("a/1", b"1"))
+        await settle()
+        watch = client.watch_query("a/1", edge.machine._store.oldest)
+        cluster.machine.is_old = False
+        await settle()
+        assert await same_keys(edge, cluster)
+        assert client.decode_watch(edge.machine.watch(watch)).events
+        with pytest.raises(KeyCompacted):  # that history could have lacked keys
+            await events_after(edge, 0)
+        cluster.machine.is_old = True
+        await settle()
+        assert await format_of(wire_to(edge), "config", world.SCOPE) == form.FORMAT
+
+
+def copy_of(scope, number=form.FORMAT_WITH_LEASES):
+    place = world.Place(ConfigCopy())
+    for command in switch_commands(About("id", scope, 5), [], REPLACE, number):
+        place.apply(command)
+    return place
+
+
+@pytest.mark.parametrize(
+    ("scope", "key", "end", "is_served"),
+    [
+        (("/a/",), b"/a/", b"/a0", True),
+        (("/a/",), b"/a/\xff", b"", True),
+        (("/a/",), b"/a/", b"/a0\0", False),
+        (("/a/",), b"/a", b"/a0", False),
+        (("/a/",), b"/a/x", b"\0", False),
+        (("/a/",), b"\0", b"\0", False),
+        (("¿",), b"\xc2\xbf", b"\xc2\xc0", True),
+        (("b", "a"), b"a1", b"b2", True),
+        (("a", "c"), b"a1", b"c2", False),
+        ((".schemas",), b".schemas/", b".schemas0", True),
+        ((".schemas",), b".schemas-other", b"", False),
+        (("",), b"\0", b"\0", True),
+    ],
+)
+@virtual
+async def test_read_is_refused_unless_the_scope_covers_its_whole_range(scope, key, end, is_served):
+    kv = kv_of(copy_of(scope))
+    for read in (
+        partial(kv.range, Range(key, end)),
+        partial(kv.txn, Txn(compare=[Compare(key, end)])),
+        partial(kv.txn, Txn(failure=[Txn(success=[Range(key, end)])])),
+        partial(kv.changes, key, end, 5, wait=False),
+    ):
+        if is_served:
+            assert (await read()).revision == 5
+        else:
+            with pytest.raises(OutOfScope):
+                await read()
+
+
+@virtual
+async def test_pending_writes_are_hidden_from_etcd_clients_and_from_old_clients():
+    place = copy_of(("",))
+    place.apply(client.put_command("/a", b"1"))
+    for any_key in (True, False):
+        page = client.decode_page(place.machine.query(client.range_query(any_key=any_key)))
+        assert len(page.items) == any_key
+    assert not (await kv_of(place).range(Range(b"/a"))).kvs
+    with pytest.raises(ReadOnlyEdge, match="gateway of the cluster"):
+        await kv_of(place).put(Put(b"/a"))
+
+
+@virtual
+async def test_replay_rejects_a_write_that_an_earlier_release_rejected():
+    with pytest.raises(CommandFailed, match="unknown format"):
+        copy_of(("",), form.FORMAT).apply(client.put_command("/a", b"1"))
