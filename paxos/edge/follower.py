@@ -18,7 +18,6 @@ from contextlib import AsyncExitStack
 from typing import NamedTuple
 
 import trio
-from statemachines.edge_config.request_formats import prefix_format
 
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
@@ -53,6 +52,7 @@ from statemachines.edge_config.client import (
     decode_failure,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT
+from statemachines.edge_config.request_formats import prefix_format
 
 MACHINE = "config"
 """The state machine name of the configuration store, in the cluster and at the edge."""
