@@ -755,8 +755,9 @@ class EdgeConfig:
         store, history_bytes_max = self._store, self._quota.history_bytes
         if 2 * store.history_bytes <= history_bytes_max:
             return store.keep
+        counted = max(1, store.history_bytes - store.exempt()[1])
         kept = store.revision - store.oldest
-        return min(store.keep, kept * history_bytes_max // store.history_bytes)
+        return min(store.keep, kept * history_bytes_max // counted)
 
 
 def _progress(revision: int, *, is_kv: bool) -> Fields:

@@ -60,6 +60,13 @@ LEASE: Final = 7
 Change = tuple[Version, Version | None]
 """A key's new and previous versions. For a new key, the previous one is None or a deletion."""
 
+LARGE_BYTES: Final = 4 * 1024**2
+GRACE: Final = 60_000_000
+"""The newest revision that replaces more than ``LARGE_BYTES`` is exempt from the history quota for
+this many microseconds. Watchers need many requests to read it, and the next write would otherwise
+compact it. Replicated state depends on both values.
+"""
+
 _SEARCHED_MAX = 8
 """A revision with more changes than this is indexed by key when one of them is first looked up."""
 
@@ -137,6 +144,8 @@ class MvccStore:
         self.log: dict[int, tuple[Change, ...]] = {}
         self._by_key: dict[int, dict[str, Change]] = {}  # see ``_SEARCHED_MAX``
         self._staged: list[Change] = []  # written at revision + 1, not yet committed
+        self._staged_bytes = 0  # what those changes add to ``history_bytes``
+        self._large = (0, 0)  # the newest large revision and its bytes; see ``GRACE``
         self._deleted = 0  # keys whose newest version is a deletion
         self._deletions: deque[Version] = deque()  # the tombstones in the log, oldest first
         self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
@@ -168,6 +177,7 @@ class MvccStore:
         replaced = version_bytes(before)
         self.state_bytes += entry_bytes(key, value) - replaced
         self.history_bytes += replaced
+        self._staged_bytes += replaced
         if value is None:
             version: Version = (key, None, "", 0, self.revision + 1, 0, time)
             latest[key] = version
@@ -205,6 +215,7 @@ class MvccStore:
                 self.queues.remove(key, before[CREATED])
         self.state_bytes -= size
         self.history_bytes += size
+        self._staged_bytes += size
 
     def put(self, key: str, value: bytes, content_type: str, time: int) -> int:
         """Write one key and return the new revision. Faster than ``stage`` plus ``commit``."""
@@ -248,6 +259,9 @@ class MvccStore:
         if self._staged:
             self.revision += 1
             self.log[self.revision], self._staged = tuple(self._staged), []
+            if self._staged_bytes > LARGE_BYTES:
+                self._large = self.revision, self._staged_bytes
+            self._staged_bytes = 0
         return self.revision
 
     def skip_to(self, revision: int) -> None:
@@ -300,12 +314,21 @@ class MvccStore:
         The latest revision is always kept, so that an up-to-date watch does not miss that
         revision's changes.
         """
-        oldest, size = self.oldest, self.history_bytes
+        exempt, exempt_bytes = self.exempt()
+        oldest, size = self.oldest, self.history_bytes - exempt_bytes
         while size > history_bytes_max and oldest < self.revision - 1:
             oldest += 1
-            if oldest < self.revision - 1:  # the size after the last step does not matter
+            if oldest not in (exempt, self.revision - 1):  # after the last step, size is unused
                 size -= sum(version_bytes(before) for _, before in self.log[oldest])
         return oldest
+
+    def exempt(self) -> tuple[int, int]:
+        """Return the revision that is exempt from the history quota and its bytes, or zeros."""
+        revision = self._large[0]
+        if self.floor is None or revision <= self.oldest:  # older releases exempt nothing
+            return 0, 0
+        began, now = (self.log[each][0][0][TIME] for each in (revision, self.revision))
+        return self._large if abs(now - began) < GRACE else (0, 0)
 
     def begin_at(self, least: int) -> None:
         """Discard all history, and continue at a new revision that is at least ``least``."""

@@ -208,6 +208,22 @@ def test_revision_larger_than_a_response_is_joined_from_pages(wait):
     ]
 
 
+def test_revision_above_the_history_quota_survives_later_writes_for_a_minute():
+    node = KvNode(history_bytes_max=1000)
+    for key in (b"a", b"b", b"c", b"d", b"e"):
+        node.call("put", Put(key, bytes(1024**2)))
+    revision = node.call("delete", DeleteRange(**ALL)).revision
+    node.wait(59, step=59)
+    node.restart()
+    for key in (b"x", b"y"):
+        node.call("put", Put(key))
+    assert len(node.call("changes", b"a", b"f", revision - 1, wait=True).events) == 5
+    node.wait(1)
+    node.call("put", Put(b"z"))
+    node.fails(types.KeyCompacted, "changes", b"a", b"f", revision - 1, wait=True)
+    assert node.machine.quota_usage().history_bytes == 0
+
+
 @pytest.mark.parametrize(("key", "end"), [(b"/a/", b"/a0"), (b"/a/b", b""), (b"/a", b"/c")])
 def test_pending_watch_costs_the_same_however_long_it_has_waited(key, end):
     node, query, costs = KvNode(), calls.changes_query(key, end, 1), []
