@@ -113,7 +113,7 @@ def test_only_a_request_without_effect_is_reported_as_no_leader():
     assert to_rpc_error(KeyError("a bug")) is None
 
 
-async def test_lease_reports_its_keys_and_takes_them_along_when_revoked():
+async def test_lease_reports_its_keys_and_revoking_it_deletes_them():
     async with running() as gateway:
         lease = (await gateway.call("LeaseGrant", TTL=600)).ID
         await gateway.call("Put", key=b"a", lease=lease)
