@@ -27,6 +27,7 @@ from statemachines.config_copy.requests import (
     names_query,
 )
 from statemachines.edge_config import client
+from statemachines.edge_config.format import FORMAT_WITH_LEASES
 from statemachines.edge_config.json_client import ConfigStore
 from statemachines.edge_config.mvcc import KEY, REVISION, VALUE
 
@@ -143,7 +144,7 @@ class Program:
         found: dict[str, int] = {}
         start: str | None = ""
         while start is not None:
-            query = names_query(prefix, start, 1000, None)
+            query = names_query(prefix, start, 1000, None, FORMAT_WITH_LEASES)
             _, names, start = decode_names(self.edge.machine.query(query))
             found |= {name.key: name.revision for name in names}
         return found

@@ -12,8 +12,10 @@ from unittest import mock
 import trio
 from trio.testing import MockClock
 
+from jepsen_like.edge_sim import etcd_writer
 from jepsen_like.edge_sim.program import SHARED_KEYS, Program, Violation
 from jepsen_like.edge_sim.world import Cluster, Edge, Run
+from jepsen_like.sim.rng import stream
 from paxos.core.state_machine import CommandFailed
 from paxos.edge import staleness
 from paxos.edge.conflicts import RULES
@@ -22,6 +24,10 @@ from statemachines.edge_config.client import compact_command, delete_command, pu
 
 EDGE_FAULTS: Final = ("link down", "lossy link", "lossy link", "disk full", "bad certificate")
 
+ETCD_SHARE: Final = 0.3
+BULK_SHARE: Final = 0.04
+"""The fractions of seeds with an etcd client, and with a large revision from that client."""
+
 SETTLE_S: Final = 600.0
 """How long edges may take after the last fault, while unrelated keys keep being written."""
 
@@ -29,6 +35,7 @@ EXPECTED: Final = (
     *("write acknowledged", "read checked", "equal writes in one batch", "crash", "compaction"),
     *("answer lost", "command arrived late", "upload postponed", "copy brought up to date"),
     *("a write of this site was refused", "a write of this site was put aside"),
+    "odd key written",
     "certificate unusable: this edge cannot connect to the cluster",
     "data directory not writable: this edge cannot update its copy",
 )
@@ -57,7 +64,7 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     run, name, text = Run(seed, trace), "", ""
     try:
         with _deterministic(seed):
-            trio.run(_play, run, clock=MockClock(autojump_threshold=0))
+            trio.run(_play, run, stream(seed, "etcd"), clock=MockClock(autojump_threshold=0))
     except* Violation as group:
         first: Any = group
         while isinstance(first, BaseExceptionGroup):
@@ -77,7 +84,7 @@ def _deterministic(seed: int) -> Iterator[None]:
         yield
 
 
-async def _play(run: Run) -> None:
+async def _play(run: Run, etcd_rng: random.Random) -> None:
     rng = run.rng
     cluster = Cluster(keep_revisions=rng.choice([10, 100, 10_000]))
     cluster.apply(put_command("elsewhere/key", b""))
@@ -91,10 +98,11 @@ async def _play(run: Run) -> None:
         nursery.start_soon(_write_elsewhere, run, cluster)
         for program in programs:
             nursery.start_soon(_serve, program)
-        async with trio.open_nursery() as faults:
-            for _ in range(rng.randint(5, 25)):
-                await trio.sleep(rng.random() * rng.choice([1, 20]))
-                faults.start_soon(_disturb, run, cluster, rng.choice(programs).edge)
+        async with trio.open_nursery() as etcd:
+            if (chance := etcd_rng.random()) < ETCD_SHARE:
+                etcd.start_soon(etcd_writer.write, run, cluster, etcd_rng, chance < BULK_SHARE)
+            await _inject_faults(run, cluster, programs)
+            etcd.cancel_scope.cancel()
         for program in programs:
             program.is_writing = False
         with trio.move_on_after(SETTLE_S) as waiting:
@@ -107,7 +115,16 @@ async def _play(run: Run) -> None:
         await trio.sleep(30)  # commands that are still in flight must have no effect
         for program in programs:
             program.check_uploads()
+            etcd_writer.check_reads(program.edge)
         nursery.cancel_scope.cancel()
+
+
+async def _inject_faults(run: Run, cluster: Cluster, programs: list[Program]) -> None:
+    rng = run.rng
+    async with trio.open_nursery() as faults:
+        for _ in range(rng.randint(5, 25)):
+            await trio.sleep(rng.random() * rng.choice([1, 20]))
+            faults.start_soon(_disturb, run, cluster, rng.choice(programs).edge)
 
 
 async def _serve(program: Program) -> None:

@@ -23,8 +23,8 @@ from paxos.edge.uplink import Uplink
 from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.security.settings import CredentialsInvalid
 from statemachines.config_copy.machine import ConfigCopy
-from statemachines.config_copy.requests import Item, decode_since, since_query
-from statemachines.edge_config.format import EdgeConfigLimits
+from statemachines.config_copy.requests import Item, decode_since_part, since_query
+from statemachines.edge_config.format import FORMAT_WITH_LEASES, EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import KEY
 
@@ -95,7 +95,13 @@ class Cluster(Host):
     def apply(self, command: bytes) -> Answer:
         """Apply a command in a slot of its own."""
         data = self.machine.apply(command, self.stamp())
-        _, changes = decode_since(self.machine.query(since_query([""], len(self.revisions) - 1)))
+        changes: list[Item] = []
+        while True:
+            query = since_query([""], len(self.revisions) - 1, FORMAT_WITH_LEASES, len(changes))
+            _, part, has_more = decode_since_part(self.machine.query(query))
+            changes += part
+            if not has_more:
+                break
         if changes:
             self.revisions.append(changes)
         for item in changes:

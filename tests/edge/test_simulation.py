@@ -9,6 +9,7 @@ import trio
 from click.testing import CliRunner
 
 from jepsen_like.cli.simulate import simulate_command
+from jepsen_like.edge_sim import program
 from jepsen_like.edge_sim.simulation import simulate
 from paxos.edge import failures, follower, resync, uploader
 from statemachines.config_copy.views import Views
@@ -46,7 +47,15 @@ async def ignore_changes(self):
     self.through = self.seen
 
 
+async def paths_only(*_):
+    return 1
+
+
 BUGS = {
+    "keys that are not paths are not replicated": (
+        "exact copy",
+        [(follower, "_common_format", paths_only), (program, "FORMAT_WITH_LEASES", 1)],
+    ),
     "equal writes share an idempotency key": (
         "exactly-once upload",
         [(uploader.Head, "idempotency_key", property(lambda head: head.mark))],

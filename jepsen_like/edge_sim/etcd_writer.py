@@ -1,0 +1,64 @@
+"""An etcd client of the cluster, which writes what releases up to 0.5.0 cannot replicate.
+
+It uses keys that are not paths, leases, and sometimes one revision that needs several responses.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import Final
+
+import trio
+
+from jepsen_like.edge_sim.program import Violation
+from jepsen_like.edge_sim.world import Cluster, Edge, Run
+from paxos.core.state_machine import CommandFailed
+from statemachines.edge_config.kv import calls, requests
+from statemachines.edge_config.kv.types import DeleteRange, Put, Range, Txn
+
+KEYS: Final = (b"defaults/", b"defaults//a", b"defaults/a/", b"defaults/\0", b"defaults/\xff\xfe")
+LEASE: Final = -7
+BULK: Final = b"defaults/b/"
+BULK_TRANSACTIONS: Final = 9
+"""With 128 keys each, their deletion exceeds the 1,024 items of one response or command."""
+
+
+async def write(run: Run, cluster: Cluster, rng: random.Random, is_bulky: bool) -> None:
+    """Write until cancelled. If ``is_bulky``, also create many keys once and delete them."""
+
+    def apply(command: bytes, event: str) -> None:
+        try:
+            cluster.apply(command)
+        except CommandFailed as failure:
+            run.note("cluster", "etcd request refused", why=failure)
+        else:
+            run.note("cluster", event)
+
+    while True:
+        await trio.sleep(rng.random() * 10)
+        if is_bulky and rng.random() < 0.3:
+            is_bulky = False
+            for number in range(BULK_TRANSACTIONS):
+                puts = [Put(BULK + bytes((number, each))) for each in range(128)]
+                apply(calls.write_command(Txn(success=puts)), "odd key written")
+            await trio.sleep(rng.choice([0, 30]))
+            apply(calls.write_command(DeleteRange(BULK, b"defaults/b0")), "large revision")
+        key, value = rng.choice(KEYS), rng.randbytes(2)
+        apply(calls.write_command(Put(key, value, rng.choice([0, LEASE]))), "odd key written")
+        others = [
+            *[calls.encode(requests.GRANT, 3600, LEASE)] * 3,
+            calls.encode(requests.REVOKE, LEASE),
+            calls.write_command(DeleteRange(rng.choice(KEYS))),
+        ]
+        apply(rng.choice(others), "etcd request applied")
+
+
+def check_reads(edge: Edge) -> None:
+    """Check that an etcd client reads the same keys, values and leases at a settled edge."""
+    query = calls.read_query(Txn(success=[Range(key) for key in KEYS]))
+    found, expected = (
+        [rows for _, _, rows, _, _ in calls.decode(host.machine.query(query), 2)[1][3]]
+        for host in (edge, edge.cluster)
+    )
+    if found != expected:
+        raise Violation("exact copy", f"etcd clients read {found} at {edge.site}, not {expected}")
