@@ -11,6 +11,7 @@ import paxos
 from statemachines.edge_config.client import (
     EdgeConfigClient,
     RequestInvalid,
+    RevisionCompacted,
     VerbatimKey,
 )
 from statemachines.edge_config.import_export import export_document, flatten
@@ -175,10 +176,28 @@ def test_watch_delivers_every_deletion_of_a_large_revision(count: int) -> None:
             await kv.txn(Txn((), puts, ()))
         changes = client.config.watch("/many/")
         deleted = await kv.delete(DeleteRange(b"/many/", b"/many0"))
-        await client.config.put("/many/next", 1)
+        await client.config.put("/many/next", 1)  # this must not compact the large revision
         for key in keys:
             change = await anext(changes)
             assert (change.key, change.deleted, change.revision) == (key, True, deleted.revision)
         assert (await anext(changes)).key == "/many/next"
+
+    run(scenario)
+
+
+def test_watch_fails_if_a_large_revision_is_compacted_between_its_parts() -> None:
+    async def scenario(client: Any, kv: KvClient) -> None:
+        for start in range(0, 140, 20):  # the keys total more than one frame
+            await kv.txn(Txn((), [Put(b"/%060000d" % (start + n)) for n in range(20)], ()))
+        deleted = await kv.delete(DeleteRange(b"/", b"0"))
+
+        class Compacting:
+            async def watch_once(self, machine: str, query: bytes) -> Any:
+                first_part = await client.watch_once(machine, query)
+                await EdgeConfigClient(client).compact(deleted.revision)
+                return first_part
+
+        with pytest.raises(RevisionCompacted):
+            await EdgeConfigClient(Compacting()).watch_once("/", deleted.revision - 1)
 
     run(scenario)

@@ -25,6 +25,8 @@ from paxos.monitoring import dashboard
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from paxos.testing.processes import free_base_port
+from statemachines.edge_config.kv.client import KvClient
+from statemachines.edge_config.kv.types import Put
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.machine import TaskLog
 from tests.browser import Browser, needs_browser
@@ -91,6 +93,17 @@ async def test_operator_can_opt_in(tmp_path: Path) -> None:
     file, port = found(tmp_path, setting='http_values = "show"\n')
     async with with_secrets(file):
         assert (await first_site(port))["drifts"][0]["wanted"] == f"new {SECRET}"
+
+
+async def test_page_copes_with_binary_keys_and_reports_that_are_not_unicode(tmp_path: Path) -> None:
+    file, port = found(tmp_path, setting='http_values = "show"\n')
+    report = b'{"health": "bad", "detail": "\\ud800", "runs": {}}'
+    async with with_secrets(file) as client:
+        for site in (b"\xff", b"\x1b[2J", b"/site"):
+            await KvClient(client).put(Put(site + b"/.edge/reports/programs/main", report))
+        site = await first_site(port)
+        assert (site["site"], site["detail"]) == ("/site", "\ud800")
+        assert "[2J" not in await all_pages(port)
 
 
 @pytest.mark.parametrize("scope", ["", "site-1/"])
