@@ -6,15 +6,15 @@ It uses keys that are not paths, leases, and sometimes one revision that needs s
 from __future__ import annotations
 
 import random
-from typing import Final
+from typing import Final, cast
 
 import trio
 
 from jepsen_like.edge_sim.program import Violation
-from jepsen_like.edge_sim.world import Cluster, Edge, Run
+from jepsen_like.edge_sim.world import Cluster, Edge, Host, Run
 from paxos.core.state_machine import CommandFailed
 from statemachines.edge_config.kv import calls, requests
-from statemachines.edge_config.kv.types import DeleteRange, Put, Range, Txn
+from statemachines.edge_config.kv.types import DeleteRange, Put, Range, RangeResult, Txn, TxnResult
 
 KEYS: Final = (b"defaults/", b"defaults//a", b"defaults/a/", b"defaults/\0", b"defaults/\xff\xfe")
 LEASE: Final = -7
@@ -56,9 +56,14 @@ async def write(run: Run, cluster: Cluster, rng: random.Random, is_bulky: bool) 
 def check_reads(edge: Edge) -> None:
     """Check that an etcd client reads the same keys, values and leases at a settled edge."""
     query = calls.read_query(Txn(success=[Range(key) for key in KEYS]))
-    found, expected = (
-        [rows for _, _, rows, _, _ in calls.decode(host.machine.query(query), 2)[1][3]]
-        for host in (edge, edge.cluster)
-    )
+
+    def read(host: Host) -> object:
+        try:
+            result = calls.decode_result(host.machine.query(query))
+        except CommandFailed as failure:
+            return failure
+        return [cast(RangeResult, each).kvs for each in cast(TxnResult, result).results]
+
+    found, expected = read(edge), read(edge.cluster)
     if found != expected:
         raise Violation("exact copy", f"etcd clients read {found} at {edge.site}, not {expected}")
