@@ -26,6 +26,7 @@ TIMED_OUT = "etcdserver: request timed out"
 """The request may have been applied. It must never be reported as ``NO_LEADER``."""
 
 LEASE_NOT_FOUND = "etcdserver: requested lease not found"
+PERMISSION_DENIED = "etcdserver: permission denied"
 
 # A text of None stands for the exception's own: etcd has no such error.
 _STATUSES: dict[type[Exception], tuple[Code, str | None]] = {
@@ -52,7 +53,7 @@ _STATUSES: dict[type[Exception], tuple[Code, str | None]] = {
     types.LeaseProvided: (Code.INVALID_ARGUMENT, "etcdserver: lease is provided"),
     types.QuotaExceeded: (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"),
     types.ResponseTooLarge: (Code.RESOURCE_EXHAUSTED, None),
-    RequestForbidden: (Code.PERMISSION_DENIED, "etcdserver: permission denied"),
+    RequestForbidden: (Code.PERMISSION_DENIED, PERMISSION_DENIED),
     RequestRefused: (Code.UNAVAILABLE, NO_LEADER),
     OutcomeUnknown: (Code.UNAVAILABLE, TIMED_OUT),
     # A command that fails in these two ways was applied, so the code must not invite a retry.

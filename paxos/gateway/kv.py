@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from paxos.gateway.callers import Callers
+from paxos.gateway.errors import PERMISSION_DENIED
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError
 from statemachines.edge_config.kv.types import (
@@ -15,6 +16,7 @@ from statemachines.edge_config.kv.types import (
     DeleteResult,
     KeyNotFound,
     KeyValue,
+    OutOfScope,
     Put,
     PutResult,
     Range,
@@ -36,8 +38,14 @@ def handlers(callers: Callers, header: Header) -> Handlers:
     """Return the handlers of the KV service."""
 
     async def range_(call: Call, request: Message) -> Message:
-        async with callers.of(call) as caller:
-            result = await caller.kv.range(_range(request), serializable=request.serializable)
+        try:
+            async with callers.of(call) as caller:
+                result = await caller.kv.range(_range(request), serializable=request.serializable)
+        except OutOfScope:
+            if (request.key, request.range_end) != (b"health", b""):
+                raise
+            # `etcdctl endpoint health` reads this key, and counts only this error as healthy.
+            raise RpcError(Code.PERMISSION_DENIED, PERMISSION_DENIED) from None
         return _range_response(result, header)
 
     async def put(call: Call, request: Message) -> Message:

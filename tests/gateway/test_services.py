@@ -100,6 +100,16 @@ async def test_rejected_requests_get_etcds_code_and_text():
             assert (await gateway.error(method, **fields))[0] == Code.INVALID_ARGUMENT
 
 
+async def test_health_key_outside_an_edges_scope_gets_the_error_that_etcdctl_accepts(monkeypatch):
+    async def out_of_scope(*_, **__):
+        raise types.OutOfScope("not in scope")
+
+    monkeypatch.setattr(KvClient, "range", out_of_scope)
+    async with running() as gateway:
+        assert await gateway.error("Range", key=b"health") == (7, "etcdserver: permission denied")
+        assert await gateway.error("Range", key=b"other") == (9, "paxos: not in scope")
+
+
 def test_only_a_request_without_effect_is_reported_as_no_leader():
     def status(error):
         found = to_rpc_error(error)
