@@ -175,6 +175,10 @@ class Callers:
         """Return the handler of ``Authenticate``."""
         return {"/etcdserverpb.Auth/Authenticate": self._authenticate}
 
+    def lacks_credentials(self, call: Call) -> bool:
+        """Return whether credentials are required, and ``call`` has no token or certificate."""
+        return self.tls is not None and not _token_of(call) and call.connection.peer is None
+
     @asynccontextmanager
     async def of(self, call: Call) -> AsyncIterator[Caller]:
         """Authenticate ``call``, and yield its caller.

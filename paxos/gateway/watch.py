@@ -17,7 +17,7 @@ import trio
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.exception_groups import plain_errors
-from paxos.gateway.callers import Callers
+from paxos.gateway.callers import NO_CREDENTIALS, Callers
 from paxos.gateway.errors import to_rpc_error
 from paxos.gateway.kv import Header
 from paxos.gateway.watch_backlog import Backlog, Format
@@ -32,7 +32,7 @@ from paxos.gateway.watch_feeds import (
 )
 from paxos.gateway.watch_ranges import UNBOUNDED, KeyRange
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Call, Handlers
+from paxos.gateway.wire.rpc import Call, Handlers, Message
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Event, KeyCompacted
 
@@ -60,6 +60,12 @@ def handlers(callers: Callers, header: Header, nursery: trio.Nursery) -> Handler
     shared: WeakValueDictionary[int, Feeds] = WeakValueDictionary()
 
     async def watch(call: Call, requests: AsyncIterator[messages.WatchRequest], send: Send) -> None:
+        if callers.lacks_credentials(call):
+            # Like etcd, refuse each watch. If the stream fails, some clients silently reconnect.
+            async for request in requests:
+                if request.HasField("create_request"):
+                    await send(_refused(NO_CREDENTIALS, header=header(0)))
+            return
         async with callers.of(call) as caller:
             feeds = shared.setdefault(id(caller.kv), Feeds(caller.kv, nursery))
             with plain_errors():
@@ -123,10 +129,7 @@ class _Stream:
         except CommandFailed as failure:
             revision, refusal = self._revision, _reason(failure)
         if refusal:
-            response = messages.WatchResponse(
-                watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=refusal
-            )
-            self.backlog.add_notice(revision, response)
+            self.backlog.add_notice(revision, _refused(refusal))
             return
         watch_id = request.watch_id or self._unused_id()
         watch = self._watches[watch_id] = _Watch(self, watch_id, keys, request, revision)
@@ -192,6 +195,12 @@ class _Stream:
                 reached = await _advance(idle, await self.current_revision())
                 for watch in reached if self.barrier is None else ():  # else one is on its way
                     self.backlog.add_progress(watch.position, watch.id)
+
+
+def _refused(reason: str, header: Message = None) -> messages.WatchResponse:
+    return messages.WatchResponse(
+        header=header, watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason
+    )
 
 
 def _reason(failure: CommandFailed) -> str:

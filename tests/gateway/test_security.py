@@ -160,6 +160,16 @@ async def test_call_without_credentials_is_refused_even_without_an_acl(secure):
         await secure.caller("alice").call("Put", key=b"a")
 
 
+async def test_watch_without_credentials_is_refused_and_its_stream_stays_open(secure):
+    async with secure.running(grants=[]), secure.caller().stream("Watch") as stream:
+        for _ in range(2):
+            await stream.send(progress_request={})
+            await stream.send(create_request={"key": b"a", "start_revision": 1})
+            refusal = await stream.receive()
+            assert (refusal.created, refusal.canceled, refusal.watch_id) == (True, True, -1)
+            assert refusal.cancel_reason == "etcdserver: user name is empty"
+
+
 async def test_login_works_on_another_gateway_and_no_token_is_logged(secure):
     with capture_logs() as logs:
         async with secure.running(), open_gateway(secure.gateway_file) as other:

@@ -129,7 +129,9 @@ async def service_of(store):
 
     with plain_errors(), trio.fail_after(3600):
         async with trio.open_nursery() as nursery:
-            (handler,) = watch.handlers(SimpleNamespace(of=caller_of), header, nursery).values()
+            (handler,) = watch.handlers(
+                SimpleNamespace(of=caller_of, lacks_credentials=lambda _: False), header, nursery
+            ).values()
             yield partial(Stream, handler, nursery)
             nursery.cancel_scope.cancel()
 
