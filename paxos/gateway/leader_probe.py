@@ -9,7 +9,7 @@ from typing import NoReturn
 import trio
 
 from paxos.client.client import Client
-from paxos.errors import RequestRefused
+from paxos.errors import ConnectionDenied, RequestRefused
 from paxos.gateway.errors import NO_LEADER
 from paxos.gateway.wire.rpc import Code, RpcError
 from paxos.logging.setup import logger
@@ -32,6 +32,7 @@ class LeaderProbe:
         self._streams: set[trio.CancelScope] = set()
         self._log = logger()
         self._is_available = True
+        self._is_denied = False
         self._successes = 0
 
     async def run(self) -> NoReturn:
@@ -54,10 +55,19 @@ class LeaderProbe:
                 self._is_available = False
                 for stream in self._streams:
                     stream.cancel()
+            # A denial usually follows an outage, whose log line does not say that it is permanent.
+            if isinstance(error, ConnectionDenied) and not self._is_denied:
+                self._is_denied = True
+                self._log.error(
+                    "the gateway cannot use the cluster",
+                    why=error.reason,
+                    advice="if the cluster was restored or the edge was replaced, restart the "
+                    "gateway with the current cluster file or URLs; else check its certificate",
+                )
         else:
             if not self._is_available:
                 self._log.info("the cluster is available again")
-            self._is_available = True
+            self._is_available, self._is_denied = True, False
             self._successes += 1
         return self._is_available
 

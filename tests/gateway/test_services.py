@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 from trio.testing import wait_all_tasks_blocked
 
 from paxos import errors
@@ -216,6 +217,23 @@ async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_l
             while (await page(gateway, "/health"))[1]["health"] != "true":
                 pass
             assert (await gateway.call("Range", HAS_LEADER, key=b"a")).count == 0
+
+
+async def test_denial_after_an_outage_is_logged_once_with_advice():
+    down, denied = errors.NoQuorum("down"), errors.ConnectionDenied("another cluster")
+    outcomes = [down, denied, denied, None, denied]
+
+    class Client:
+        async def read_barrier(self, **_):
+            if error := outcomes.pop(0):
+                raise error
+
+    with capture_logs() as logs:
+        probe = leader_probe.LeaderProbe(Client())
+        assert [await probe.probe() for _ in range(5)] == [False, False, False, True, False]
+    advised = [line for line in logs if line["log_level"] == "error"]
+    assert [line["why"] for line in advised] == ["another cluster"] * 2
+    assert "restart the gateway" in advised[0]["advice"]
 
 
 async def test_leader_is_reported_as_soon_as_it_is_back_and_a_late_failure_is_ignored():
