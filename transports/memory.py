@@ -80,11 +80,10 @@ class MemoryNetwork:
         if listener is None or pair in self._cuts:
             why = "nobody listens there" if listener is None else "the link is cut"
             raise TransportError(f"memory://{name}: cannot connect: {why}")
-        there = _Direction(listener.doorbell, listener.frame_bytes_max)
-        back = _Direction(doorbell, frame_bytes_max)
+        there = Direction(listener.doorbell.ring, listener.frame_bytes_max)
+        back = Direction(doorbell.ring, frame_bytes_max)
         near = MemoryChannel(f"memory://{name}", there, back, frame_bytes_max)
         far = MemoryChannel(f"memory://{dialler}", back, there, listener.frame_bytes_max)
-        there.taker, back.taker = far, near
         self._open = {end: names for end, names in self._open.items() if not end.closed}
         self._open[near] = pair
         listener.accept(far)
@@ -116,18 +115,18 @@ DEFAULT_NETWORK = MemoryNetwork()
 """The process-wide network that ``memory://`` URLs use by default."""
 
 
-class _Direction:
+class Direction:
     """One direction of a connection.
 
     Args:
-        doorbell: The receiver's poller.
+        wake: Called with the receiving channel when it has frames or was closed.
         frame_bytes_max: The receiver's maximum frame size.
     """
 
-    def __init__(self, doorbell: Poller, frame_bytes_max: int) -> None:
+    def __init__(self, wake: Callable[[Channel | None], None], frame_bytes_max: int) -> None:
         self.taker: MemoryChannel | None = None
-        """The receiving channel. It is set once, after both ends are created."""
-        self._poller = doorbell
+        """The receiving channel, which sets this when it is created."""
+        self._wake = wake
         self._frame_bytes_max = frame_bytes_max
         self._arrived: list[bytes] = []
         self._arrived_bytes = 0
@@ -138,11 +137,13 @@ class _Direction:
         """Whether an oversized frame was sent. No later frame is delivered."""
 
     def put(self, frames: list[bytes]) -> None:
+        """Send frames."""
         self._waiting.extend(frames)
         self.waiting_bytes += sum(map(len, frames))
         self._move()
 
     def take(self) -> list[bytes]:
+        """Return the delivered frames."""
         frames = self._arrived
         self._arrived = []
         self._arrived_bytes = 0
@@ -160,7 +161,8 @@ class _Direction:
         self.stop()
 
     def ring(self) -> None:
-        self._poller.ring(self.taker)
+        """Wake the receiver."""
+        self._wake(self.taker)
 
     def _move(self) -> None:
         while self._waiting and self._arrived_bytes < WINDOW_BYTES:
@@ -188,11 +190,12 @@ class MemoryChannel:
     """
 
     def __init__(
-        self, remote: str, outgoing: _Direction, incoming: _Direction, frame_bytes_max: int
+        self, remote: str, outgoing: Direction, incoming: Direction, frame_bytes_max: int
     ) -> None:
         self._remote = remote
         self._outgoing = outgoing
         self._incoming = incoming
+        incoming.taker = self
         self._frame_bytes_max = frame_bytes_max
         self._why = ""
         """Why the channel was closed, or empty while it is open."""

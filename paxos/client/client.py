@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import AbstractContextManager, asynccontextmanager
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, assert_never, cast
+from typing import TYPE_CHECKING, Protocol, assert_never, cast, runtime_checkable
 
 import trio
 from trio.lowlevel import reschedule, wait_task_rescheduled
@@ -115,6 +115,18 @@ OwnNode = Callable[[str, bytes, float, Slot], Done | None]
 """The signature of ``Node.read_at_once``."""
 
 
+@runtime_checkable
+class Hosting(Protocol):
+    """A channel to a node in this trio run, whose task can run the client's iterations."""
+
+    def host(self, iterate: Callable[[], None]) -> Callable[[], None]:
+        """Call ``iterate`` when frames arrive, and return a thread-safe way to request a call.
+
+        The poller still returns the channel for what happens outside the node's iterations, such
+        as the node's shutdown.
+        """
+
+
 @asynccontextmanager
 async def running(
     endpoints: Sequence[str],
@@ -201,6 +213,10 @@ class Client(OffersRecipes, Administers):
         self._threads: Threads | None = None
         self._flush_wanted = False
         self._waits = False  # the client task is blocked, so new work must wake it
+        self._wake: Callable[[], None] = poller.ring  # requests an iteration; see ``Hosting``
+        self._sleeps_until = math.inf
+        self._due_for_threads = math.inf
+        self._hosted_error: Exception | None = None  # for the client task to raise
         self._closed = False
         self._node_failure: tuple[NodeId, BaseException] | None = None
         self._connection: _Connection | None = None
@@ -304,7 +320,7 @@ class Client(OffersRecipes, Administers):
         Args:
             machine: The name of the state machine.
             commands: The commands to pass to its ``apply`` method, in order.
-            callback: Called once per command, in the client's task, with the command's index and
+            callback: Called once per command, in a background task, with the command's index and
                 outcome. It must not block. If it raises, the client stops.
             timeout: The timeout in seconds. None uses the client's default.
         """
@@ -523,8 +539,8 @@ class Client(OffersRecipes, Administers):
         self._threads = threads
 
     def _ring(self) -> None:
-        """Wake the client's task. This is thread-safe."""
-        self._poller.ring()
+        """Request an event loop iteration. This is thread-safe."""
+        self._wake()
 
     # --- follower reads; see ``paxos.client.follower_reads`` -----------------
 
@@ -669,7 +685,7 @@ class Client(OffersRecipes, Administers):
         if not self._flush_wanted:
             self._flush_wanted = True
             if self._waits:
-                self._poller.ring()
+                self._wake()
 
     def _call(
         self, machine: str, item: bytes, timeout: float | None, wanted: Freshness | None
@@ -796,15 +812,18 @@ class Client(OffersRecipes, Administers):
             self._background = None  # the nursery closes once its running tasks have ended
 
     async def _serve(self) -> None:
-        core, due_for_threads = self._core, math.inf
+        core = self._core
         while True:
             if self._flush_wanted:
                 self._poller.ring()  # a callback made a request after the last flush
             due = core.next_deadline()
             self._poller.patience_s = SOCKET_WAIT_S if self._is_alone else 0.0
             self._waits = True
-            rung = await self._poller.wait(min(due, due_for_threads))
+            self._sleeps_until = min(due, self._due_for_threads)
+            rung = await self._poller.wait(self._sleeps_until)
             self._waits = False
+            if self._hosted_error is not None:
+                raise self._hosted_error
             connection, threads = self._connection, self._threads
             if threads is not None:
                 threads.begin_pass()
@@ -821,7 +840,35 @@ class Client(OffersRecipes, Administers):
                 self._flush()
             self._transmit()
             if threads is not None:
-                due_for_threads = threads.end_pass()
+                self._due_for_threads = threads.end_pass()
+
+    def _iterate_hosted(self) -> None:
+        """Receive and send in the task of the embedded node. Deadlines stay with ``_serve``."""
+        connection, threads = self._connection, self._threads
+        assert connection is not None  # leaving the connection ends the hosting
+        if not self._waits or self._background is None or self._hosted_error is not None:
+            self._poller.ring(connection.channel)  # the client task is busy or is ending
+            return
+        self._waits = False
+        try:
+            if threads is not None:
+                threads.begin_pass()
+            self._take(connection)
+            if threads is not None:
+                threads.begin_all()
+            if self._flush_wanted:
+                self._flush()
+            self._transmit()
+            if threads is not None:
+                self._due_for_threads = threads.end_pass()
+        except Exception as error:  # noqa: BLE001 - a callback's error is raised by the client task
+            self._hosted_error = error
+            self._poller.ring()
+        self._waits = True
+        if self._flush_wanted:
+            self._wake()  # a callback made a request after the flush
+        if min(self._core.next_deadline(), self._due_for_threads) < self._sleeps_until:
+            self._poller.ring()
 
     @property
     def _is_alone(self) -> bool:
@@ -904,6 +951,8 @@ class Client(OffersRecipes, Administers):
                     channel.close()
                     return
                 connection.channel = channel
+                if isinstance(channel, Hosting):
+                    self._wake = channel.host(self._iterate_hosted)
                 hello = Hello(self._cluster, Kind.CLIENT, feature=FEATURE)
                 channel.send_nowait([handshake.encode(hello)])
             except (TransportError, ChannelClosed) as error:
@@ -918,6 +967,10 @@ class Client(OffersRecipes, Administers):
             connection.dialling.cancel()
             if connection.channel is not None:
                 connection.channel.close()
+        if self._wake != self._poller.ring:
+            # The node will not run an iteration that was already requested, so the client must.
+            self._wake = self._poller.ring
+            self._wake()
 
     def _lose(self, connection: _Connection, why: str) -> None:
         if connection is not self._connection:

@@ -29,6 +29,7 @@ from paxos.core.config import Part
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
+from paxos.embedding.direct import direct_to
 from paxos.logging.setup import logger
 from paxos.runtime.node import Node
 from paxos.storage.base import Storage
@@ -137,6 +138,8 @@ async def _open_with_client(
     exit_on_failure: bool,
     **more: Any,
 ) -> AsyncIterator[Node]:
+    # A custom transport may authenticate, record or partition, so it is never bypassed.
+    is_custom = transport_for is not transports.transport_for
     transport_for = service.transports_for(cluster, transport_for, node)  # also used by the client
     async with service.open_node(
         cluster, node, transport_for=transport_for, rng=rng, **more
@@ -145,6 +148,8 @@ async def _open_with_client(
         others = (entry for entry in cluster.entries if entry.id != node)
         known = replace(cluster, nodes=(here, *others), joined=())
         near = None if running.part is Part.WITNESS else running.url
+        if not is_custom:
+            transport_for = direct_to(running, transport_for)
         async with service.open_client(
             known, near=near, transport_for=transport_for, rng=rng
         ) as client:

@@ -18,11 +18,12 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 import trio
 
 from paxos.client.aio.client import AsyncioClient
-from paxos.client.bridge.requests import Call
+from paxos.client.bridge.requests import Call, Immediate
 from paxos.client.bridge.thread import ClientThread
 from paxos.client.client import Client
 from paxos.client.entry_points import refuse_async_with
 from paxos.client.sync.client import Client as BlockingClient
+from paxos.core.config import Part
 from paxos.core.ids import NodeId, Slot
 from paxos.core.replica import ReplicaStatus
 from paxos.errors import OutcomeUnknown, RequestRefused
@@ -95,6 +96,14 @@ class _NodeFacade:
         """The member role that the node was started with."""
         self.url = node.url
         """The node's listen URL, with the port that was actually bound."""
+        if node.part is not Part.WITNESS:  # a client without a reader would block the event loop
+            thread.enqueue(Immediate(self._collect_in_iterations))
+            thread.wake()
+
+    def _collect_in_iterations(self, client: Client) -> None:
+        """Make the client collect queued requests itself, which saves two task switches."""
+        client._serve_threads(self._thread)
+        self._thread._serves = True
 
     def __repr__(self) -> str:
         return repr(self._node)

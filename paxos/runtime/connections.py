@@ -346,7 +346,7 @@ class Connections:
         transport = self._transport_for(listen_url)
         try:
             async with (
-                transport.listen(listen_url, self._poller, self._accept) as bound,
+                transport.listen(listen_url, self._poller, self.accept) as bound,
                 trio.open_nursery() as nursery,
             ):
                 self._nursery = nursery
@@ -366,7 +366,7 @@ class Connections:
             TransportError: Listening on ``url`` failed.
         """
         transport = self._transport_for(url)
-        async with transport.listen(url, self._poller, self._accept) as bound:
+        async with transport.listen(url, self._poller, self.accept) as bound:
             task_status.started(bound)
             await trio.sleep_forever()
 
@@ -640,7 +640,8 @@ class Connections:
 
     # --- opening and closing ----------------------------------------------------------------------
 
-    def _accept(self, channel: Channel) -> None:
+    def accept(self, channel: Channel) -> None:
+        """Register an inbound channel, whose handshake is still to come."""
         self._limits.add_pending(self._open(channel, None))
 
     def _open(self, channel: Channel, expected: Voter | None) -> Connection:

@@ -100,6 +100,7 @@ from paxos.runtime.disk_space import DiskSpaceKeeper
 from paxos.runtime.forwarder import Forwarder
 from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
 from paxos.runtime.lifecycle import Leadership, Lifecycle
+from paxos.runtime.local_clients import LocalClients
 from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, room_min
 from paxos.runtime.membership import Membership, part_at_start
 from paxos.runtime.metrics import NodeMetrics
@@ -111,11 +112,12 @@ from paxos.runtime.request_lookup import find_request
 from paxos.runtime.request_stats import RequestStats
 from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.runtime.status import RuntimeStatus, status_fields
-from paxos.security.credentials import listening
+from paxos.security.credentials import Credentials, listening
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.rollback_detection import DetectsRollback
 from paxos.transport import Channel, Proven, Transport
 from statemachines.common.quota import HasQuota
+from transports.tls_only import is_encrypted
 
 if TYPE_CHECKING:
     import random
@@ -249,6 +251,7 @@ class Node(StepOrder):
         machines = {} if self.part is Part.WITNESS else setup.machines
         self._with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._connections = self._make_connections(machines)
+        self._local = LocalClients(poller, self._connections.accept)
         self._writer = Writer(self._storage, _disk_for(setup, poller))
         self._stage, self._write = self._writer.stage, self._writer.write
         self._due = self._now.monotonic  # the deadline that the current iteration waited for
@@ -441,6 +444,24 @@ class Node(StepOrder):
         self._answer(client, message)
         self._poller.ring()
 
+    def connect_in_process(self, poller: Poller) -> Channel | None:
+        """Open a connection for a client in this trio run, as if it had dialed ``url``.
+
+        With TLS, the client has the identity of the node's certificate.
+
+        Returns:
+            The client's end, or None if the node has stopped or its certificate is not valid. The
+                caller must then dial ``url``, which reports the error.
+        """
+        if not (self._serves and self.is_running):
+            return None
+        credentials = listening.get(self.url)
+        if is_encrypted(self.url):
+            own = credentials.own if isinstance(credentials, Credentials) else None
+            if own is None or own.fault or not own.is_node(self.id):
+                return None
+        return self._local.connect(self.url, poller, credentials)
+
     def read_at_once(
         self, machine: str, query: bytes, max_age: float, at_least: Slot
     ) -> Done | None:
@@ -576,10 +597,7 @@ class Node(StepOrder):
                 wake = self._due
                 if self._large.queues or self._replica.backpressure.deferred:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
-                channels = await self._poller.wait(wake)
-                self._is_intact = False
-                self._iterate(channels)
-                self._is_intact = True
+                self._local.around(self._iterate, await self._poller.wait(wake))
         except StatesDiffer as error:
             self._check_divergence()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
@@ -592,6 +610,7 @@ class Node(StepOrder):
     # --- one event loop iteration -----------------------------------------------------------------
 
     def _iterate(self, channels: Sequence[Channel]) -> None:
+        self._is_intact = False
         self._taken = self._connections.take(channels)
         self._run_iteration()
         self._room.look()
@@ -607,6 +626,7 @@ class Node(StepOrder):
             for condition, changed in self._waiters:
                 if condition(status):
                     changed.set()
+        self._is_intact = True
 
     def _take_arrived(self) -> None:
         before = self._now.monotonic

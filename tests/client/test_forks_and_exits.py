@@ -107,7 +107,8 @@ FORKED_LISTENER = """
 import gc, os, socket, stat, sys, paxos
 
 with paxos.blocking.open_node(sys.argv[1], 1) as node:
-    node.client.config.put("a", 1)
+    client = paxos.blocking.open_client(sys.argv[1])  # node.client uses no socket
+    client.config.put("a", 1)
     sockets = [each for each in gc.get_objects() if type(each) is socket.socket]
     opened = [each.fileno() for each in sockets if each.family == socket.AF_INET]
     opened = [each for each in opened if each >= 0]

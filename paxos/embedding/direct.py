@@ -1,0 +1,52 @@
+"""The transport of an embedded node's client, which reaches that node without a socket."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING
+
+import trio
+
+from paxos.net.urls import plain
+
+if TYPE_CHECKING:
+    from paxos.connect import TransportFor
+    from paxos.net.poller import Poller
+    from paxos.runtime.node import Node
+    from paxos.transport import Channel, Transport
+
+SOCKET_SCHEMES = ("tcp", "tls", "ws", "wss", "unix")
+"""The schemes that are bypassed. A registered transport may authenticate in a way of its own."""
+
+
+def direct_to(node: Node, transport_for: TransportFor) -> TransportFor:
+    """Wrap ``transport_for``, so that connections to ``node`` stay in the process."""
+    own = plain(node.url)
+    if own.partition("://")[0] not in SOCKET_SCHEMES:
+        return transport_for
+
+    def find(url: str) -> Transport:
+        transport = transport_for(url)
+        return _Direct(node, transport) if plain(url) == own else transport
+
+    return find
+
+
+class _Direct:
+    """Connects in the process if the node allows it, and otherwise through ``transport``."""
+
+    def __init__(self, node: Node, transport: Transport) -> None:
+        self._node = node
+        self._transport = transport
+        self.schemes = transport.schemes
+
+    async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
+        await trio.lowlevel.checkpoint()
+        channel = self._node.connect_in_process(doorbell)
+        return channel or await self._transport.connect(url, doorbell, nursery)
+
+    def listen(
+        self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
+    ) -> AbstractAsyncContextManager[str]:
+        return self._transport.listen(url, doorbell, accept)
