@@ -8,6 +8,7 @@ from typing import Self, TypeVar
 import trio
 
 from paxos.exception_groups import plain_errors
+from paxos.storage.base import StorageFailed
 
 R = TypeVar("R")
 
@@ -40,6 +41,10 @@ class Lifecycle:
             with plain_errors():
                 return await task(*args, **kwargs)
         except BaseException as error:
+            if isinstance(error, StorageFailed) and isinstance(self.failure, StorageFailed):
+                # Every task that uses a failed storage raises. The first one stops the node, and a
+                # second error would turn that failure into an exception group.
+                await trio.sleep_forever()
             if BaseExceptionGroup("", [error]).split((trio.Cancelled, KeyboardInterrupt))[1]:
                 self.fail(error)
             raise

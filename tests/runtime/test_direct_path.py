@@ -20,6 +20,7 @@ from paxos.client.access import Access
 from paxos.core.acl import Grant
 from paxos.core.client_events import Done
 from paxos.net.peer_identity import Role
+from paxos.runtime.lifecycle import Lifecycle
 from paxos.security import credentials
 from paxos.security.authority import Authority
 from paxos.storage.base import StorageFailed
@@ -197,6 +198,19 @@ async def test_write_whose_fsync_fails_has_an_unknown_outcome(found):
     with pytest.raises(StorageFailed):
         await main()
     assert [type(outcome) for outcome in outcomes] == [paxos.Unknown]
+
+
+async def test_storage_failure_in_two_tasks_is_raised_once():
+    lifecycle = Lifecycle()
+
+    async def fail():
+        raise StorageFailed("the disk failed")
+
+    with pytest.raises(ExceptionGroup) as caught:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lifecycle.guard, fail)
+            nursery.start_soon(lifecycle.guard, fail)
+    assert caught.value.exceptions == (lifecycle.failure,)
 
 
 async def test_endless_callback_chain_starves_neither_tasks_nor_other_clients(found):
