@@ -10,7 +10,7 @@ from trio.lowlevel import Abort, current_task
 from paxos.core.client_events import Outcome
 
 Callback = Callable[[int, Outcome], None]
-"""Called in the client's task with a request's index and outcome. It must not block."""
+"""Called in a background task with a request's index and outcome. It must not block."""
 
 
 class Threads(Protocol):

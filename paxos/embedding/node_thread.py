@@ -97,13 +97,8 @@ class _NodeFacade:
         self.url = node.url
         """The node's listen URL, with the port that was actually bound."""
         if node.part is not Part.WITNESS:  # a client without a reader would block the event loop
-            thread.enqueue(Immediate(self._collect_in_iterations))
+            thread.enqueue(Immediate(thread.collect_in_iterations))
             thread.wake()
-
-    def _collect_in_iterations(self, client: Client) -> None:
-        """Make the client collect queued requests itself, which saves two task switches."""
-        client._serve_threads(self._thread)
-        self._thread._serves = True
 
     def __repr__(self) -> str:
         return repr(self._node)

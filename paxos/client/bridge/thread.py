@@ -292,8 +292,7 @@ class ClientThread:
             async with self._opening() as client, trio.open_nursery() as nursery:
                 self._client, self._nursery = client, nursery
                 if self._alone:
-                    client._serve_threads(self)
-                    self._serves = True
+                    self.collect_in_iterations(client)
                 self.started.set_result(client)
                 try:
                     await self._stop.wait()
@@ -311,6 +310,11 @@ class ClientThread:
     def are_alone(self) -> bool:
         """Whether no ``Call`` task is running, so that the client may block the event loop."""
         return not self._calls
+
+    def collect_in_iterations(self, client: Client) -> None:
+        """Make the client collect queued requests itself, which saves two task switches."""
+        client._serve_threads(self)
+        self._serves = True
 
     def begin_pass(self) -> None:
         """Start an iteration. Callers whose requests complete now join the wait queue."""
