@@ -177,6 +177,7 @@ def test_write_costs_the_same_at_a_hundred_times_as_many_keys(machine: str) -> N
     assert_flat(calls(few), calls(many))
 
 
+@pytest.mark.slow
 def test_write_costs_the_same_however_many_sessions_there_are() -> None:
     def calls(sessions: int) -> Calls:
         leading = Leading(Load(MINIMAL, KEYS, sessions, 1, 8))
@@ -186,6 +187,7 @@ def test_write_costs_the_same_however_many_sessions_there_are() -> None:
     assert_flat(calls(1), calls(1_000))
 
 
+@pytest.mark.slow
 def test_write_costs_the_same_however_long_the_log() -> None:
     leading = Leading(Load(MINIMAL, KEYS, 1, 1, 8))
     leading.run(leading.prepare(WARM_UP))

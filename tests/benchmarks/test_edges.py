@@ -9,6 +9,7 @@ from trio.testing import MockClock
 from benchmarks import edge_tree, edges
 
 
+@pytest.mark.slow
 def test_change_leaves_the_replica_once_for_each_branch_of_a_tree() -> None:
     flat, tree = (
         trio.run(edge_tree.simulate, 60, fan_out, clock=MockClock(autojump_threshold=0))

@@ -15,6 +15,7 @@ from benchmarks.hot_path import CONFIG, MINIMAL
 SMALL = Cost("keys", 1_000, MINIMAL, 6.0, 4.0, 0.1, (2.0, 9.0, 2.5), 2.0, 2.0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_leader_in_a_process_of_its_own_counts_the_same_each_time(tmp_path: Path) -> None:
     shapes = [

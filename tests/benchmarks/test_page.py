@@ -43,6 +43,7 @@ def test_pages_of_this_project_are_those_of_the_record_beside_them() -> None:
     assert page.headlines(record) in (page.ROOT / page.README_NAME).read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Path) -> None:
     written = tmp_path / page.PAGE_NAME
     written.parent.mkdir()

@@ -62,6 +62,7 @@ def test_impersonation_is_granted_and_explained_but_not_for_a_node(secure: Repli
     assert secure("access", "revoke", "gw").exit_code == 0
 
 
+@pytest.mark.slow
 def test_client_does_what_was_granted_and_no_more(secure: Replicas, tmp_path: Path) -> None:
     alice = somebody(secure, "alice", tmp_path / "alice")
     nothing = paxos("config", "put", "site-7/fps", "30", env=alice)
@@ -103,6 +104,7 @@ def test_revoked_right_is_gone_at_once(secure: Replicas, tmp_path: Path) -> None
     assert "eve has no grants" in again.output
 
 
+@pytest.mark.slow
 def test_rights_are_listed_explained_and_have_authors(secure: Replicas, tmp_path: Path) -> None:
     bob = somebody(secure, "bob", tmp_path / "bob")
     assert secure("access", "grant", "bob", "submit", "resize").exit_code == 0
@@ -163,6 +165,7 @@ def test_right_that_cannot_be_is_refused_before_anything_is_asked(secure: Replic
         assert told in refused.output
 
 
+@pytest.mark.slow
 def test_plain_cluster_says_what_rights_need(tmp_path: Path) -> None:
     with replicas(tmp_path / "c", count=1) as cluster:
         cluster.start(1)

@@ -88,6 +88,7 @@ def parse(text):
                 each.type.convert(word, each, context)
 
 
+@pytest.mark.slow
 def test_every_advised_command_parses():
     commands, rejected = advised_commands(), {}
     assert "member replace VALUE --url URL NEW_DIR" in commands

@@ -58,6 +58,7 @@ def test_bench_over_real_replicas_reports_what_it_measured(
     )
 
 
+@pytest.mark.slow
 def test_bench_writes_values_of_the_size_asked_for(tcp_cluster: Replicas) -> None:
     done = tcp_cluster("bench", "--duration", "0.2", "--warmup", "0", "--value-size", "333")
     assert done.exit_code == 0

@@ -84,6 +84,7 @@ def test_numbers_below_zero_are_arguments_of_any_command() -> None:
     assert "No such option" in run(add, "3", "--all").output
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_keys_and_values_with_dashes_are_written_and_read_back(tcp_cluster: Replicas) -> None:
     assert tcp_cluster("config", "put", "dashes/offset", "-5").exit_code == 0

@@ -14,6 +14,7 @@ from tests.cli.replicas import Replicas, objects, paxos
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.slow
 def test_transaction_whose_guard_stands_twice_is_refused_and_changes_nothing(
     tcp_cluster: Replicas,
 ) -> None:

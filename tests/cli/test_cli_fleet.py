@@ -25,6 +25,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
         yield cluster
 
 
+@pytest.mark.slow
 def test_fleet_shows_trouble_first_on_a_terminal_and_in_a_script(fleet: Replicas) -> None:
     assert fleet("fleet").stdout.startswith("no site has reported: run `paxos edge` there")
     fleet("config", "put", "eu/b/cam/fps", "25")

@@ -173,6 +173,7 @@ def test_added_node_that_never_appears_ends_with_4_and_is_removed_again(
     assert sorted(parts(three)) == [1, 2, 3]
 
 
+@pytest.mark.slow
 def test_leadership_is_handed_over_to_a_voter_and_to_nobody_else(three: Replicas) -> None:
     leader = three.leader()
     other = 1 + leader % 3

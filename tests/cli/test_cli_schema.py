@@ -13,6 +13,7 @@ pytestmark = pytest.mark.processes
 WHOLE = b'{"type": "integer", "minimum": 1}'
 
 
+@pytest.mark.slow
 def test_schema_is_set_shown_kept_to_and_removed(tcp_cluster: Replicas) -> None:
     paxos = tcp_cluster
     paxos("config", "put", "hall/cam-1/fps", "fast")

@@ -39,6 +39,7 @@ def issued(cluster: Replicas, role: str, name: str, directory: Path) -> dict[str
     return {ENVIRONMENT: str(directory / "cluster.toml")}
 
 
+@pytest.mark.slow
 def test_every_kind_of_command_works_with_the_file_that_init_wrote(secure: Replicas) -> None:
     assert secure("config", "put", "k", "25").exit_code == 0
     assert secure("config", "get", "k").stdout == "25\n"
@@ -51,6 +52,7 @@ def test_every_kind_of_command_works_with_the_file_that_init_wrote(secure: Repli
     assert document["nodes"][0]["certificate"]["name"] == "node 1"
 
 
+@pytest.mark.slow
 def test_edge_that_is_given_urls_shows_the_certificate_of_the_environment(
     secure: Replicas, tmp_path: Path
 ) -> None:
@@ -158,6 +160,7 @@ def test_node_that_joins_gets_a_certificate_of_its_own(secure: Replicas, tmp_pat
         node.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("url", "warned"),
     [("tcp://0.0.0.0", True), ("ws://0.0.0.0", True), ("tcp://127.0.0.1", False)],

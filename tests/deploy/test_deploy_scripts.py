@@ -75,6 +75,7 @@ def test_containers_find_an_archive_each_of_a_cluster_that_was_founded_once(
     assert ids == {cluster.load(tmp_path / "founding" / "cluster" / "cluster.toml").cluster}
 
 
+@pytest.mark.slow
 def test_started_replica_begins_from_its_archive_once(tmp_path: Path) -> None:
     port = free_base_port(2)
     http = f"127.0.0.1:{port + 1}"

@@ -42,6 +42,7 @@ async def page(where, path):
     return await trio.to_thread.run_sync(fetch)
 
 
+@pytest.mark.slow
 @trio_test
 async def test_offline_edge_shows_its_uplink_staleness_and_pending_writes(tmp_path):
     main, http = Cluster(tmp_path / "cluster"), f"127.0.0.1:{free_base_port(1)}"

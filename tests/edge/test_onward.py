@@ -112,6 +112,7 @@ async def test_bug_in_a_state_machine_through_an_edge_raises_command_crashed(sit
             assert caught.value.reason == "KeyError"
 
 
+@pytest.mark.slow
 @trio_test
 async def test_command_waits_for_the_link_within_the_time_that_it_has(site: WHERE) -> None:
     async with site[0].up(), edge(site):
@@ -199,6 +200,7 @@ def ended(main: Replicas) -> dict[str, object]:
     return objects(main("task", "show", "t", "--json"))[0]
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_task_that_ends_without_a_link_is_reported_once_when_it_is_back(tmp_path: Path) -> None:
     outbox = ["--outbox", str(tmp_path / "outbox"), "--lease", "60s", "--exec", "sh"]

@@ -101,6 +101,7 @@ def test_largest_write_that_an_edge_accepts_is_applied_as_written(count, key_byt
     assert [each.applied for each in edge.judged] == [True]
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(
     limits=st.sampled_from([(2 * MIB, MIB), (64 * 1024, MIB), (2 * MIB, 10_000)]),
@@ -145,6 +146,7 @@ def test_write_whose_key_names_alone_exceed_the_limit_of_the_cluster_is_saved():
     assert saved(cluster, edge.judged[0]) == values
 
 
+@pytest.mark.slow
 @trio_test
 async def test_edge_follows_the_largest_transaction_that_the_cluster_accepts(tmp_path):
     size = 2 * MIB - len(transaction(spread(128 * 300, 128, 8))) + 128 * 300

@@ -56,6 +56,7 @@ async def test_relay_that_lies_is_found_out_and_the_cluster_followed(
     assert ("the relay was wrong" in caplog.text) == (liar != "Honest")
 
 
+@pytest.mark.slow
 @trio_test
 async def test_restarted_edge_that_has_what_never_was_is_put_right_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, passage: str
@@ -83,6 +84,7 @@ async def test_restarted_edge_that_has_what_never_was_is_put_right_once(
     assert caplog.text.count("copy brought up to date") == 1
 
 
+@pytest.mark.slow
 @trio_test
 async def test_edge_behind_a_relay_proves_itself_to_an_encrypted_cluster(
     tmp_path: Path, passage: str

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from unittest import mock
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -90,6 +91,7 @@ def test_edge_reports_what_it_holds_soon_after_its_start_and_then_as_a_heartbeat
     follow(scenario)
 
 
+@pytest.mark.slow
 def test_edge_reports_once_a_minute_at_most_and_what_was_last() -> None:
     async def scenario(cluster: Watched, edge: Edge) -> None:
         for number in range(3000):

@@ -20,7 +20,7 @@ def command(*arguments):
     return CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_same_seed_gives_the_same_trace(tmp_path):
     for name in "ab":
         assert command("--seeds", "3:4", "--trace", tmp_path / name).return_value == 2  # coverage

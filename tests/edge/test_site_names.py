@@ -58,6 +58,7 @@ async def test_unclear_or_impossible_site_is_refused(scope, site, why, tmp_path)
     assert not (tmp_path / "edge").exists()
 
 
+@pytest.mark.slow
 @trio_test
 async def test_edge_of_an_earlier_release_keeps_its_name_until_it_is_given_another(tmp_path):
     data, scope = tmp_path / "edge", ["defaults/", "site-7/"]

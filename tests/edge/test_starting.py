@@ -77,6 +77,7 @@ async def test_directory_that_cannot_be_created_is_a_storage_error(tmp_path):
             pass
 
 
+@pytest.mark.slow
 @trio_test
 async def test_offline_edge_serves_its_copy_for_the_same_scopes_in_any_order(tmp_path):
     main, scope = Cluster(tmp_path / "cluster"), ["site-7/", "global/", ".schemas"]
@@ -90,6 +91,7 @@ async def test_offline_edge_serves_its_copy_for_the_same_scopes_in_any_order(tmp
                 assert (await edge.config.get("site-7/fps")).value == 25
 
 
+@pytest.mark.slow
 @trio_test
 async def test_edge_without_a_usable_certificate_serves_and_uploads_once_it_has_one(tmp_path):
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
@@ -119,7 +121,7 @@ async def test_edge_without_a_usable_certificate_serves_and_uploads_once_it_has_
             await settled(client, "site-7/door", "open")
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @trio_test
 async def test_edge_on_a_full_disk_serves_every_acknowledged_write_and_resumes(
     tmp_path, monkeypatch

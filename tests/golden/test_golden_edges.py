@@ -17,6 +17,7 @@ WAIT_S = 60.0
 pytestmark = pytest.mark.costly
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "rule"),
     [("0.3.0", "site-wins"), *((each.version, "refuse") for each in release.SINCE_0_3)],

@@ -66,7 +66,7 @@ def test_each_log_holds_a_snapshot_and_a_tail(feature: int, storage: str, tmp_pa
         assert max(getattr(each, "slot", 0) for each in loaded.records) > loaded.snapshot.through
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @each_cluster
 def test_cluster_has_its_keys_leases_tasks_acl_and_typed_state(
     feature: int, storage: str, tmp_path: Path
@@ -92,7 +92,7 @@ def test_cluster_has_its_keys_leases_tasks_acl_and_typed_state(
     trio.run(read_and_write)
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 def test_certificate_authority_still_issues_and_keeps_its_revocations(tmp_path: Path) -> None:
     made = release.move_to_free_ports(release.unpack_cluster("sqlite", tmp_path, 4))
     authority = Authority(made.path.parent, made.cluster)

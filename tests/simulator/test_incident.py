@@ -119,6 +119,7 @@ def test_incident_is_simulated_with_the_same_elections_and_no_fault_too_many(
     assert has_elections(again, (3, 1))
 
 
+@pytest.mark.slow
 def test_replay_command_tells_the_incident_and_saves_its_run(tmp_path: Path) -> None:
     for number, each in enumerate(STOOD_STILL):
         (tmp_path / f"node-{number}").mkdir()

@@ -307,6 +307,7 @@ def test_outcomes_of_clients_are_marked(scene: Scene) -> None:
     assert scene.hit == ["outcome was unknown", "watch resumed over a reconnect"]
 
 
+@pytest.mark.slow
 def test_benchmark_of_the_simulator_prints_and_writes_its_figures(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

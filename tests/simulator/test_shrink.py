@@ -78,6 +78,7 @@ def test_shrinking_a_replica_with_two_bugs_ends_at_the_one_it_began_with() -> No
         assert "sends Accepted(" in shrunk.outcome.text
 
 
+@pytest.mark.slow
 def test_shrinking_twice_gives_the_same_run_and_the_same_trace() -> None:
     case = whole_case(first_found(IgnoresReports))
     one, two = (shrink(case, IgnoresReports, runs=40) for _ in range(2))

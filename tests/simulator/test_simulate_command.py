@@ -45,6 +45,7 @@ def test_simulate_good_seeds_exits_zero_and_sums_up_in_the_last_line() -> None:
     assert done.stderr == ""
 
 
+@pytest.mark.slow
 def test_simulate_as_json_prints_one_object_per_line() -> None:
     done = run_simulate("--seeds", PROVING, "--json")
     (summary,) = map(json.loads, done.stdout.splitlines())
@@ -54,6 +55,7 @@ def test_simulate_as_json_prints_one_object_per_line() -> None:
     assert summary["simulated_s"] > 0 < summary["seconds"]
 
 
+@pytest.mark.slow
 def test_simulate_broken_acceptor_exits_one_with_a_line_that_replays_it(tmp_path: Path) -> None:
     done = run_simulate("--seeds", BREAKING, "--replica", MUTANT, "--no-shrink")
     assert done.returncode == 1
@@ -89,6 +91,7 @@ def test_simulate_broken_acceptor_is_shrunk_saved_and_replayed_from_the_file(
     assert (sound.returncode, sound.stdout[:13]) == (0, "no violation:")
 
 
+@pytest.mark.slow
 def test_simulate_with_a_report_tells_a_quiet_seed_in_full(tmp_path: Path) -> None:
     page = tmp_path / "report.html"
     run_simulate("--seeds", "3:4", "--report", str(page))
@@ -97,6 +100,7 @@ def test_simulate_with_a_report_tells_a_quiet_seed_in_full(tmp_path: Path) -> No
     assert "simulation, seed 3" in text
 
 
+@pytest.mark.slow
 def test_simulate_violation_as_json_names_seed_invariant_and_replay() -> None:
     done = run_simulate("--seeds", BREAKING, "--replica", MUTANT, "--shrink", "5", "--json")
     *violations, summary = map(json.loads, done.stdout.splitlines())
@@ -141,6 +145,7 @@ def test_simulate_broken_harness_exits_three_and_names_the_seed(last: int) -> No
     assert "seed 4 of profile 'swarm'" in done.stderr
 
 
+@pytest.mark.slow
 def test_simulate_profile_tasks_finds_nothing_and_is_told_in_the_sums() -> None:
     done = run_simulate("--profile", "tasks", "--seeds", "2:4", "--json")
     summary = json.loads(done.stdout.splitlines()[-1])

@@ -157,6 +157,7 @@ def test_simulate_twice_gives_the_same_trace_in_one_process_too() -> None:
     assert traces[0] == traces[1]
 
 
+@pytest.mark.slow
 def test_schedule_without_one_spell_changes_no_choice_of_the_others() -> None:
     plan = draw_plan(8)
     schedule = draw_schedule(8, plan)
@@ -170,6 +171,7 @@ def test_schedule_without_one_spell_changes_no_choice_of_the_others() -> None:
     assert f"nemesis: spell {left_out.number}," in told[0][same]
 
 
+@pytest.mark.slow
 def test_schedule_that_skips_operations_leaves_the_others_as_they_are() -> None:
     plan = replace(draw_plan(3), faults=(), watchers=0)
     # Every element that is written names its client and operation.
@@ -203,6 +205,7 @@ def test_churn_seed_that_once_found_something_finds_nothing(seed: int) -> None:
     assert simulate(seed, plan=draw_plan_of("churn", seed)).number is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
     [
@@ -237,6 +240,7 @@ def test_late_frame_of_a_wiped_node_is_never_held_and_sent_in_the_name_of_the_ne
     assert held == ["of the new one"]
 
 
+@pytest.mark.slow
 def test_outcome_names_the_spells_that_had_effect_and_counts_operations() -> None:
     outcome = simulate(8)
     numbers = [spell.number for spell in draw_schedule(8, draw_plan(8)).spells]
@@ -270,12 +274,14 @@ def test_plans_of_profile_churn_all_have_an_administrator_at_work() -> None:
     assert [draw_plan_of("swarm", seed) for seed in range(20)] == list(map(draw_plan, range(20)))
 
 
+@pytest.mark.slow
 def test_simulate_with_a_sink_changes_nothing() -> None:
     lines: list[str] = []
     assert simulate(5) == simulate(5, sink=lines.append)
     assert len(lines) > 1000
 
 
+@pytest.mark.slow
 def test_simulate_other_seed_gives_another_trace() -> None:
     traces: list[list[str]] = [[], []]
     for seed, trace in enumerate(traces):

@@ -21,6 +21,7 @@ def test_plans_of_profile_tasks_ask_a_task_log_and_nothing_else() -> None:
     assert not any(draw_plan_of("swarm", seed).task_log for seed in range(20))
 
 
+@pytest.mark.slow
 def test_simulated_task_log_under_faults_violates_nothing_and_is_done_with_every_task() -> None:
     outcome = simulate(3, plan=draw_plan_of("tasks", 3))
     assert outcome.number is None, outcome.text

@@ -63,6 +63,7 @@ def test_snapshot_is_asked_for_at_the_same_cost_at_any_number_of_keys() -> None:
     assert few < 30
 
 
+@pytest.mark.slow
 def test_put_while_snapshots_are_read_costs_a_few_calls_more() -> None:
     machine = filled(30_000)
     calls_of_puts(machine)  # from here on, history holds overwrites, which cost more to discard

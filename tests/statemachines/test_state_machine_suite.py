@@ -54,6 +54,7 @@ def edge_config_exercise() -> Exercise:
     return Exercise(commands, queries)
 
 
+@pytest.mark.slow
 def test_edge_config_keeps_the_state_machine_contract() -> None:
     check_state_machine("statemachines.edge_config:EdgeConfig", edge_config_exercise())
 

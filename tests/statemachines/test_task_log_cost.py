@@ -65,6 +65,7 @@ def run_some(filled: Filled) -> None:
             driver.complete(task_id, token)
 
 
+@pytest.mark.slow
 def test_claims_and_completions_cost_the_same_at_any_number_of_queued_tasks(
     few: Filled, many: Filled
 ) -> None:

@@ -187,6 +187,7 @@ def test_worker_that_is_drained_leaves_others_their_work() -> None:
     on_virtual_time(scenario)
 
 
+@pytest.mark.slow
 def test_worker_that_others_need_not_share_with_asks_less_and_less() -> None:
     async def scenario() -> None:
         stage = Stage()
@@ -421,6 +422,7 @@ def test_node_that_can_run_nothing_uses_up_no_attempt_and_takes_less_and_less() 
     on_virtual_time(scenario)
 
 
+@pytest.mark.slow
 def test_node_on_which_everything_fails_is_preferred_less() -> None:
     async def failing(_work: Work) -> bytes:
         await trio.lowlevel.checkpoint()

@@ -63,6 +63,7 @@ def accepts(now, before):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_functions_of_the_release_take_what_they_took(released):
     assert "paxos:Client.submit" in released["functions"]
@@ -76,6 +77,7 @@ def test_functions_of_the_release_take_what_they_took(released):
     assert [name for name, had in public.items() if not takes(name, had)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @each_release(release.SINCE_0_3)
 def test_public_api_of_the_release_has_its_names_and_takes_what_it_took(unpacked, recorded, api):
@@ -93,6 +95,7 @@ def test_public_api_of_the_release_has_its_names_and_takes_what_it_took(unpacked
     assert [n for n, had in signatures.items() if not (api[n] and accepts(api[n], had))] == []
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @each_release(release.RELEASES)
 def test_commands_of_the_release_have_the_flags_that_they_had(unpacked, recorded):

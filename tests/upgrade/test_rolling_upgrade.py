@@ -13,6 +13,7 @@ from tests.upgrade.rolling import NODES, compacted, found_by_release_before, rai
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("feature", "storage"),
     [
