@@ -55,6 +55,19 @@ def test_time_that_goes_on_from_an_earlier_leaders_proposal_is_fine() -> None:
     stage.stamp(3, 9 * S)
 
 
+def test_time_after_catching_up_advances_at_most_by_the_leaders_clock() -> None:
+    stage = Stage()
+    stage.stamp(1, 9 * S, node=2)
+    stage.stamp(2, 2 * S)
+    stage.stamp(3, 10 * S)
+
+    stage = Stage()
+    stage.stamp(1, 9 * S, node=2)
+    stage.stamp(2, 2 * S)
+    with pytest.raises(Violation, match=r"I17.*the leader's clock by 1000000 us"):
+        stage.stamp(3, 10 * S + 1000)
+
+
 def test_time_that_a_new_leader_loses_is_found_once_the_clocks_are_right() -> None:
     stage = Stage()
     stage.stamp(10, 10 * S)

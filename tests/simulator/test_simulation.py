@@ -217,6 +217,11 @@ def test_swarm_seed_that_once_misled_the_checkers_finds_nothing(seed: int) -> No
     assert simulate(seed).number is None
 
 
+@pytest.mark.slow
+def test_leader_that_catches_up_with_a_timestamp_between_proposals_violates_nothing() -> None:
+    assert simulate(1847, plan=draw_plan_of("locks", 1847)).number is None
+
+
 def test_witness_whose_disk_is_wiped_stays_a_witness() -> None:
     world = World(1, draw_plan(1), None)
     cluster = Cluster(world, Replica, partial(make_machines, False, False))

@@ -72,8 +72,9 @@ class Clocks:
         gained, own = stamp - before[0], elapsed - before[1]
         text = "ballot {}: replicated time advanced by {} us, the leader's clock by {} us"
         require(gained >= own - ROUNDING_US, 17, text, ballot, gained, own)
-        # A leader may have to catch up with an earlier leader's timestamp.
-        fair = gained <= own + ROUNDING_US or stamp <= self._highest
+        # A leader may have to catch up with an earlier leader's timestamp. It can do so when it
+        # checks its timers between two proposals, and its clock then advances from there.
+        fair = stamp <= max(before[0], self._highest) + own + ROUNDING_US
         require(fair, 17, text, ballot, gained, own)
 
     def _shows_the_truth(
