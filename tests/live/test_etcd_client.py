@@ -10,6 +10,7 @@ from random import Random
 import h11
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from jepsen_like.live.etcd_client import EtcdAsker, OpenWatch
 from jepsen_like.live.generator import Op
@@ -114,6 +115,7 @@ def test_watch_continues_its_stream_and_resumes_after_the_last_event_when_it_bre
 
     async def scenario(asker):
         endings = [await asker.ask(watch(0))]
+        await wait_all_tasks_blocked()  # the server may not have returned from its own send yet
         await script.streams[0].send_all(event(6))
         await script.streams[0].aclose()
         return endings + [await asker.ask(watch(after)) for after in (4, 6, 6)]

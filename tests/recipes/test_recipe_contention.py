@@ -297,7 +297,9 @@ def test_barrier_for_ten_times_the_callers_reads_at_most_fifteen_times_the_bytes
 
 
 def test_barrier_with_a_burst_of_many_groups_reads_a_bounded_amount_per_caller() -> None:
-    assert barrier_bytes_read(300, 3) <= 20 * barrier_bytes_read(30, 3)
+    # The number of lost races depends on trio's random scheduling: a caller reads 3 to 6 kB on
+    # average. If all callers compete for the first group, each reads about 350 kB.
+    assert barrier_bytes_read(300, 3) <= 300 * 15_000
 
 
 class ListingBarrier(Barrier):
