@@ -22,7 +22,13 @@ from paxos.core.acl import (
     plain,
     refusal,
 )
-from paxos.core.config import FEATURE_HIDDEN_PATHS, FEATURE_KV, FEATURE_OWNERS, FEATURE_SHARED_USE
+from paxos.core.config import (
+    FEATURE_HIDDEN_PATHS,
+    FEATURE_KV,
+    FEATURE_OWNERS,
+    FEATURE_SHARED_USE,
+    FEATURE_TIES_BY_USE,
+)
 from paxos.core.ids import SessionId
 from paxos.core.sessions import Session, SessionTable
 from paxos.core.state_machine import (
@@ -61,7 +67,9 @@ class Authorizer:
         """Open a session for ``name``. A client without permissions gets an unusable ID."""
         if not self.rights.grants:
             return self._sessions.open()
-        return self._sessions.open(name) if self.rights.is_known(name) else self._sessions.skip_id()
+        if not self.rights.is_known(name):
+            return self._sessions.skip_id()
+        return self._sessions.open(name, ties_by_use=self.rights.feature >= FEATURE_TIES_BY_USE)
 
     def session_of(self, session: SessionId, name: str) -> Session | None:
         """Return the session and mark it as used if the client ``name`` opened it, else None."""

@@ -71,6 +71,8 @@ FEATURE_SHARED_USE = 6
 """The feature level at which ``SharedUse`` admits callers other than the owner."""
 FEATURE_KV = 7
 """The feature level at which the configuration store accepts any key and etcd's operations."""
+FEATURE_TIES_BY_USE = 7
+"""The feature level at which session eviction breaks ties between owners by recency of use."""
 FEATURE = FEATURE_KV
 """The highest feature level that this release supports."""
 

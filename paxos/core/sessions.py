@@ -84,23 +84,33 @@ class SessionTable:
     def __contains__(self, session_id: SessionId) -> bool:
         return session_id in self._sessions
 
-    def open(self, owner: str = "") -> SessionId:
+    def open(self, owner: str = "", *, ties_by_use: bool = False) -> SessionId:
         """Create a session, and evict the least recently used one if the table is full.
 
         With ACLs, ownerless sessions are evicted first, because they are unusable. After that, the
         owner with the most sessions loses one, so that one client cannot displace the others.
+
+        Args:
+            owner: The client's name, or empty without ACLs.
+            ties_by_use: Among owners with equally many sessions, pick the one with the least
+                recently used session. Earlier feature levels pick the greatest name, with which
+                active clients can evict each other forever while idle sessions stay.
         """
         if len(self._sessions) >= self._sessions_max:
-            of = self._owner_to_evict() if owner else None
+            of = self._owner_to_evict(ties_by_use) if owner else None
             sessions = self._sessions.items()
             del self._sessions[next(i for i, s in sessions if of is None or s.owner == of)]
         self._last_id += 1
         self._sessions[self._last_id] = Session(0, owner)
         return self._last_id
 
-    def _owner_to_evict(self) -> str:
+    def _owner_to_evict(self, ties_by_use: bool) -> str:
         counts = Counter(map(_owner_of, self._sessions.values()))
-        return "" if "" in counts else max(counts, key=lambda owner: (counts[owner], owner))
+        if "" in counts:
+            return ""
+        if ties_by_use:  # owners are in the order of use, and ``max`` returns the first of equals
+            return max(counts, key=counts.__getitem__)
+        return max(counts, key=lambda owner: (counts[owner], owner))
 
     def skip_id(self) -> SessionId:
         """Consume and return an ID without creating a session."""

@@ -9,6 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from paxos.core.acl import Grant, change
+from paxos.core.authorizer import Authorizer
 from paxos.core.errors import InvariantBroken
 from paxos.core.executor import RECURSION_ROOM, Executor
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
@@ -343,3 +345,20 @@ def test_table_chunks_are_equal_exactly_for_equal_tables() -> None:
     assert table((1, 1), (2, 1)) != table((2, 1), (1, 1))  # the order of use is part of it
     assert SessionTable(5).use(1) is None
     assert len(SessionTable(5)) == 0
+
+
+@pytest.mark.parametrize(("feature", "kept"), [(6, ["a", "b", "y"]), (7, ["b", "z", "y"])])
+def test_tie_between_owners_evicts_the_least_recently_used_from_level_7(feature, kept) -> None:
+    table = SessionTable(3)
+    authorizer = Authorizer({}, table)
+    grants = [Grant("a", "administer"), Grant("everyone", "read")]
+    authorizer.rights.apply("a", change("grant", grants), Stamp(1, 0, 0))
+    authorizer.rights.feature = feature
+    opened = [authorizer.open_session(name) for name in "abzy"]
+    assert [table.owner(each) for each in opened if each in table] == kept
+
+
+def test_owner_with_the_most_sessions_loses_one_although_another_is_older() -> None:
+    table = SessionTable(3)
+    opened = [table.open(name, ties_by_use=True) for name in "abbc"]
+    assert [each in table for each in opened] == [True, False, True, True]

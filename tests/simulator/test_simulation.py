@@ -222,6 +222,11 @@ def test_leader_that_catches_up_with_a_timestamp_between_proposals_violates_noth
     assert simulate(1847, plan=draw_plan_of("locks", 1847)).number is None
 
 
+@pytest.mark.slow
+def test_active_clients_get_sessions_although_idle_owners_fill_the_table() -> None:
+    assert simulate(1310, plan=draw_plan_of("rights", 1310)).number is None
+
+
 def test_witness_whose_disk_is_wiped_stays_a_witness() -> None:
     world = World(1, draw_plan(1), None)
     cluster = Cluster(world, Replica, partial(make_machines, False, False))
