@@ -128,11 +128,14 @@ class Poller:
         # The order matters across threads: `ring` records the wake-up and then reads `_sleeping`,
         # while `wait` sets `_sleeping` and then reads the wake-ups. At least one sees the other.
         if self._sleeping:
-            self._sleeping = False
             try:
+                self._sleeping = False
                 self._poke.send(b"\0")
             except BlockingIOError:
                 pass  # the socket is full of unread wake-ups, so the task will wake anyway
+            except BaseException:
+                self._sleeping = True  # after Ctrl-C, the next caller must not skip the wake-up
+                raise
 
     # --- registration, for transports -------------------------------------------------------------
 

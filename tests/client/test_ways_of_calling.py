@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import os
 import signal
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
@@ -304,3 +305,32 @@ def test_blocking_call_in_a_callback_is_an_error_and_not_a_hang() -> None:
 
         client.submit_nowait("counter", [b"x"], ask_again)
         assert "callback" in str(told.get(timeout=10))
+
+
+def test_interrupt_at_any_line_of_waking_the_client_loses_no_later_wake_up() -> None:
+    left = 0
+
+    def interrupt(frame, event, _argument):
+        nonlocal left
+        if frame.f_code.co_name not in ("wake", "_ring", "ring"):
+            return None
+        left -= event == "line"
+        if left == 0:
+            raise KeyboardInterrupt
+        return interrupt
+
+    with paxos.blocking.open_local(MACHINES, replicas=1) as client:
+        told: SimpleQueue[object] = SimpleQueue()
+        interrupted, tracer = 0, sys.gettrace()
+        for line in range(1, 15):
+            left = line
+            sys.settrace(interrupt)
+            try:
+                client.submit("counter", b"x")
+            except KeyboardInterrupt:
+                interrupted += 1
+            finally:
+                sys.settrace(tracer)
+            client.submit_nowait("counter", [b"x"], lambda _, outcome: told.put(outcome))
+            assert isinstance(told.get(timeout=60), paxos.Done)
+        assert interrupted >= 5

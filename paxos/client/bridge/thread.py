@@ -211,11 +211,15 @@ class ClientThread:
         if self._over:
             self._refuse_all()
         elif not self._woken:
-            self._woken = True
-            if self._serves:
-                self.client._ring()
-            else:
-                self._call_soon(self.begin_all)
+            try:
+                self._woken = True
+                if self._serves:
+                    self.client._ring()
+                else:
+                    self._call_soon(self.begin_all)
+            except BaseException:
+                self._woken = False  # after Ctrl-C, the next caller must not skip the wake-up
+                raise
 
     def _call_soon(self, function: Callable[[], object]) -> None:
         if self._token is not None:
