@@ -105,7 +105,7 @@ class SessionTable:
         return self._last_id
 
     def _owner_to_evict(self, ties_by_use: bool) -> str:
-        counts = Counter(map(_owner_of, self._sessions.values()))
+        counts: Counter[str] = Counter(map(_owner_of, self._sessions.values()))
         if "" in counts:
             return ""
         if ties_by_use:  # owners are in the order of use, and ``max`` returns the first of equals
