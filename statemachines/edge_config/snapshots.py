@@ -1,7 +1,7 @@
 """The snapshot records of the configuration store.
 
 A header is followed by the tables (quota, leases), all keys at the oldest revision, and the later
-changes. Records are told apart by their length. Until the first command of ``KvClient``, a snapshot
+changes. A record's length identifies its kind. Until the first command of ``KvClient``, a snapshot
 has only records that release 0.5.0 can read.
 """
 
