@@ -68,6 +68,23 @@ def logs_go_where_they_went() -> Iterator[None]:
         structlog.reset_defaults()
 
 
+@pytest.fixture(autouse=True)
+def no_default_certificate_or_proxy() -> Iterator[None]:
+    """Clear the process-wide TLS certificate and proxy, which in-process ``paxos`` commands set.
+
+    They override a cluster file's own, so a later test's nodes would present a client certificate.
+    """
+    import transports  # not before coverage starts
+
+    def clear() -> None:
+        transports.show(None)
+        transports.dial_through("")
+
+    clear()  # a fixture with a wider scope may have run a command
+    yield
+    clear()
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Keep modules and tests, which live to the end, from being searched for garbage."""

@@ -11,7 +11,6 @@ import trio
 from structlog.testing import capture_logs
 
 import paxos
-import transports
 from paxos import cluster as cluster_file
 from paxos.client.access import Access
 from paxos.core.acl import Grant
@@ -52,7 +51,6 @@ GRANTS = [
 
 @pytest.fixture(autouse=True)
 def without_delays(monkeypatch):
-    monkeypatch.setattr(transports, "_shown", None)
     monkeypatch.setattr(credentials, "LOOK_INTERVAL_S", 0)
     monkeypatch.setattr(tls_stream, "LOOK_INTERVAL_S", 0.02)
     monkeypatch.setattr(callers, "FAILED_LOGIN_S", 0)

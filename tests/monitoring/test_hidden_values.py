@@ -39,7 +39,6 @@ SECRET = "hunter2"
 
 @pytest.fixture(autouse=True)
 def fresh_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transports, "_shown", None)
     for name in ("EVERY_S", "SITES_EVERY_S", "PAUSE"):
         monkeypatch.setattr(dashboard, name, 0)
 

@@ -31,8 +31,7 @@ from transports.memory import WINDOW_BYTES
 
 
 @pytest.fixture
-def found(short_lived_path, free_ports, monkeypatch):
-    monkeypatch.setattr(transports, "_shown", None)
+def found(short_lived_path, free_ports):
 
     def make(replicas=1, **options):
         if options.get("secure"):

@@ -30,11 +30,6 @@ pytest.importorskip("cryptography", reason="cryptography is in `secure`, not ins
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
 
-@pytest.fixture(autouse=True)
-def no_process_wide_certificate(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transports, "_shown", None)
-
-
 def found(directory: Path, replicas: int = 1) -> ClusterFile:
     port = free_base_port(replicas)
     return cluster_file.found(

@@ -28,12 +28,6 @@ pytest.importorskip("cryptography", reason="cryptography is in `secure`, not ins
 MACHINES = {"config": "statemachines.edge_config:EdgeConfig"}
 
 
-@pytest.fixture(autouse=True)
-def nothing_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Commands that other tests ran in this process have said what it shows."""
-    monkeypatch.setattr(transports, "_shown", None)
-
-
 def found(directory: Path) -> ClusterFile:
     port = free_base_port(1)
     return cluster_file.found(directory, replicas=1, machines=MACHINES, base_port=port, secure=True)

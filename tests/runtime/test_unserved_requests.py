@@ -9,7 +9,6 @@ import pytest
 import trio
 
 import paxos
-import transports
 from paxos import cluster as cluster_file
 from paxos.client import reachability
 from paxos.client.reachability import DENIED_S, Reachability, is_denial
@@ -69,7 +68,6 @@ def secure(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> cluster_file.ClusterFile:
     pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
-    monkeypatch.setattr(transports, "_shown", None)
     monkeypatch.setattr(reachability, "DENIED_S", 0.0)
     return cluster_file.found(
         tmp_path / "c",

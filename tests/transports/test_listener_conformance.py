@@ -17,7 +17,6 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-import transports
 from tests.runtime.sized import MB
 from tests.transports.listeners import LISTENERS, Listener, reset
 
@@ -163,9 +162,7 @@ async def test_listener_still_serves_after_a_client_misbehaves(
     kind: str,
     misbehave: Callable[[Listener, Connect], Awaitable[None]],
     short_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(transports, "_shown", None)  # commands in other tests set it
     with capture_logs() as logs:
         async with LISTENERS[kind](short_path) as listener:
             with contextlib.ExitStack() as opened:
