@@ -102,8 +102,10 @@ fuzz: $(VENV)/.dev  ## Fuzz the parsers: make fuzz SECONDS=3600
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
 
 .PHONY: bench
-bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper and NATS, and update docs/performance.md (15 minutes).
-	$(BENCHED)/bin/python -m benchmarks.peers --page
+bench: $(VENV)/.bench  ## Benchmark against etcd, ZooKeeper, NATS and PySyncObj; update docs/performance.md (20 minutes).
+	@# PATH finds nats-server. The second benchmark runs even if the first reports a failure.
+	PATH="$(abspath $(BENCHED))/bin:$$PATH" $(BENCHED)/bin/python -m benchmarks.peers --page; \
+		status=$$?; $(BENCHED)/bin/python -m benchmarks.embedded --page && exit $$status
 
 .PHONY: docs
 docs: $(VENV)/.docs  ## Build the manual and the API reference into build/docs; fails on a broken link.
@@ -145,7 +147,7 @@ $(VENV)/.oldest: $(VENV)/.made pyproject.toml .ci/oldest.py
 
 $(VENV)/.bench: $(VENV)/.made pyproject.toml
 	$(BENCH_PYTHON) -m venv --clear $(BENCHED)
-	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd]'
+	$(BENCHED)/bin/python -m pip --disable-pip-version-check --quiet install --editable '.[test,etcd,bench]'
 	@touch $@
 
 $(VENV)/.docs: $(VENV)/.dev

@@ -2,34 +2,31 @@
 
 Each system runs as three asyncio processes on loopback, and the leader's process generates the
 load. The systems run in turns, each time with new processes. A run takes about three minutes.
-
-    pip install pysyncobj
-    python -m benchmarks.embedded
 """
 
 from __future__ import annotations
 
 import argparse
-import statistics
 import sys
 import tempfile
-from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from importlib import metadata
 from pathlib import Path
 
 import trio
 
-from benchmarks.cluster import load_average
-from benchmarks.embedded_worker import OURS, SYSTEMS
+from benchmarks.peers import page
+from benchmarks.peers.children import ClusterFailed
+from benchmarks.peers.figures import EMBEDDED_LEVELS, OURS, PYSYNCOBJ, embedded_rate
+from benchmarks.peers.rounds import Results, run_rounds
 from paxos import cluster
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
 
 NODES = (1, 2, 3)
-IN_FLIGHT = (1, 16, 64, 1024)
 WARM_UP_S = 0.5
-ELECTION_TIMEOUT_S = 30.0
+TIMEOUT_S = 30.0
+"""The limit for an election, and for a response beyond the duration of its load."""
 
 DURABILITY = (
     "multipaxos acknowledges a write after an fsync on a majority.\n"
@@ -39,14 +36,15 @@ DURABILITY = (
 
 
 async def _ask(processes: ReplicaProcesses, node: int, **question: float) -> dict[str, float]:
-    answer = await processes.ask(node, question)
+    with trio.fail_after(TIMEOUT_S + question.get("seconds", 0)):
+        answer = await processes.ask(node, question)
     if answer is None:
-        raise SystemExit(f"node {node} exited:\n{processes.log_tail(node)}")
+        raise ClusterFailed(f"node {node} exited: {processes.log_tail(node)}")
     return answer
 
 
 async def _leader(processes: ReplicaProcesses) -> int:
-    with trio.fail_after(ELECTION_TIMEOUT_S):
+    with trio.fail_after(TIMEOUT_S):
         while True:
             for node in NODES:
                 if (await _ask(processes, node))["leads"]:
@@ -54,7 +52,7 @@ async def _leader(processes: ReplicaProcesses) -> int:
             await trio.sleep(0.1)
 
 
-async def measure(system: str, directory: Path, seconds: float) -> dict[int, float]:
+async def measure(system: str, directory: Path, seconds: float) -> Results:
     """Start three processes, and return their writes per second for each number in flight."""
     port = free_base_port(len(NODES))
     if system == OURS:
@@ -68,40 +66,37 @@ async def measure(system: str, directory: Path, seconds: float) -> dict[int, flo
     rates = {}
     async with replica_processes(command, directory, asked=True) as processes:
         await processes.start_all(NODES)
-        for count in IN_FLIGHT:
+        for count in EMBEDDED_LEVELS:
             load = partial(_ask, processes, await _leader(processes), in_flight=count)
             await load(seconds=min(WARM_UP_S, seconds))
-            rates[count] = (await load(seconds=seconds))["writes_per_s"]
+            rates[embedded_rate(count)] = (await load(seconds=seconds))["writes_per_s"]
     return rates
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3.0, help="per measurement")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=1.5, help="per measurement")
     parser.add_argument("--directory", type=Path, help="where to put the logs; not a tmpfs")
+    parser.add_argument("--page", action="store_true", help=f"update {page.PAGE_NAME}")
     options = parser.parse_args(arguments)
     try:
         version = metadata.version("pysyncobj")
     except metadata.PackageNotFoundError:
         raise SystemExit("PySyncObj is not installed: pip install pysyncobj") from None
-    print(f"PySyncObj {version}, load average {load_average()}", file=sys.stderr)
-    rates: dict[tuple[str, int], list[float]] = defaultdict(list)
-    for turn in range(options.rounds):
-        first = turn % len(SYSTEMS)
-        for system in (*SYSTEMS[first:], *SYSTEMS[:first]):
-            with tempfile.TemporaryDirectory(dir=options.directory) as directory:
-                measured = trio.run(measure, system, Path(directory), options.seconds)
-            for count, rate in measured.items():
-                rates[system, count].append(rate)
-            print(system, *(f"{rate:,.0f}" for rate in measured.values()), file=sys.stderr)
-    print("| writes in flight |", " | ".join(SYSTEMS), "|")
-    print("|---" * (1 + len(SYSTEMS)) + "|")
-    for count in IN_FLIGHT:
-        medians = (statistics.median(rates[system, count]) for system in SYSTEMS)
-        print(f"| {count:,} |", " | ".join(f"{each:,.0f}" for each in medians), "|")
-    print(f"\nMedian writes per second of {options.rounds} rounds of {options.seconds:g} s.")
-    print(DURABILITY)
+
+    def turn(system: str) -> Iterator[Results]:
+        with tempfile.TemporaryDirectory(dir=options.directory) as directory:
+            yield trio.run(measure, system, Path(directory), options.seconds)
+
+    systems = (OURS, *PYSYNCOBJ)
+    record = run_rounds(systems, turn, options.rounds, options.seconds, options.directory)
+    record["versions"] = {OURS: metadata.version(OURS), "PySyncObj": version}
+    print(f"{page.embedded_section(record)}\n\n{DURABILITY}")
+    if options.page:
+        page.write("embedded", record)
+    if record["failures"]:
+        sys.exit(1)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ It answers JSON lines on standard input. Both systems run the tutorial's own ``a
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import secrets
 import sys
@@ -17,16 +18,17 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import paxos
+from benchmarks.peers.figures import OURS, PYSYNCOBJ
 from examples.inventory.inventory import Confirm, Inventory, Reserve, Restock
 from paxos import typed
+from paxos.service import GC_THRESHOLDS
 
-OURS = "multipaxos"
+BATCHED, UNBATCHED = PYSYNCOBJ
 TUNINGS: dict[str, dict[str, Any]] = {
     # The default waits up to 100 ms for a batch. Neither setting is best at every concurrency.
-    "PySyncObj, batched": {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.001},
-    "PySyncObj, unbatched": {"appendEntriesUseBatch": False},
+    BATCHED: {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.001},
+    UNBATCHED: {"appendEntriesUseBatch": False},
 }
-SYSTEMS = (OURS, *TUNINGS)
 ITEMS = 10**9
 
 
@@ -152,6 +154,8 @@ async def load(service: Service, in_flight: int, seconds: float) -> float:
 async def main(system: str, directory: Path, port: int, node: int) -> None:
     opening = ours(directory, node) if system == OURS else theirs(system, directory, port, node)
     async with opening as service:
+        gc.freeze()
+        gc.set_threshold(*GC_THRESHOLDS)
         print(json.dumps({"event": "ready"}), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             asked = json.loads(line)

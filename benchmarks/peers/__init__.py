@@ -1,6 +1,6 @@
-"""Three replicas of ours beside three servers of each peer, on this machine, in one run.
+"""Compares three replicas with three servers of each peer system, on one machine in one run.
 
-``python -m benchmarks.peers`` starts fresh servers of each system in turn on loopback, loads them,
-kills some, and ends them. Every write is synced before it is acknowledged. Nothing is installed: a
-system whose programs are missing is named and left out.
+``python -m benchmarks.peers`` starts new servers of each system in turn on loopback, measures them
+under load, and kills some of them. Every system fsyncs a write before it acknowledges it. A system
+that is not installed is reported as "not measured".
 """

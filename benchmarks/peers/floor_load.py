@@ -1,4 +1,4 @@
-"""Loads the floor as ``our_load`` loads replicas, through the least client that tasks can await."""
+"""The load generator for the floor: ``our_load`` with a minimal awaitable client."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from statemachines.edge_config.json_client import ConfigStore
 
 
 class Bare:
-    """Sends together what tasks ask in one pass, all reads or all writes; answers come in order."""
+    """Batches the requests of one scheduler pass. They must be all reads or all writes."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.config = ConfigStore(self)
@@ -38,12 +38,12 @@ class Bare:
         return 0, self._results.pop(task)
 
     def query(self, machine: str, query: bytes, _level: str) -> Any:
-        """Return what waits for a query's answer."""
+        """Return an awaitable for a query's result."""
         self._is_read = True
         return self.execute(machine, query)
 
     async def run(self) -> None:
-        """Serve tasks that ask again as soon as they are answered."""
+        """Send batches and deliver their results in order. This busy-waits unless tasks loop."""
         pack, unpacker = Packer().pack, Unpacker()
         while True:
             while not self._unsent:
@@ -65,7 +65,7 @@ def _abort(_: object) -> Abort:
 
 @asynccontextmanager
 async def open_bare(endpoints: list[str]) -> AsyncIterator[Bare]:
-    """Run a client of the leader."""
+    """Connect a client to the leader."""
     host, _, port = endpoints[0].partition(":")
     with without_delay(socket.create_connection((host, int(port)))) as sock:
         async with trio.open_nursery() as nursery:
@@ -76,4 +76,4 @@ async def open_bare(endpoints: list[str]) -> AsyncIterator[Bare]:
 
 
 if __name__ == "__main__":
-    trio.run(our_load.main, sys.argv[1], int(sys.argv[2]), sys.argv[3].split(","), open_bare)
+    trio.run(our_load.main, sys.argv[1:], open_bare)

@@ -1,11 +1,12 @@
-"""Puts a load on our replicas with the calls that people write: one awaited call after another.
+"""The load generator for multipaxos. Each task awaits one ordinary client call after another.
 
-Takes the same words, does the same and tells the same as ``load/loop.go``, which loads the peers:
-``python -m benchmarks.peers.our_load write 64 tcp://HOST:PORT,...``
+It has the same arguments, behavior and reports as ``load/loop.go``, which loads the peers:
+``python -m benchmarks.peers.our_load write 64 8 tcp://HOST:PORT,...``
 """
 
 from __future__ import annotations
 
+import gc
 import json
 import sys
 import time
@@ -17,15 +18,15 @@ from typing import Any
 import trio
 
 import paxos
+from paxos.service import GC_THRESHOLDS
 
 KEYS = [f"key-{number:012}" for number in range(1000)]
 VALUE = b"v" * 64
-CONNECTIONS_MAX = 8
 RETRY_S = 0.05
 
 
 class Tally:
-    """What ended since it was told last."""
+    """Statistics of the operations that ended since the previous report."""
 
     def __init__(self) -> None:
         self._latest = time.perf_counter()
@@ -38,14 +39,14 @@ class Tally:
         self.failed = 0
 
     def note(self, started: float) -> None:
-        """Count an operation that is done."""
+        """Count a successful operation."""
         now = time.perf_counter()
         self._latencies.append(now - started)
         self._pause_s = max(self._pause_s, now - self._latest)
         self._latest = now
 
-    def told(self) -> dict[str, Any]:
-        """Return what ended, and forget it."""
+    def report(self) -> dict[str, Any]:
+        """Return the statistics and reset them."""
         seconds = time.perf_counter() - self._began
         ordered, failed, pause_s = sorted(self._latencies), self.failed, self._pause_s
         self._clear()
@@ -64,7 +65,7 @@ class Tally:
 
 
 async def operate(client: paxos.Client, operation: str, key: str, tally: Tally) -> None:
-    """Write or read, and count it."""
+    """Run one write or read, and count its outcome."""
     started = time.perf_counter()
     try:
         if operation == "read":
@@ -79,7 +80,7 @@ async def operate(client: paxos.Client, operation: str, key: str, tally: Tally) 
 
 
 async def repeat(client: paxos.Client, operation: str, seed: int, tally: Tally) -> None:
-    """Let each operation be followed by the next."""
+    """Run operations in a closed loop."""
     random = Random(seed)
     while True:
         await operate(client, operation, random.choice(KEYS), tally)
@@ -88,7 +89,7 @@ async def repeat(client: paxos.Client, operation: str, seed: int, tally: Tally) 
 async def arrive(
     clients: list[paxos.Client], rate: int, tally: Tally, nursery: trio.Nursery
 ) -> None:
-    """Begin so many writes a second, whether or not any ends."""
+    """Start ``rate`` writes per second in an open loop."""
     began, number = trio.current_time(), 0
     while True:
         await trio.sleep_until(began + number / rate)
@@ -97,20 +98,20 @@ async def arrive(
         number += 1
 
 
-async def main(
-    operation: str,
-    number: int,
-    urls: list[str],
-    open_client: Callable[..., Any] = paxos.open_client,
-) -> None:
-    """Load the replicas until there are no more lines to read."""
+async def main(arguments: list[str], open_client: Callable[..., Any] = paxos.open_client) -> None:
+    """Run the load until standard input is closed."""
+    operation, urls = arguments[0], arguments[3].split(",")
+    number, connections = int(arguments[1]), int(arguments[2])
     async with AsyncExitStack() as stack:
         clients = []
-        for connection in range(min(number, CONNECTIONS_MAX)):
-            first = connection % len(urls)  # each begins with another one
+        for connection in range(connections):
+            first = connection % len(urls)  # spread the clients over the nodes
             opening = open_client([*urls[first:], *urls[:first]])
             clients.append(await stack.enter_async_context(opening))
-        nursery = await stack.enter_async_context(trio.open_nursery())  # ends before they close
+        gc.freeze()
+        gc.set_threshold(*GC_THRESHOLDS)
+        # Entered last, so that the tasks end before the clients close.
+        nursery = await stack.enter_async_context(trio.open_nursery())
         tally = Tally()
         if operation == "arrive":
             nursery.start_soon(arrive, clients, number, tally, nursery)
@@ -119,9 +120,9 @@ async def main(
                 client = clients[task % len(clients)]
                 nursery.start_soon(repeat, client, operation, task, tally)
         while await trio.to_thread.run_sync(sys.stdin.readline):
-            print(json.dumps(tally.told()), flush=True)
+            print(json.dumps(tally.report()), flush=True)
         nursery.cancel_scope.cancel()
 
 
 if __name__ == "__main__":
-    trio.run(main, sys.argv[1], int(sys.argv[2]), sys.argv[3].split(","))
+    trio.run(main, sys.argv[1:])

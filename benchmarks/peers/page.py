@@ -1,7 +1,7 @@
-"""Puts a run into ``docs/performance.md`` and ``README.md``: what stands between two marks there.
+"""Saves the record of a run, and renders it between markers in the performance page and the README.
 
-``python -m benchmarks.peers --page`` does it after a run, ``python -m benchmarks.peers.page`` once
-more from the run's record.
+The benchmarks do this when given ``--page``. ``python -m benchmarks.peers.page`` renders the saved
+records again without measuring.
 """
 
 from __future__ import annotations
@@ -9,35 +9,39 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import cast
 
 from benchmarks.peers.figures import (
     ALONE,
+    EMBEDDED_LEVELS,
     FLOOR,
     LEVELS,
     MEMORY,
     OURS,
     PAUSE,
+    PEERS,
+    PYSYNCOBJ,
     RATES,
     ROWS,
     TARGETS,
     Record,
     Samples,
     Target,
+    embedded_rate,
     figure,
     is_met,
     measured,
     rate,
+    ratio,
 )
 
 ROOT = Path(__file__).resolve().parents[2]
-RECORD_NAME = "benchmarks/results/peers.json"
+RECORDS_NAME = "benchmarks/results"
 PAGE_NAME = "docs/performance.md"
 README_NAME = "README.md"
 PLOT_NAME = "docs/plots/throughput.svg"
 
-BEGIN = "<!-- measured by benchmarks.peers from here on -->"
-END = "<!-- measured by benchmarks.peers up to here -->"
+BEGIN = "<!-- measured by benchmarks.{} from here on -->"
+END = "<!-- measured by benchmarks.{} up to here -->"
 
 HEADLINES = {
     rate("write", 64): "durable writes per second with 64 in flight",
@@ -46,22 +50,23 @@ HEADLINES = {
     MEMORY: "MiB of memory per replica after 100,000 writes",
 }
 
-COLOURS = {OURS: "#0072b2", "etcd": "#d55e00", "ZooKeeper": "#e69f00", "NATS": "#009e73"}
-"""Which people who see colours differently can tell apart."""
+COLORS = {OURS: "#0072b2", "etcd": "#d55e00", "ZooKeeper": "#e69f00", "NATS": "#009e73"}
+"""A colorblind-safe palette."""
 
 
 class PageInvalid(Exception):
-    """The page does not have the two marks, in order and once."""
+    """A page does not contain both markers exactly once and in order."""
 
 
 def section(record: Record) -> str:
-    """Return the measured part of the page."""
+    """Return the main table with its conditions and plot."""
     samples = record["samples"]
     cells = [
         [
             row,
-            *(number(figure(samples, each, row)) for each in COLOURS),
+            *(number(figure(samples, each, row)) for each in COLORS),
             number(figure(samples, FLOOR, row), ""),
+            times(ratio(samples, row, PEERS)),
         ]
         for row in ROWS
     ]
@@ -69,41 +74,59 @@ def section(record: Record) -> str:
     return "\n\n".join(
         [
             measured_on(record),
-            table(["", *COLOURS, FLOOR], cells),
+            table(["", *COLORS, FLOOR, "ratio to the best peer"], cells),
             f"![Durable writes per second over writes in flight]({plot})",
         ]
     )
 
 
+def embedded_section(record: Record) -> str:
+    """Return the table that compares an embedded replica with PySyncObj, with its conditions."""
+    samples, systems = record["samples"], (OURS, *PYSYNCOBJ)
+    cells = [
+        [
+            row,
+            *(number(figure(samples, each, row)) for each in systems),
+            times(ratio(samples, row, PYSYNCOBJ)),
+        ]
+        for row in map(embedded_rate, EMBEDDED_LEVELS)
+    ]
+    heads = ["", *systems, "ratio to the better PySyncObj"]
+    return f"{measured_on(record)}\n\n{table(heads, cells)}"
+
+
 def headlines(record: Record) -> str:
-    """Return the measured part of the README."""
+    """Return the README's list of headline figures."""
     lines = []
     for row, what in HEADLINES.items():
-        ours, *peers = ((name, number(figure(record["samples"], name, row))) for name in COLOURS)
+        ours, *peers = ((name, number(figure(record["samples"], name, row))) for name in COLORS)
         lines.append(f"- {ours[1]} {what} ({', '.join(map(' '.join, peers))})")
     return "\n".join(lines)
 
 
 def measured_on(record: Record) -> str:
-    """Return when, on what and with which versions it was measured, and what went wrong."""
-    machine = (f"{key.replace('_', ' ')} {value}" for key, value in record["machine"].items())
+    """Return a paragraph with the run's machine, versions and failures."""
+    machine = (
+        "{cores} cores ({processor}), {memory_gib} GiB of memory, {file_system},"
+        " Linux {kernel} and Python {python}"
+    ).format_map(record["machine"])
     versions = (f"{name} {version}" for name, version in record["versions"].items())
-    failures = (f"**{name}: {'; '.join(said)}.**" for name, said in record["failures"].items())
-    lines = [
-        f"{record['date']}, medians of {record['rounds']} rounds of {record['window_s']:g} s.",
-        f"{', '.join(machine)}; other work used {record['other_cores']:g} cores.",
-        f"{', '.join(versions)}.",
+    failures = (f"**{name}: {'; '.join(texts)}.**" for name, texts in record["failures"].items())
+    sentences = [
+        f"Medians of {record['rounds']} rounds of {record['window_s']:g} s, on {machine}.",
+        f"Other processes used {record['other_cores']:g} cores.",
+        f"Versions: {', '.join(versions)}.",
     ]
-    return " ".join([*lines, *failures])
+    return " ".join([*sentences, *failures])
 
 
 def missed(samples: Samples) -> str:
-    """Return the targets that a run missed, how many it met, and how many it cannot tell of."""
+    """Return the numbers of met, missed and unmeasured targets, and a table of the missed ones."""
     values = [(target, measured(samples, target)) for target in TARGETS]
     known = [(target, value) for target, value in values if value is not None]
     cells = [
         [
-            asked(target),
+            label(target),
             f"{'≥' if target.row in RATES else '≤'} {target.bound:g}",
             number(value),
             number(measured(samples, target, FLOOR), ""),
@@ -114,12 +137,12 @@ def missed(samples: Samples) -> str:
     text = f"{len(known) - len(cells)} of {len(values)} were met, {len(cells)} missed"
     if len(known) < len(values):
         text += f", {len(values) - len(known)} not measured"
-    heads = ["", "asked", "measured", FLOOR]
+    heads = ["", "target", "measured", FLOOR]
     return f"{text}.\n\n{table(heads, cells)}" if cells else f"{text}."
 
 
-def asked(target: Target) -> str:
-    """Return what a target's figure is."""
+def label(target: Target) -> str:
+    """Return the name of a target's figure."""
     if not target.peers:
         return target.row
     of = target.peers[0] if len(target.peers) == 1 else "the best peer"
@@ -133,26 +156,31 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def number(value: float | None, lacking: str = "not measured") -> str:
-    """Return three digits, or all in front of the point."""
+    """Format a value with three significant digits, or as an integer from 100 upward."""
     if value is None:
         return lacking
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
+def times(value: float | None) -> str:
+    """Format a ratio. An unknown ratio is left blank."""
+    return "" if value is None else f"{value:.2f}"
+
+
 def draw(samples: Samples, path: Path) -> None:
-    """Draw writes per second over writes in flight, as SVG; equal figures give equal files."""
+    """Plot throughput against writes in flight as SVG. The output is deterministic."""
     import matplotlib as mpl  # takes a second to load
     from matplotlib.figure import Figure
 
     with mpl.rc_context():
-        mpl.rcdefaults()  # whatever the user's own file says
+        mpl.rcdefaults()  # ignore the user's matplotlibrc
         mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": PLOT_NAME, "font.size": 9})
         image = Figure(figsize=(6.4, 3.8), layout="constrained")
         axes = image.subplots()
-        for name, colour in COLOURS.items():
+        for name, color in COLORS.items():
             rates = {level: figure(samples, name, rate("write", level)) for level in LEVELS}
             known = {level: each for level, each in rates.items() if each is not None}
-            axes.plot([*known], [*known.values()], marker="o", color=colour, label=name)
+            axes.plot([*known], [*known.values()], marker="o", color=color, label=name)
         axes.set_xscale("log", base=2)
         axes.set_yscale("log")
         axes.set_xticks(LEVELS, [f"{level:,}" for level in LEVELS])
@@ -164,35 +192,44 @@ def draw(samples: Samples, path: Path) -> None:
         image.savefig(path, format="svg", metadata={"Date": None, "Creator": None})
 
 
-def replaced(page: str, part: str) -> str:
-    """Return the page with its measured part replaced.
+def parts(benchmark: str, record: Record) -> dict[str, str]:
+    """Return the generated text of ``peers`` or ``embedded``, by the page that contains it."""
+    if benchmark == "embedded":
+        return {PAGE_NAME: embedded_section(record)}
+    return {PAGE_NAME: section(record), README_NAME: headlines(record)}
+
+
+def replaced(page: str, benchmark: str, part: str) -> str:
+    """Return the page with the text between a benchmark's markers replaced.
 
     Raises:
-        PageInvalid: Nobody can tell where that is.
+        PageInvalid: The markers are missing, repeated or out of order.
     """
-    before, begin, rest = page.partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not begin or not end or BEGIN in rest or END in before + after:
-        raise PageInvalid(f"the page needs, once and in this order: {BEGIN} and {END}")
-    return f"{before}{BEGIN}\n\n{part}\n\n{END}{after}"
+    begin, end = BEGIN.format(benchmark), END.format(benchmark)
+    if page.count(begin) != 1 or page.count(end) != 1 or page.index(end) < page.index(begin):
+        raise PageInvalid(f"the page needs, once and in this order: {begin} and {end}")
+    return f"{page.partition(begin)[0]}{begin}\n\n{part}\n\n{end}{page.partition(end)[2]}"
 
 
-def write(record: Record, root: Path = ROOT) -> None:
-    """Write the record, both pages and the plot below the root of a tree."""
-    path = root / RECORD_NAME  # first: whatever is wrong with a page, the run is not lost
+def write(benchmark: str, record: Record, root: Path = ROOT) -> None:
+    """Save a benchmark's record in the source tree at ``root``, and update its pages and plot."""
+    # The record is saved first, so that an invalid page does not lose the run.
+    path = root / RECORDS_NAME / f"{benchmark}.json"
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
-    parts = {PAGE_NAME: section(record), README_NAME: headlines(record)}
-    texts = {name: replaced((root / name).read_text("utf-8"), part) for name, part in parts.items()}
-    draw(record["samples"], root / PLOT_NAME)
-    for name, text in texts.items():
+    for name, part in parts(benchmark, record).items():
+        text = replaced((root / name).read_text("utf-8"), benchmark, part)
         (root / name).write_text(text, encoding="utf-8")
+    if benchmark == "peers":
+        draw(record["samples"], root / PLOT_NAME)
 
 
-def read_record(root: Path = ROOT) -> Record:
-    """Read the record of the run that the page is of."""
-    return cast("Record", json.loads((root / RECORD_NAME).read_text(encoding="utf-8")))
+def read_records(root: Path = ROOT) -> dict[str, Record]:
+    """Return the saved records, by benchmark."""
+    paths = sorted((root / RECORDS_NAME).glob("*.json"))
+    return {path.stem: json.loads(path.read_text(encoding="utf-8")) for path in paths}
 
 
 if __name__ == "__main__":
-    write(read_record())
+    for saved in read_records().items():
+        write(*saved)

@@ -1,66 +1,72 @@
-"""One run: in every round each system has its turn, with fresh servers, another one first."""
+"""The measurements of the main benchmark. Each turn of a system starts with new servers."""
 
 from __future__ import annotations
 
-import os
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from datetime import UTC, datetime
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
-from tempfile import gettempdir
 
 from benchmarks.peers.children import ClusterFailed, children
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.figures import (
     ALONE,
+    CONNECTIONS,
     CPU,
     CROWDED,
-    LOADS,
+    DELAYED_WRITES,
     MEMORY,
     PAUSE,
+    READS,
     RESTART,
+    SHARED_WRITES,
+    WRITES,
+    Load,
     Record,
-    rate,
 )
 from benchmarks.peers.floor import Floor
-from benchmarks.peers.machine import busy_s, description, own_s
 from benchmarks.peers.nats import Nats
 from benchmarks.peers.ours import Ours
-from benchmarks.peers.progress import say
-from benchmarks.peers.servers import NODES, Servers, Tell
+from benchmarks.peers.rounds import Results, run_rounds
+from benchmarks.peers.servers import NODES, Report, Servers
 from benchmarks.peers.zookeeper import ZooKeeper
 
 SYSTEMS = {each.name: each for each in (Ours, Etcd, ZooKeeper, Nats, Floor)}
 
 WARM_UPS_S = {ZooKeeper.name: 10.0}
-"""Java compiles a program as it runs: until then, a write takes it three times as long."""
+"""Until the JVM has compiled ZooKeeper's hot code, a write takes three times as long."""
+
+LOADS = (*reversed(READS), *reversed(WRITES), *SHARED_WRITES)
+"""The loads without delay. The heaviest come first, because they also warm up a JIT compiler."""
+
+Delayed = Callable[[], AbstractContextManager[None]]
+"""Returns a context in which the network delays every packet."""
 
 ENTRIES = 100_000
 FILL_TIMEOUT_S = 120.0
 SETTLING_S = 0.5
-"""A load runs for so long before it is measured."""
+"""How long a load runs before its measurement starts."""
 
 ARRIVALS = 500
-"""Writes per second while a leader is killed: they arrive whether or not earlier ones are done."""
+"""Writes per second in the open loop that runs during a failover."""
 
 RECOVERY_TIMEOUT_S = 60.0
 
 
-def fill(servers: Servers) -> Mapping[str, float]:
-    """Write so often, and look at the memory."""
+def fill(servers: Servers) -> Results:
+    """Write ``ENTRIES`` times, then measure the memory."""
     done, deadline = 0, time.monotonic() + FILL_TIMEOUT_S
-    with servers.load("write", 256) as tell:
+    with servers.load("write", 256) as report:
         while done < ENTRIES:
             if time.monotonic() > deadline:
                 raise ClusterFailed(f"only {done:,} writes were done in {FILL_TIMEOUT_S:.0f} s")
             time.sleep(0.02)
-            done += tell()["done"]
+            done += report()["done"]
     return {MEMORY: servers.rss_mib()}
 
 
-def restart(servers: Servers) -> Mapping[str, float]:
-    """Kill a follower and start it; return how long it then takes to be level with the leader."""
+def restart(servers: Servers) -> Results:
+    """Kill and restart a follower, and measure how long it takes to catch up with the leader."""
     leader = servers.leader()
     through = servers.applied(leader)
     node = (leader + 1) % NODES
@@ -71,125 +77,111 @@ def restart(servers: Servers) -> Mapping[str, float]:
     return {RESTART: time.perf_counter() - began}
 
 
-def put_load(servers: Servers, operation: str, number: int, window_s: float) -> Mapping[str, float]:
-    """Keep so many operations under way, and measure for a while."""
-    with servers.load(operation, number) as tell:
+def put_load(servers: Servers, load: Load, window_s: float) -> Results:
+    """Run a load, and measure it for ``window_s`` seconds once it has settled."""
+    connections = 1 if load.shared_client else CONNECTIONS
+    with servers.load(load.operation, load.in_flight, connections) as report:
         time.sleep(SETTLING_S)
-        tell()
+        report()
         used_s = servers.cpu_s()
         time.sleep(window_s)
-        told = tell()
+        window = report()
         used_s = servers.cpu_s() - used_s
-    if not told["done"] or told["failed"]:
-        raise ClusterFailed(f"{told['failed']} operations failed, {told['done']} were done")
-    found = {rate(operation, number): told["done"] / told["seconds"]}
-    if (operation, number) == ("write", 1):
-        found[ALONE] = told["p50_ms"] or 0.0
-    elif (operation, number) == ("write", 64):
-        found[CROWDED] = told["p99_ms"] or 0.0
-    elif (operation, number) == ("write", 256):
-        found[CPU] = used_s * 1e6 / told["done"]
-    return found
+    if not window["done"] or window["failed"]:
+        raise ClusterFailed(f"{load.row}: {window['failed']} failed, {window['done']} succeeded")
+    results = {load.row: window["done"] / window["seconds"]}
+    if load == Load("write", 1):
+        results[ALONE] = window["p50_ms"] or 0.0
+    elif load == Load("write", 64):
+        results[CROWDED] = window["p99_ms"] or 0.0
+    elif load == Load("write", 256):
+        results[CPU] = used_s * 1e6 / window["done"]
+    return results
 
 
-def kill_leader(servers: Servers) -> Mapping[str, float]:
-    """Kill the leader under load; return the longest time without a write that was done."""
-    with servers.load("arrive", ARRIVALS) as tell:
-        _longest_pause_until_calm(tell)
+def kill_leader(servers: Servers) -> Results:
+    """Kill the leader under load, and measure the longest gap between completed writes."""
+    with servers.load("arrive", ARRIVALS) as report:
+        _longest_pause_until_steady(report)
         leader = servers.leader()
-        tell()
+        report()
         servers.kill(leader)
-        return {PAUSE: _longest_pause_until_calm(tell)}
+        return {PAUSE: _longest_pause_until_steady(report)}
 
 
-def _longest_pause_until_calm(tell: Tell) -> float:
-    """Wait for a second in which writes were done as they arrived, without a pause."""
+def _longest_pause_until_steady(report: Callable[[], Report]) -> float:
+    """Wait for a second in which writes complete at their arrival rate, without a pause."""
     longest_s = 0.0
     deadline = time.monotonic() + RECOVERY_TIMEOUT_S
     while time.monotonic() < deadline:
         time.sleep(1.0)
-        told = tell()
-        longest_s = max(longest_s, told["pause_s"])
-        if told["pause_s"] < 0.1 and told["done"] > 0.9 * ARRIVALS * told["seconds"]:
+        second = report()
+        longest_s = max(longest_s, second["pause_s"])
+        if second["pause_s"] < 0.1 and second["done"] > 0.9 * ARRIVALS * second["seconds"]:
             return longest_s
-    raise ClusterFailed(f"writes did not go on within {RECOVERY_TIMEOUT_S:.0f} s")
+    raise ClusterFailed(f"writes did not resume within {RECOVERY_TIMEOUT_S:.0f} s")
 
 
-def turn(servers: Servers, window_s: float, warm_up_s: float) -> Iterator[Mapping[str, float]]:
-    """Measure fresh servers; yield what is found, by row, as soon as it is.
+def delayed_loads(servers: Servers, window_s: float, delayed: Delayed | None) -> list[Results]:
+    """Measure the loads with network delay, if the network can be delayed."""
+    if delayed is None:
+        return []
+    with delayed():
+        return [put_load(servers, load, window_s) for load in DELAYED_WRITES]
 
-    Args:
-        servers: Of one system.
-        window_s: How long each load is measured.
-        warm_up_s: How long they are loaded before the first that counts.
-    """
+
+def turn(
+    servers: Servers, window_s: float, warm_up_s: float, delayed: Delayed | None
+) -> Iterator[Results]:
+    """Measure new servers, and yield each result as soon as it is known."""
     yield fill(servers)
     yield restart(servers)
     if warm_up_s:
-        put_load(servers, "write", 256, warm_up_s)
-    for operation, outstanding in LOADS:
-        yield put_load(servers, operation, outstanding, window_s)
+        put_load(servers, Load("write", 256), warm_up_s)
+    for load in LOADS:
+        yield put_load(servers, load, window_s)
+    try:
+        yield from delayed_loads(servers, window_s, delayed)
+    except ClusterFailed:
+        yield kill_leader(servers)  # the failover does not depend on the delay
+        raise
     yield kill_leader(servers)
 
 
-def turn_of_floor(servers: Servers, window_s: float) -> Iterator[Mapping[str, float]]:
-    """Do as ``turn`` does, with what survives no fault."""
+def turn_of_floor(servers: Servers, window_s: float, delayed: Delayed | None) -> Iterator[Results]:
+    """Like ``turn``, but without faults, which the floor does not tolerate."""
     fill(servers)
-    for operation, outstanding in LOADS:
-        yield put_load(servers, operation, outstanding, window_s)
+    for load in LOADS:
+        yield put_load(servers, load, window_s)
+    yield from delayed_loads(servers, window_s, delayed)
 
 
-def measure(names: Sequence[str], rounds: int, window_s: float, parent: Path | None) -> Record:
-    """Measure systems, and return all that was found.
-
-    One that is not installed has no turn. One that fails loses the rest of its turn only.
+def measure(
+    names: Sequence[str], rounds: int, window_s: float, parent: Path | None, delayed: Delayed | None
+) -> Record:
+    """Measure those of the named systems that are installed.
 
     Args:
-        names: Of ``SYSTEMS``.
-        rounds: How many turns each has.
-        window_s: How long each load is measured.
-        parent: Where servers keep their data; None for the system's place.
+        names: Keys of ``SYSTEMS``.
+        rounds: The number of turns per system.
+        window_s: The duration of each measurement.
+        parent: The directory for the servers' data, or None for the temporary directory.
+        delayed: None skips the loads with network delay.
     """
+
+    def start_and_measure(name: str) -> Iterator[Results]:
+        with children(name, parent) as owned:
+            servers = Servers(SYSTEMS[name](owned.directory), owned)
+            if name == Floor.name:
+                yield from turn_of_floor(servers, window_s, delayed)
+            else:
+                yield from turn(servers, window_s, WARM_UPS_S.get(name, 0.0), delayed)
+
     missing = {name: what for name in names if (what := SYSTEMS[name].missing())}
     installed = [name for name in names if name not in missing]
-    record: Record = {
-        "date": datetime.now(UTC).date().isoformat(),
-        "rounds": rounds,
-        "window_s": window_s,
-        "machine": description(parent or Path(gettempdir())),
-        "versions": {name: SYSTEMS[name].version() for name in installed if name != Floor.name},
-        "other_cores": 0.0,
-        "failures": {name: [f"not installed: {', '.join(what)}"] for name, what in missing.items()},
-        "samples": {name: {} for name in installed},
-    }
-    began, busy, own = time.monotonic(), busy_s(), own_s()
-    for number in range(rounds):
-        first = number % max(len(installed), 1)
-        for name in installed[first:] + installed[:first]:
-            say(f"round {number + 1} of {rounds}, {name}")
-            with noted(record, name), children(name, parent) as owned:
-                os.sync()  # what the one before has not written yet is no burden of this one
-                servers = Servers(SYSTEMS[name](owned.directory), owned)
-                if name == Floor.name:
-                    findings = turn_of_floor(servers, window_s)
-                else:
-                    findings = turn(servers, window_s, WARM_UPS_S.get(name, 0.0))
-                for found in findings:
-                    for row, value in found.items():
-                        record["samples"][name].setdefault(row, []).append(round(value, 4))
-                        say(f"  {row}: {value:,.4g}")
-    others_s = busy_s() - busy - (own_s() - own)
-    record["other_cores"] = round(max(0.0, others_s) / (time.monotonic() - began), 2)
+    versions = {name: SYSTEMS[name].version() for name in installed if name != Floor.name}
+    record = run_rounds(installed, start_and_measure, rounds, window_s, parent)
+    record["versions"] = versions
+    for name, what in missing.items():
+        record["failures"][name] = [f"not installed: {', '.join(what)}"]
     return record
-
-
-@contextmanager
-def noted(record: Record, name: str) -> Iterator[None]:
-    """Note in the record what goes wrong with a system, and go on behind it."""
-    try:
-        yield
-    except Exception as error:  # noqa: BLE001 - one system's fault must not cost the others' run
-        known = isinstance(error, ClusterFailed)
-        text = str(error) if known else f"{type(error).__name__}: {error}"
-        record["failures"].setdefault(name, []).append(text)
-        say(f"  failed: {text}")

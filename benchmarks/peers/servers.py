@@ -1,6 +1,6 @@
-"""Three servers of a replicated store on loopback: started, loaded, killed and started again.
+"""Starts, loads, kills and restarts three servers of a replicated store on loopback.
 
-Knows no store by name: what one needs for it is a ``Store``. Nodes are numbered from 0.
+Everything that is specific to one system is behind the ``Store`` protocol. Nodes count from 0.
 """
 
 from __future__ import annotations
@@ -15,40 +15,41 @@ from functools import partial
 from typing import Protocol, TypedDict
 
 from benchmarks.peers.children import START_TIMEOUT_S, Children, ClusterFailed
+from benchmarks.peers.figures import CONNECTIONS
 from benchmarks.peers.machine import cpu_s, rss_mib
 
 NODES = 3
 CALL_TIMEOUT_S = 1.0
-"""How long a server may take to say how it is: one that recovers may not listen yet."""
+"""The timeout of a status request. A recovering server may not respond yet."""
 
 
 class Store(Protocol):
-    """How the servers of a replicated store are started and asked."""
+    """How to start and query the servers of one system."""
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """Where the clients of each node connect."""
+        """The client address of each node."""
 
     def serve(self, node: int) -> Sequence[str]:
-        """Return the command that starts a node on its data."""
+        """Return the command that starts or restarts a node."""
 
     def load(self) -> Sequence[str]:
-        """Return the program that puts a load; ``load/loop.go`` says what it is told and tells."""
+        """Return the load generator's command. ``load/loop.go`` describes its interface."""
 
     def leads(self, node: int) -> bool | None:
-        """Ask a node whether it leads; None if there is no leader yet."""
+        """Return whether a node is the leader, or None if it knows no leader."""
 
     def applied(self, node: int) -> int | None:
-        """Ask a node how far it has applied the log: the same number on nodes that are level.
+        """Return a node's applied log position, which is comparable between nodes.
 
-        None, or an error of the connection, while it does not serve.
+        A node that is not serving yet yields None or a connection error.
         """
 
 
-class Told(TypedDict):
-    """What a load tells of the operations that ended since it told last.
+class Report(TypedDict):
+    """A load generator's statistics since its previous report.
 
-    ``pause_s`` is the longest time without one that was done.
+    ``pause_s`` is the longest gap between successful operations.
     """
 
     done: int
@@ -59,11 +60,8 @@ class Told(TypedDict):
     p99_ms: float | None
 
 
-Tell = Callable[[], Told]
-
-
 def cores() -> tuple[set[int], set[int]]:
-    """Return the processors for servers, and for loads: one of their own if there are over two."""
+    """Return the cores for the servers and the load. With three or more, the load gets its own."""
     available = sorted(os.sched_getaffinity(0))
     if len(available) <= 2:
         return set(available), set(available)
@@ -72,7 +70,7 @@ def cores() -> tuple[set[int], set[int]]:
 
 @contextmanager
 def running_on(processors: set[int]) -> Iterator[None]:
-    """Have what is started inside the context run on some processors only."""
+    """Pin the processes that are started inside the context to the given cores."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, processors)
     try:
@@ -82,11 +80,11 @@ def running_on(processors: set[int]) -> Iterator[None]:
 
 
 class Servers:
-    """Three servers that have a leader.
+    """Three running servers.
 
     Args:
-        store: What they are.
-        owned: Where they run.
+        store: The system to run.
+        owned: The owner of the processes and their directory.
     """
 
     def __init__(self, store: Store, owned: Children) -> None:
@@ -100,16 +98,16 @@ class Servers:
             self.wait_until_applied(node, 0)
 
     def start(self, node: int) -> None:
-        """Start a node. Does not wait for it."""
+        """Start a node without waiting for it."""
         with running_on(self._cores):
             self._processes[node] = self._owned.serve(f"n{node}", self._store.serve(node))
 
     def kill(self, node: int) -> None:
-        """End a node with SIGKILL; its data stays."""
+        """Kill a node with SIGKILL, and keep its data."""
         self._owned.end(self._processes.pop(node))
 
     def leader(self) -> int:
-        """Wait until just one of those that run leads, and return it."""
+        """Wait until exactly one running node is the leader, and return it."""
 
         def leading() -> int | None:
             leads = {node: self._store.leads(node) for node in self._processes}
@@ -119,56 +117,59 @@ class Servers:
         return self._owned.wait_for(leading, "leader")
 
     def applied(self, node: int) -> int:
-        """Wait until a node serves, and return how far it has applied the log."""
+        """Wait until a node serves, and return its applied log position."""
         return self._owned.wait_for(partial(self._store.applied, node), f"answer of node {node}")
 
     def wait_until_applied(self, node: int, through: int) -> None:
-        """Wait until a node serves and has applied so much of the log."""
+        """Wait until a node serves and has applied the log up to ``through``."""
 
-        def is_level() -> bool | None:
+        def has_caught_up() -> bool | None:
             applied = self._store.applied(node)
             return True if applied is not None and applied >= through else None
 
-        self._owned.wait_for(is_level, f"node {node} that is level", step_s=0.01)
+        self._owned.wait_for(has_caught_up, f"catch-up of node {node}", step_s=0.01)
 
     def cpu_s(self) -> float:
         """Return the CPU seconds that the servers have used so far."""
         return sum(cpu_s(process.pid) for process in self._processes.values())
 
     def rss_mib(self) -> float:
-        """Return what the largest server has resident in memory."""
+        """Return the resident memory of the largest server."""
         return max(rss_mib(process.pid) for process in self._processes.values())
 
     @contextmanager
-    def load(self, operation: str, number: int) -> Iterator[Tell]:
-        """Put a load on the servers inside the context, and yield what tells of it.
+    def load(
+        self, operation: str, number: int, connections: int = CONNECTIONS
+    ) -> Iterator[Callable[[], Report]]:
+        """Run a load generator inside the context, and yield a function that fetches its report.
 
         Args:
-            operation: ``write`` or ``read``, so many at a time, at the leader: there it is
-                cheapest. Or ``arrive``, writes at clients that know all nodes, so many a second.
-            number: How many.
+            operation: ``write`` or ``read`` for a closed loop at the leader, or ``arrive`` for an
+                open loop of writes by clients that know all nodes.
+            number: Operations in flight, or writes per second for ``arrive``.
+            connections: The maximum number of clients. Each has its own connection.
         """
         nodes = self._store.endpoints
         known = nodes if operation == "arrive" else [nodes[self.leader()]]
         with running_on(self._load_cores):
-            words = [*self._store.load(), operation, str(number), ",".join(known)]
-            process = self._owned.talk(words)
+            arguments = [operation, str(number), str(min(number, connections)), ",".join(known)]
+            process = self._owned.talk([*self._store.load(), *arguments])
 
-        def tell() -> Told:
+        def report() -> Report:
             assert process.stdin is not None
             assert process.stdout is not None
-            with suppress(BrokenPipeError):  # it has ended, and so has what it tells
+            with suppress(BrokenPipeError):  # the read below detects that the process exited
                 process.stdin.write("\n")
                 process.stdin.flush()
             answers, _, _ = select.select([process.stdout], [], [], START_TIMEOUT_S)
             line = process.stdout.readline() if answers else ""
             if not line:
-                raise ClusterFailed(f"the load tells nothing: {self._owned.last_words()}")
-            told: Told = json.loads(line)
-            return told
+                raise ClusterFailed(f"no report from the load: {self._owned.last_words()}")
+            parsed: Report = json.loads(line)
+            return parsed
 
         try:
-            tell()  # the first time once it is connected
-            yield tell
+            report()  # waits until the clients are connected
+            yield report
         finally:
             self._owned.end(process)

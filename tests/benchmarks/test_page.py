@@ -1,4 +1,4 @@
-"""The measured part of the performance page is made from the record of a run alone."""
+"""The tables of the performance page are generated from the saved records."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from benchmarks.peers import page
 from benchmarks.peers.figures import (
     CPU,
     PAUSE,
+    PYSYNCOBJ,
     RATES,
     TARGETS,
     Record,
     Samples,
     Target,
+    embedded_rate,
     is_met,
     measured,
     rate,
@@ -22,14 +24,14 @@ from benchmarks.peers.figures import (
 
 WRITES = rate("write", 64)
 TWICE = Target(WRITES, 2.0, ("etcd", "NATS"))
+BEGIN, END = page.BEGIN.format("peers"), page.END.format("peers")
 
 
 def run_record(samples: Samples, **failures: list[str]) -> Record:
     return {
-        "date": "2026-01-02",
         "rounds": 3,
         "window_s": 1.5,
-        "machine": {"processor": "abacus", "cores": 2},
+        "machine": page.read_records()["peers"]["machine"],
         "versions": dict.fromkeys(samples, "1.0"),
         "other_cores": 0.01,
         "failures": failures,
@@ -37,10 +39,42 @@ def run_record(samples: Samples, **failures: list[str]) -> Record:
     }
 
 
-def test_pages_of_this_project_are_those_of_the_record_beside_them() -> None:
-    record = page.read_record()
-    assert page.section(record) in (page.ROOT / page.PAGE_NAME).read_text(encoding="utf-8")
-    assert page.headlines(record) in (page.ROOT / page.README_NAME).read_text(encoding="utf-8")
+@pytest.mark.parametrize("benchmark", page.read_records())
+def test_pages_match_the_saved_record(benchmark: str) -> None:
+    for name, part in page.parts(benchmark, page.read_records()[benchmark]).items():
+        text = (page.ROOT / name).read_text(encoding="utf-8")
+        assert page.replaced(text, benchmark, part) == text
+
+
+def test_main_table_shows_the_ratio_to_the_best_peer_and_ignores_the_floor() -> None:
+    figures = {"multipaxos": 6.0, "etcd": 2.0, "ZooKeeper": 4.0, "NATS": 3.0, "floor": 9.0}
+    samples = {name: {WRITES: [value], CPU: [value]} for name, value in figures.items()}
+    text = page.section(run_record(samples))
+    assert f"| {WRITES} | 6 | 2 | 4 | 3 | 9 | 1.50 |" in text
+    assert f"| {CPU} | 6 | 2 | 4 | 3 | 9 | 3.00 |" in text
+
+
+def test_embedded_table_compares_with_the_better_setting_and_keeps_the_main_table(
+    tmp_path: Path,
+) -> None:
+    written = tmp_path / page.PAGE_NAME
+    written.parent.mkdir()
+    written.write_bytes((page.ROOT / page.PAGE_NAME).read_bytes())
+    one, many = embedded_rate(1), embedded_rate(64)
+    batched, unbatched = PYSYNCOBJ
+    record = run_record(
+        {
+            "multipaxos": {one: [600.0], many: [600.0]},
+            batched: {one: [100.0], many: [400.0]},
+            unbatched: {one: [800.0], many: [200.0]},
+        }
+    )
+    page.write("embedded", record, tmp_path)
+    text = written.read_text(encoding="utf-8")
+    assert f"| {one} | 600 | 100 | 800 | 0.75 |" in text
+    assert f"| {many} | 600 | 400 | 200 | 1.50 |" in text
+    assert page.section(page.read_records()["peers"]) in text
+    assert page.read_records(tmp_path) == {"embedded": record}
 
 
 @pytest.mark.slow
@@ -48,12 +82,12 @@ def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Pat
     written = tmp_path / page.PAGE_NAME
     written.parent.mkdir()
     for path in (written, tmp_path / page.README_NAME):
-        path.write_text(f"by hand\n\n{page.BEGIN}\n\nof last year\n\n{page.END}\n\nby hand too\n")
+        path.write_text(f"by hand\n\n{BEGIN}\n\nof last year\n\n{END}\n\nby hand too\n")
     record = run_record(
         {"multipaxos": {WRITES: [9e3, 1e4, 99e3]}, "etcd": {WRITES: [5e3]}},
         NATS=["not installed: nats-server"],
     )
-    page.write(record, tmp_path)
+    page.write("peers", record, tmp_path)
     text = written.read_text(encoding="utf-8")
     assert text.startswith("by hand\n\n")
     assert text.endswith("\n\nby hand too\n")
@@ -65,13 +99,13 @@ def test_page_written_from_a_run_keeps_the_prose_and_shows_medians(tmp_path: Pat
     readme = (tmp_path / page.README_NAME).read_text(encoding="utf-8")
     assert "- 10,000 durable writes per second with 64 in flight (etcd 5,000, " in readme
     assert "<svg" in (tmp_path / page.PLOT_NAME).read_text(encoding="utf-8")
-    assert page.read_record(tmp_path) == record
+    assert page.read_records(tmp_path) == {"peers": record}
 
 
-@pytest.mark.parametrize("text", ["no marks", page.END + page.BEGIN, 2 * (page.BEGIN + page.END)])
+@pytest.mark.parametrize("text", ["no marks", END + BEGIN, 2 * (BEGIN + END)])
 def test_page_without_one_place_for_the_figures_is_refused(text: str) -> None:
     with pytest.raises(page.PageInvalid):
-        page.replaced(text, "figures")
+        page.replaced(text, "peers", "figures")
 
 
 def test_target_compares_with_the_best_peer_and_is_unknown_without_one_of_them() -> None:

@@ -1,12 +1,11 @@
-// Puts a load on a replicated store and says what came of it. Each store has a file of its own beside
-// this one, which is built together with it.
+// A load generator for replicated stores. It is built together with one store's file in this directory.
 //
-//	LOAD write 64 HOST:PORT,...     keeps 64 writes under way: one that ends is followed by the next
-//	LOAD read 64 HOST:PORT,...      the same with linearizable reads
-//	LOAD arrive 500 HOST:PORT,...   begins 500 writes a second, whether or not any ends
+//	LOAD write 64 8 HOST:PORT,...     keeps 64 writes in flight over 8 connections (closed loop)
+//	LOAD read 64 8 HOST:PORT,...      does the same with linearizable reads
+//	LOAD arrive 500 8 HOST:PORT,...   starts 500 writes per second (open loop)
 //
-// It tells what ended since it told last, as one line of JSON, for each line that it reads, and ends
-// when there are no more.
+// For each line on standard input, it prints one line of JSON with the statistics since the previous
+// report. It exits when standard input is closed.
 package main
 
 import (
@@ -23,9 +22,8 @@ import (
 )
 
 const (
-	keyCount       = 1000
-	connectionsMax = 8
-	retryPause     = 50 * time.Millisecond
+	keyCount   = 1000
+	retryPause = 50 * time.Millisecond
 )
 
 var value = []byte(strings.Repeat("v", 64))
@@ -41,18 +39,16 @@ type tally struct {
 	began     time.Time
 	latencies []float64 // milliseconds
 	failed    int
-	latest    time.Time     // when an operation was done last
-	pause     time.Duration // the longest time without one
+	latest    time.Time     // when the last operation succeeded
+	pause     time.Duration // the longest gap between successful operations
 }
 
 func main() {
-	operation, endpoints := os.Args[1], strings.Split(os.Args[3], ",")
+	operation, endpoints := os.Args[1], strings.Split(os.Args[4], ",")
 	number, err := strconv.Atoi(os.Args[2])
 	check(err)
-	connections := connectionsMax
-	if number < connections {
-		connections = number
-	}
+	connections, err := strconv.Atoi(os.Args[3])
+	check(err)
 	stores := make([]store, connections)
 	for i := range stores {
 		first := i % len(endpoints)
@@ -68,7 +64,7 @@ func main() {
 		}
 	}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		check(json.NewEncoder(os.Stdout).Encode(done.told()))
+		check(json.NewEncoder(os.Stdout).Encode(done.report()))
 	}
 }
 
@@ -116,7 +112,7 @@ func (t *tally) note(started time.Time, err error) {
 	t.latest = now
 }
 
-func (t *tally) told() map[string]interface{} {
+func (t *tally) report() map[string]interface{} {
 	t.Lock()
 	now, latencies, failed, pause := time.Now(), t.latencies, t.failed, t.pause
 	seconds := now.Sub(t.began).Seconds()

@@ -1,0 +1,123 @@
+"""A private network namespace in which every loopback packet can be delayed.
+
+Many virtual machines' kernels lack ``tc netem``. Instead, a routing rule sends all outgoing packets
+to a TUN device, and a relay process writes each one back after the delay. The servers need no
+configuration for this, and their connections stay open when the delay starts or ends.
+
+``python -m benchmarks.peers.network`` checks whether this machine supports it.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import multiprocessing
+import os
+import select
+import struct
+import subprocess
+import sys
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from benchmarks.peers.children import HOST, ClusterFailed
+from benchmarks.peers.figures import DELAY_MS
+
+DEVICE = "delay0"
+PACKET_BYTES = 65_535
+"""The largest MTU of a TUN device, and one byte less than that of the loopback device."""
+
+DRAIN_S = 0.05
+"""Time for the relay to deliver its last packets. A lost one stalls its connection for 200 ms."""
+
+CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+
+DETOUR = "priority 1 iif lo table 1"
+"""Matches the packets that processes send, but not those that the relay writes back."""
+
+
+class Network:
+    """Moves this process and its future children into a new network namespace.
+
+    This needs no privileges, but the process must have only one thread. It cannot be undone.
+    """
+
+    def __init__(self) -> None:
+        user, group = os.getuid(), os.getgid()
+        if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWUSER | CLONE_NEWNET):
+            raise OSError(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
+        Path("/proc/self/setgroups").write_text("deny")
+        Path("/proc/self/uid_map").write_text(f"0 {user} 1")
+        Path("/proc/self/gid_map").write_text(f"0 {group} 1")
+        self._device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+        request = struct.pack("16sH22x", DEVICE.encode(), IFF_TUN | IFF_NO_PI)
+        fcntl.ioctl(self._device, TUNSETIFF, request)
+        # By default, the kernel drops packets with loopback addresses on other devices.
+        for name, value in {"route_localnet": "1", "accept_local": "1", "rp_filter": "0"}.items():
+            for device in ("all", DEVICE):
+                Path("/proc/sys/net/ipv4/conf", device, name).write_text(value)
+        _ip("link set lo up")
+        _ip(f"link set {DEVICE} mtu {PACKET_BYTES} up")
+        _ip(f"route add {HOST} dev {DEVICE} src {HOST} table 1")
+        # The rule for local addresses has priority 0, and must come after the detour.
+        _ip("rule add priority 2 table local")
+        _ip("rule delete priority 0")
+
+    @contextmanager
+    def delayed(self) -> Iterator[None]:
+        """Delay every packet by ``DELAY_MS`` inside the context."""
+        relay = multiprocessing.get_context("fork").Process(target=self._relay, daemon=True)
+        relay.start()
+        try:
+            _ip(f"rule add {DETOUR}")
+            try:
+                yield
+            finally:
+                _ip(f"rule delete {DETOUR}")
+                time.sleep(DRAIN_S)
+        finally:
+            relay.kill()
+            relay.join()
+
+    def _relay(self) -> None:
+        held: deque[tuple[float, bytes]] = deque()
+        while True:
+            wait_s = max(0.0, held[0][0] - time.monotonic()) if held else None
+            # Unlike poll and epoll, select does not round its timeout up to a millisecond.
+            if select.select([self._device], [], [], wait_s)[0]:
+                packet = os.read(self._device, PACKET_BYTES)
+                held.append((time.monotonic() + DELAY_MS / 1000, packet))
+            while held and held[0][0] <= time.monotonic():
+                os.write(self._device, held.popleft()[1])
+
+
+def _ip(arguments: str) -> None:
+    environment = {**os.environ, "PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"}
+    command = ["ip", *arguments.split()]
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise ClusterFailed(f"ip {arguments}: {result.stderr.strip()}")
+
+
+def unavailable() -> str | None:
+    """Return why this machine cannot delay packets, or None if it can.
+
+    The check runs in a child process, because a failed attempt leaves a process without a network.
+    """
+    command = [sys.executable, "-m", "benchmarks.peers.network"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode == 0:
+        return None
+    return result.stderr.strip().rpartition("\n")[2] or f"exit status {result.returncode}"
+
+
+if __name__ == "__main__":
+    try:
+        with Network().delayed():
+            pass
+    except (OSError, ClusterFailed) as error:
+        sys.exit(str(error))
