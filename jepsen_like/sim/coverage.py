@@ -74,6 +74,8 @@ MARKS = (
     # Phase 2.
     Mark("no-op was chosen", "a no-op has no timestamp and applies no command"),
     Mark("window was full", "the next slot must wait until the lowest one is decided"),
+    Mark("accept was deferred", "a voter outside the quorum gets its Accepts late, or never"),
+    Mark("batch waited for a busy connection", "queued submissions must not be stranded"),
     Mark(
         "leader replaced with accepts in flight",
         "the old leader's proposals may or may not be chosen",

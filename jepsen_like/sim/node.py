@@ -6,6 +6,7 @@ contains no protocol logic. It reports every record, message and command to the 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
@@ -63,6 +64,7 @@ from paxos.core.messages import (
 from paxos.core.records import Recovered, replay
 from paxos.core.replica import ALL_ROLES, Replica, Role
 from paxos.core.state_machine import StateMachine
+from paxos.core.thrifty import Thrifty
 from paxos.storage.base import StorageError, StorageFull
 
 if TYPE_CHECKING:
@@ -168,6 +170,7 @@ class SimNode(Machine):
             self.disk.crash(self._disk_rng, False)
             self.on_incompatible(error)
             return
+        self._thrifty = Thrifty(self._replica.agreement, self._plan.timing)
         self.is_halted = False
         self.up = True
         self._wake_at = float("inf")
@@ -404,7 +407,11 @@ class SimNode(Machine):
             return
         if self._run_iteration():
             self._let_all_leave()
-        self._plan_wake(self.replica.next_deadline())
+        self._plan_wake(self._next_deadline())
+        if self._deferred_until() < math.inf:
+            self._invariants.marks.hit("accept was deferred")
+        if self.replica.proposer.is_gathering:
+            self._invariants.marks.hit("batch waited for a busy connection")
 
     def _take_arrived(self) -> None:
         self._now = self._read_clocks()
@@ -424,6 +431,9 @@ class SimNode(Machine):
         if now.monotonic >= deadline - ROUNDING_S:
             self._now = now._replace(monotonic=max(now.monotonic, deadline))
             self._handle(DeadlinePassed(self.disk.log_end))
+        deadline = self._deferred_until()
+        if self._now.monotonic >= deadline - ROUNDING_S:
+            self._now = self._now._replace(monotonic=max(self._now.monotonic, deadline))
 
     def _read_clocks(self) -> Instant:
         """Read the clocks, ensuring that rounding never moves the monotonic clock backward."""
@@ -530,6 +540,12 @@ class SimNode(Machine):
 
     # --- time ---
 
+    def _deferred_until(self) -> float:
+        return math.inf if self._thrifty is None else self._thrifty.deadline
+
+    def _next_deadline(self) -> float:
+        return min(self.replica.next_deadline(), self._deferred_until())
+
     def _plan_wake(self, deadline: float) -> None:
         """Set a timer for the replica's deadline, unless an earlier timer is set."""
         if deadline < self._wake_at:
@@ -541,7 +557,7 @@ class SimNode(Machine):
         if number != self._wakes or life != self.life or not self.up:
             return
         self._wake_at = float("inf")
-        deadline = self.replica.next_deadline()
+        deadline = self._next_deadline()
         if self.clock.when(deadline) <= self._world.now + ROUNDING_S:
             self._pass()
         else:

@@ -8,6 +8,8 @@ heavy writers have in flight. While a light writer is active, the heavy writers 
 slot in flight. The size of this *shared slot* adapts, so that deciding it does not take much longer
 than deciding a small slot. Without light writers, heavy writers fill slots as fast as the slots can
 be written, which is most efficient.
+
+A small batch may also wait briefly for more submissions; see ``paxos.core.gather``.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from itertools import chain
 
+from paxos.core.gather import Gather
 from paxos.core.ids import ClientId
 
 SHARE_BYTES = 8 * 1024
@@ -73,6 +76,8 @@ class ProposalQueue:
         self._ended: Batch | None = None  # a decided shared batch that is not yet measured
         self._share = SHARE_BYTES  # the current size limit of the shared slot
         self._quick_s = math.inf  # the latency of a small slot
+        self._gather = Gather()
+        self._decided: list[Batch] = []  # not yet reported to ``_gather``
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
@@ -82,6 +87,7 @@ class ProposalQueue:
         waiting = self._waiting.get(client)
         if waiting is None:
             waiting = self._waiting[client] = deque()
+            self._gather.submitted(client)
         waiting.append(submission)
         size = len(submission)
         self.waiting_bytes += size
@@ -97,12 +103,29 @@ class ProposalQueue:
         self.waiting_bytes -= size
         self._leave(client, size)
         self._heavy.pop(client, None)
+        self._gather.forget(client)
+
+    @property
+    def deadline(self) -> float:
+        """When a batch that waits for more submissions is due, in monotonic seconds."""
+        return self._gather.deadline
+
+    def note_time(self, now: float) -> None:
+        """Record the current time. Call it after ``decided``, and at the ``deadline``."""
+        if self._decided:
+            for batch in self._decided:
+                self._gather.decided(batch.sizes, batch.at, now)
+            self._decided.clear()
+        if now >= self._gather.deadline:
+            self._gather.expire(now)
 
     def is_due(self, now: float) -> bool:
         """Whether the next batch may be built now."""
         if self._ended is not None:
             self._adapt_share(self._ended, now)
             self._ended = None
+        if self.waiting_bytes < SHARE_BYTES and self._gather.holds(now):
+            return False
         if self._large is None or now >= self._light_until:
             return True
         return any(not self._is_heavy(client, now) for client in self._waiting)
@@ -123,12 +146,14 @@ class ProposalQueue:
             self._fill(batch, heavy, min(most, self._batch_bytes_max))
         if light:
             self._fill(batch, light, self._batch_bytes_max)
+        self._gather.built(batch.sizes, self._waiting, now)
         return batch
 
     def decided(self, batch: Batch) -> None:
         """Record that a batch's slot was decided."""
         for client, size in batch.sizes.items():
             self._leave(client, size)
+        self._decided.append(batch)
         if batch is self._large:
             self._large = None
             self._ended = batch if batch.is_shared else None

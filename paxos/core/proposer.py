@@ -187,6 +187,11 @@ class Proposer:
         return self._attempt.pending
 
     @property
+    def is_gathering(self) -> bool:
+        """Whether the queued submissions are waiting for those of other busy connections."""
+        return self._attempt.pending.deadline < math.inf
+
+    @property
     def in_flight(self) -> Mapping[Slot, InFlight]:
         """The undecided proposals, by slot."""
         return self._attempt.in_flight
@@ -426,6 +431,7 @@ class Proposer:
         accepts: list[Accept] = []
         if self.phase is not Phase.LEADING:
             return accepts
+        attempt.pending.note_time(now.monotonic)
         if attempt.next_slot <= decided_through:
             attempt.next_slot = decided_through + 1
             attempt.reports = {s: r for s, r in attempt.reports.items() if s > decided_through}
@@ -523,10 +529,10 @@ class Proposer:
     # --- retransmission and timers ---
 
     def next_deadline(self) -> float:
-        """Return when ``resend`` or a watermark heartbeat is due, in monotonic seconds."""
+        """Return when ``resend``, a batch or a watermark heartbeat is due, in monotonic seconds."""
         attempt = self._attempt
         interval = self._timing.resend_interval_s
-        due = attempt.notice_at
+        due = min(attempt.notice_at, attempt.pending.deadline)
         if attempt.missing_promises and not self._issuing:
             due = min(due, attempt.prepared.monotonic + interval)
         if attempt.in_flight:

@@ -6,7 +6,7 @@ the write is durable (invariant 7). Subclasses supply the clock, disk and networ
 1. Pass every received event to the replica. After each event, deliver the messages that the replica
    sent to itself.
 2. Handle the deadline, if it is still due. Input comes first so that a peer whose message has
-   already arrived does not time out.
+   already arrived does not time out. Then release the deferred Accepts that are due.
 3. Send the messages that need no write. A leader's Accept is thus in flight during its own write.
 4. On a leader, apply decided slots. Clients are waiting for the results, and the other nodes' votes
    take longer than the local write.
@@ -35,6 +35,7 @@ from paxos.core.effects import (
 from paxos.core.events import Event, Received
 from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.messages import ClientAnswer, PeerMessage
+from paxos.core.thrifty import Thrifty
 
 
 class StepOrder:
@@ -76,6 +77,7 @@ class StepOrder:
         self._me = me
         self._now = now
         self._to_self: deque[PeerMessage] = deque()
+        self._thrifty: Thrifty | None = None  # set by a subclass that wakes at its deadline
 
     def _run_iteration(self) -> bool:
         """Run one event loop iteration.
@@ -84,6 +86,9 @@ class StepOrder:
         """
         self._take_arrived()
         self._take_deadline()
+        if self._thrifty is not None:
+            for send in self._thrifty.expire(self._now.monotonic):
+                self._post(send)
         return self._send_and_write()
 
     def _send_and_write(self) -> bool:
@@ -125,7 +130,11 @@ class StepOrder:
     def _carry_out(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
-                self._post(effect)
+                if self._thrifty is None:
+                    self._post(effect)
+                else:
+                    for send in self._thrifty.route(effect, self._now.monotonic):
+                        self._post(send)
             elif isinstance(effect, Persist):
                 self._stage(effect)
             elif isinstance(effect, Reply):

@@ -75,6 +75,7 @@ from paxos.core.records import PeerLogRecord
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
+from paxos.core.thrifty import Thrifty
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.exception_groups import plain_errors
 from paxos.logging import setup as log_setup
@@ -275,6 +276,7 @@ class Node(StepOrder):
             on_results=None if self._results is None else self._results.on_results,
         )
         self._react, self._execute = self._replica.take, self._replica.execute
+        self._thrifty: Thrifty = Thrifty(self._replica.agreement, setup.timing)
         self._serves = False
         self.lifecycle = Lifecycle()
         self._name = node_name(self._me.node)  # the embedding application's name in ACLs
@@ -594,7 +596,7 @@ class Node(StepOrder):
                     # Staged records are ready to be written, so poll without blocking.
                     self._poller.ring()
                 self._due = self._replica.next_deadline()
-                wake = self._due
+                wake = min(self._due, self._thrifty.deadline)
                 if self._large.queues or self._replica.backpressure.deferred:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
                 self._local.around(self._iterate, await self._poller.wait(wake))

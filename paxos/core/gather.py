@@ -1,0 +1,109 @@
+"""Adaptive group commit: the next batch waits briefly for connections that are known to be busy.
+
+Clients that write in a closed loop tend to split into groups that take turns, and each group pays
+for its own slot and fsync. Holding one group until the other has sent its next commands merges
+them. These rules keep the wait from costing latency:
+
+- A batch waits only for connections whose results are due or were just sent, and that submitted
+  promptly after their previous results. A lone writer therefore never waits.
+- The wait ends when all those connections have submitted, or after the time of two slots.
+- Nothing waits if slots take ``WAIT_MAX_S`` or longer. With a distant quorum, several slots in
+  flight are faster than one larger slot.
+- If several waits in a row gain nothing, for example because the clients are far away, gathering
+  pauses.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Collection
+
+from paxos.core.ids import ClientId
+
+WAIT_MAX_S = 0.003
+"""The longest time that a batch waits."""
+
+PROMPT_S = 3 * WAIT_MAX_S
+"""A connection is busy if it is in a new batch this soon after its previous one was decided."""
+
+MISSES_MAX = 4
+"""Gathering pauses after this many waits in a row in which no expected connection submitted."""
+
+PAUSE_S = 0.5
+"""The length of that pause. Afterwards, a single miss starts the next one."""
+
+
+class Gather:
+    """The connections that the next batch waits for. All times are in monotonic seconds.
+
+    Attributes:
+        deadline: When the waiting batch is due. Infinite if no batch is waiting.
+    """
+
+    def __init__(self) -> None:
+        self.deadline = math.inf
+        self._slot_s = 0.0  # how long the latest batch took to be decided
+        # The latest decisions, with their connections. Few slots fit into ``PROMPT_S``.
+        self._recent: deque[tuple[float, Collection[ClientId]]] = deque(maxlen=4)
+        self._expected: set[ClientId] = set()
+        self._expected_by = -math.inf
+        self._gained = False  # whether an expected connection has submitted during this wait
+        self._misses = 0
+        self._paused_until = -math.inf
+
+    def built(
+        self, clients: Collection[ClientId], queued: Collection[ClientId], now: float
+    ) -> None:
+        """End the wait, and expect the busy connections of the new batch to submit again.
+
+        Args:
+            clients: The connections in the batch.
+            queued: The connections that still have submissions in the queue.
+            now: The current time.
+        """
+        self.deadline = math.inf
+        if now >= self._expected_by:
+            self._expected.clear()
+        if now >= self._paused_until and self._slot_s < WAIT_MAX_S:
+            for decided_at, earlier in self._recent:
+                if now < decided_at + PROMPT_S:
+                    self._expected |= {*clients}.intersection(earlier)
+            self._expected.difference_update(queued)
+            self._expected_by = now + 2 * self._slot_s + WAIT_MAX_S
+
+    def decided(self, clients: Collection[ClientId], built_at: float, now: float) -> None:
+        """Record that a batch of these connections was decided."""
+        self._slot_s = now - built_at
+        self._recent.append((now, clients))
+        self._expected_by = now + WAIT_MAX_S
+        if self._slot_s >= WAIT_MAX_S:
+            self._expected.clear()
+
+    def submitted(self, client: ClientId) -> None:
+        """Record that a connection has a submission in the queue."""
+        if client in self._expected:
+            self._expected.remove(client)
+            if self.deadline < math.inf:
+                self._gained, self._misses = True, 0
+
+    def forget(self, client: ClientId) -> None:
+        """Stop expecting a closed connection."""
+        self._expected.discard(client)
+
+    def holds(self, now: float) -> bool:
+        """Whether the submissions in the queue should wait for more. If so, a wait begins."""
+        if not self._expected or now >= self._expected_by:
+            return False
+        if self.deadline == math.inf:
+            self.deadline, self._gained = now + min(WAIT_MAX_S, 2 * self._slot_s), False
+        return now < self.deadline
+
+    def expire(self, now: float) -> None:
+        """End a wait whose deadline has passed."""
+        if not self._gained:
+            self._misses += 1
+            if self._misses >= MISSES_MAX:
+                self._paused_until = now + PAUSE_S
+        self._expected.clear()
+        self.deadline = math.inf
