@@ -481,13 +481,8 @@ class Client(OffersRecipes, Administers):
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
-        # This does not call ``submit``, to save a coroutine frame on the hot path.
-        call = self._call(machine, command, None, None)
-        await wait_task_rescheduled(call)
-        done = call.outcome
-        if type(done) is Done:
-            return done.slot, done.data
-        raise self._error_of(call)
+        done = await self.submit(machine, command)
+        return done.slot, done.data
 
     async def execute_or_undo(
         self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None

@@ -216,10 +216,7 @@ class EdgeConfigClient:
             done = await self.transaction([], [put])
             return PutResult(done.revision, done.slot)
         command = put_command(key, value, content_type, self._limits)
-        try:  # ``_calls`` would do the same, at the cost of one more call on this hot path
-            slot, data = await self._client.execute(self._machine, command)
-        except CommandFailed as failure:
-            raise decode_failure(failure) from None
+        slot, data = await self._calls.execute(command)
         return decode_put(data, slot)
 
     async def put_json(self, key: str, document: object) -> PutResult:

@@ -59,7 +59,6 @@ from statemachines.edge_config.scans import ITEM_FIELDS, is_hidden, item_of, sca
 from statemachines.edge_config.scans import summary_fields as summary_fields
 from statemachines.edge_config.snapshots import snapshot_records, state_from
 
-_COMMON_CONTENT_TYPES = form.COMMON_CONTENT_TYPES
 _KV_LEASE_COMMANDS = {
     kv.GRANT: leasing.grant,
     kv.KEEP_ALIVE: leasing.keep_alive,
@@ -402,17 +401,11 @@ class EdgeConfig:
         return len(keys)
 
     def _check_put(self, key: Any, value: Any, content_type: Any, limits: EdgeConfigLimits) -> str:
-        # Inlined fast path, because a call costs more than the check. A stored path has been
-        # validated, most values are short, and most content types are well known.
         store = self._store
+        # A stored path was validated when it was first written.
         if type(key) is not str or key not in store.latest or key in store.non_paths:
             form.check_key(key, limits)
-        if type(value) is not bytes or len(value) > limits.value_bytes_max:
-            form.check_value(value, limits)
-        if type(content_type) is str:
-            common = _COMMON_CONTENT_TYPES.get(content_type)
-            if common is not None:
-                return common
+        form.check_value(value, limits)
         return form.check_content_type(content_type, self._limits)
 
     def _check_growth(self, changes: Iterable[tuple[str, bytes | None]]) -> None:

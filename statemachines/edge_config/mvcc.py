@@ -289,9 +289,7 @@ class MvccStore:
                 self._by_key.pop(revision, None)
         for changes in map(self.log.pop, forgotten):
             for _, before in changes:
-                # ``version_bytes``, inlined: this runs for every write.
-                if before is not None and (value := before[VALUE]) is not None:
-                    self.history_bytes -= ENTRY_BYTES + len(before[KEY]) + len(value)
+                self.history_bytes -= version_bytes(before)
         self.oldest = oldest
         if self._deletions and self._deletions[0][REVISION] <= oldest:
             self._drop_tombstones()
