@@ -26,6 +26,9 @@ from paxos.core.messages import Accept
 HEDGE_S = 0.003
 """How long the leader waits for the quorum's votes before it also asks the other voters."""
 
+BATCH_MAX = 16
+"""The most Accepts deferred for one voter. This bounds its lag even on a frozen test clock."""
+
 
 class Thrifty:
     """The Accepts that a leader has deferred. All times are in monotonic seconds.
@@ -88,8 +91,9 @@ class Thrifty:
             self._time_slot(self._timed, now)
         if self._timed is None and accept.slot in self._votes:
             self._timed = accept.slot, now + HEDGE_S, self._votes[accept.slot]
-        if now + HEDGE_S >= self._send_by:
-            return None  # the batch is almost due, so let all voters race for this slot
+        longest = max(map(len, self._deferred.values()), default=0)
+        if longest >= BATCH_MAX or now + HEDGE_S >= self._send_by:
+            return None  # send the batch, and let all voters race for this slot
         if not self._configurations.at(accept.slot).quorums.is_phase2(self._quorum):
             return None
         return {voter.node for voter in self._quorum}
