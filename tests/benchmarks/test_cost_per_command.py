@@ -1,9 +1,8 @@
-"""What a write costs in calls of functions: no times, so the same on every machine and every run.
+"""The function calls per write. Unlike times, these counts are the same on every machine.
 
-If a test here fails because something became dearer, find out what (``python -m benchmarks.growth``
-tells how much by the clock, and a profile of ``benchmarks.hot_path`` by which function) and make it
-as cheap as it was; only what is worth its price may raise a figure. If something became cheaper,
-lower the figure to what is counted now, so that it stays so.
+If a count grows, find the cause with `python -m benchmarks.growth` or a profile of
+`benchmarks.hot_path`. Raise a figure only for a change that is worth its cost, and lower it when a
+write becomes cheaper.
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ from paxos.core.messages import (
 # none there).
 FIGURES = {
     # path, machine: {commands: (Python calls, C calls)}
-    ("leader", MINIMAL): {1: (272, 170), 8: (280, 193), 40: (312, 290)},
-    ("leader", CONFIG): {1: (279, 180), 8: (300, 247), 40: (396, 536)},
-    ("follower", MINIMAL): {1: (153, 88), 8: (160, 111), 40: (192, 207)},
-    ("follower", CONFIG): {1: (160, 98), 8: (182, 165), 40: (278, 453)},
+    ("leader", MINIMAL): {1: (303, 199), 8: (311, 222), 40: (343, 319)},
+    ("leader", CONFIG): {1: (312, 209), 8: (348, 276), 40: (508, 565)},
+    ("follower", MINIMAL): {1: (158, 89), 8: (166, 112), 40: (198, 208)},
+    ("follower", CONFIG): {1: (167, 99), 8: (203, 166), 40: (363, 454)},
     ("client", "any"): {1: (49, 44), 8: (70, 93), 40: (166, 318)},
 }
 DEARER = 1.03

@@ -1,0 +1,187 @@
+"""Adaptive group commit: when a batch waits for busy connections, and when it does not."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from paxos.codec import encode_submission, read_submission
+from paxos.core.events import Submitted
+from paxos.core.gather import MISSES_MAX, PAUSE_S, PROMPT_S, WAIT_MAX_S
+from paxos.core.messages import OpenSession
+from paxos.core.proposal_queue import SHARE_BYTES, ProposalQueue
+from paxos.testing.stepped import Stepped
+
+SLOT_S = 0.001
+
+
+class Leader:
+    """Drives a queue as the proposer does."""
+
+    def __init__(self, slot_s=SLOT_S):
+        self.queue = ProposalQueue(2**20)
+        self.slot_s = slot_s
+        self.now = 0.0
+
+    def sleep(self, seconds):
+        self.now += seconds
+        self.queue.note_time(self.now)
+
+    def submit(self, *clients, size=10):
+        """Queue one submission per connection, and return whether a batch is due."""
+        for client in clients:
+            self.queue.add(client, bytes(size))
+        return self.queue.is_due(self.now)
+
+    def decide(self):
+        """Build a batch and decide it. Return its connections."""
+        batch = self.queue.take(self.now)
+        self.queue.decided(batch)
+        self.sleep(self.slot_s)
+        return sorted(batch.sizes)
+
+    def make_busy(self, *clients):
+        for _ in range(2):
+            assert self.submit(*clients)
+            self.decide()
+
+    def time_out(self):
+        self.now = self.queue.deadline
+        self.sleep(0)
+        assert self.queue.deadline == math.inf
+        assert self.queue.is_due(self.now)
+
+
+@pytest.mark.parametrize("pause_s", [0, SLOT_S, 1.0])
+def test_lone_writer_never_waits(pause_s):
+    leader = Leader()
+    for _ in range(20):
+        assert leader.submit(1)
+        leader.decide()
+        leader.sleep(pause_s)
+
+
+def test_pipelining_connection_does_not_wait_for_itself():
+    leader = Leader()
+    leader.make_busy(1)
+    assert leader.submit(1)
+    leader.queue.take(leader.now)
+    assert leader.submit(1)
+
+
+def test_batch_waits_until_every_busy_connection_has_submitted():
+    leader = Leader()
+    leader.make_busy(1, 2, 3)
+    assert not leader.submit(1)
+    assert not leader.submit(2)
+    assert leader.submit(3)
+    assert leader.decide() == [1, 2, 3]
+    assert leader.queue.deadline == math.inf
+
+
+def test_two_groups_that_take_turns_are_merged():
+    leader = Leader()
+    leader.make_busy(1)
+    assert leader.submit(1)
+    in_flight = leader.queue.take(leader.now)
+    assert not leader.submit(2)
+    leader.queue.decided(in_flight)
+    leader.sleep(SLOT_S)
+    assert leader.submit(1)
+    assert leader.decide() == [1, 2]
+
+
+@pytest.mark.parametrize("slot_s", [0.0001, 0.001, 0.0029])
+def test_connection_that_stops_costs_one_short_wait(slot_s):
+    leader = Leader(slot_s)
+    leader.make_busy(1, 2)
+    assert not leader.submit(1)
+    assert leader.queue.deadline - leader.now == pytest.approx(min(2 * slot_s, WAIT_MAX_S))
+    leader.time_out()
+    leader.decide()
+    assert leader.submit(1)
+
+
+def test_connections_that_write_now_and_then_are_not_waited_for():
+    leader = Leader()
+    for _ in range(5):
+        assert leader.submit(1, 2)
+        leader.decide()
+        assert leader.submit(3)
+        leader.decide()
+        leader.sleep(PROMPT_S)
+
+
+def test_connection_is_not_waited_for_long_after_its_results():
+    leader = Leader()
+    leader.make_busy(1, 2)
+    leader.sleep(WAIT_MAX_S)
+    assert leader.submit(1)
+
+
+def test_closed_connection_is_not_waited_for():
+    leader = Leader()
+    leader.make_busy(1, 2)
+    assert not leader.submit(1)
+    leader.queue.forget(2)
+    assert leader.queue.is_due(leader.now)
+
+
+def test_large_batch_does_not_wait():
+    leader = Leader()
+    leader.make_busy(1, 2)
+    assert leader.submit(1, size=SHARE_BYTES)
+
+
+@pytest.mark.parametrize("slot_s", [0, WAIT_MAX_S + 1e-6, 0.1])
+def test_nothing_waits_on_a_frozen_clock_or_with_slow_slots(slot_s):
+    leader = Leader(slot_s)
+    leader.make_busy(1, 2)
+    assert leader.submit(1)
+
+
+def test_gathering_pauses_after_waits_that_gain_nothing():
+    leader = Leader()
+    for _ in range(MISSES_MAX):
+        leader.make_busy(1, 2)
+        assert not leader.submit(1)
+        leader.time_out()
+        leader.decide()
+    leader.make_busy(1, 2)
+    assert leader.submit(1)
+    leader.decide()
+
+    leader.sleep(PAUSE_S)
+    leader.make_busy(1, 2)
+    assert not leader.submit(1)
+
+
+def test_gathering_continues_after_waits_that_gain_something():
+    leader = Leader()
+    for _ in range(2 * MISSES_MAX):
+        leader.make_busy(1, 2, 3)
+        assert not leader.submit(1)
+        assert not leader.submit(2)
+        leader.time_out()
+        leader.decide()
+
+
+def test_replica_proposes_a_waiting_batch_at_its_deadline():
+    cluster = Stepped()
+    cluster.run(2.0)
+    (leader,) = cluster.leaders()
+    proposer = cluster.replicas[leader].proposer
+    for nonce in (10, 20):
+        frames = {client: encode_submission(OpenSession(nonce + client)) for client in (1, 2)}
+        cluster.handle(leader, Submitted([read_submission(*each) for each in frames.items()]))
+        cluster.advance(SLOT_S)
+        cluster.settle()
+    assert not proposer.has_work
+
+    cluster.submit(leader, 1, OpenSession(41))
+    assert proposer.is_gathering
+    assert not proposer.in_flight
+    cluster.advance(WAIT_MAX_S)
+    assert not proposer.is_gathering
+    assert len(proposer.in_flight) == 1
