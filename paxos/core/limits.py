@@ -72,7 +72,8 @@ class Timing:
             trip.
         resend_interval_s: An unanswered Prepare or Accept is resent after this long.
         notice_interval_s: How long the leader waits for an Accept to carry a decision to the
-            followers, before it sends a heartbeat instead.
+            followers, before it sends a heartbeat instead. Also the longest time that it defers an
+            Accept for a voter outside its quorum.
     """
 
     heartbeat_interval_s: float = 0.1

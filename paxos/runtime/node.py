@@ -11,6 +11,7 @@ write or the replica fails, the iteration stops there and nothing more is sent.
 from __future__ import annotations
 
 import copy
+import platform
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -31,7 +32,7 @@ from paxos.core.effects import (
     ServeSnapshot,
     StoreChunk,
 )
-from paxos.core.errors import StatesDiffer
+from paxos.core.errors import ConfigurationInvalid, StatesDiffer
 from paxos.core.events import (
     AdminRequested,
     ClientGone,
@@ -198,12 +199,14 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
     Neither an exit nor a crash loses an acknowledged write.
 
     Raises:
+        ConfigurationInvalid: The interpreter is not CPython.
         StorageError: The log belongs to another node, is corrupt, or failed while running.
         TransportError: Listening on the node's URL failed.
         InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
     with plain_errors():
         try:
+            _check_interpreter()
             recovery = await trio.to_thread.run_sync(recover, setup.storage, setup.identity)
             with Poller() as poller:
                 # Loggers that are created during construction pick up the recorder.
@@ -222,6 +225,14 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
                     node.close()
         finally:
             setup.storage.close()
+
+
+def _check_interpreter() -> None:
+    if (name := platform.python_implementation()) != "CPython":
+        raise ConfigurationInvalid(
+            f"a node cannot run on {name}: a command must reach the recursion limit at the same"
+            " depth on every replica, and only CPython guarantees that. Run the node on CPython"
+        )
 
 
 def _disk_for(setup: NodeSetup, poller: Poller) -> Disk:

@@ -108,6 +108,13 @@ async def test_storage_of_another_node_is_refused_by_name(memory_cluster: Any) -
             await cluster_open(cluster.file, 1, storage=foreign)
 
 
+async def test_node_refuses_to_start_on_pypy(memory_cluster, monkeypatch):
+    monkeypatch.setattr("platform.python_implementation", lambda: "PyPy")
+    async with memory_cluster() as cluster:
+        with pytest.raises(paxos.ConfigurationInvalid, match=r"cannot run on PyPy.*on CPython"):
+            await cluster_open(cluster.file, 1)
+
+
 async def test_damaged_log_is_refused_with_what_was_found(memory_cluster: Any) -> None:
     class Damaged(MemoryStorage):
         def load(self) -> Loaded:
