@@ -8,7 +8,7 @@ from jepsen_like.sim.coverage import MARKS
 from jepsen_like.sim.plan import draw_plan_of
 from jepsen_like.sim.simulation import simulate
 
-SEEDS = (1, 3, 5, 7, 9, 15, 17, 20, 31, 38, 42, 143, 524, 713, 990, 2095, 3696, 3708)
+SEEDS = (1, 3, 5, 7, 9, 15, 17, 20, 31, 38, 42, 49, 143, 524, 713, 990, 2095, 3696, 3708)
 
 
 def rollouts(seeds):
