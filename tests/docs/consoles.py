@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -31,9 +32,9 @@ SHOWN_PORT = 7001
 PORTS = 9
 
 _SCRIPT = """\
-cd "$(cat '{state}/directory')"
-. '{state}/variables'
-(exit "$(cat '{state}/status')")
+cd {directory}
+{variables}
+(exit {status})
 {command}
 status=$?
 {{ declare -px; declare -f; }} > '{state}/variables'
@@ -163,8 +164,20 @@ class Console:
 
     def _bash(self, command: str, stderr: int | IO[bytes]) -> subprocess.Popen[str]:
         text = self._with_free_ports(self._with_jobs(command))
+        # Read the state now: a background shell may start only while the next command rewrites it.
+        directory, variables, status = (
+            (self._state / name).read_text(encoding="utf-8").removesuffix("\n")
+            for name in ("directory", "variables", "status")
+        )
+        script = _SCRIPT.format(
+            directory=shlex.quote(directory),
+            variables=variables,
+            status=status,
+            state=self._state,
+            command=text,
+        )
         return subprocess.Popen(
-            ["bash", "-c", _SCRIPT.format(state=self._state, command=text)],
+            ["bash", "-c", script],
             env=self._environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
