@@ -132,7 +132,8 @@ class KvOracle:
             page, is_cut = calls.decode_changes(store.query(query))
             order += [state[each.kv.key].lease for each in page.events if each.kv.key in state]
             through = page.through + bool(is_cut)
-            if through >= page.revision:
+            # As in etcd, a store that was never written reports revision 1, but it is at 0.
+            if through >= page.revision or not through:
                 return order
 
     # --- commands ---
