@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
-from jepsen_like.checkers.kv_commands import Grant, OnLease, encode
+from jepsen_like.checkers.kv_commands import Grant, Native, OnLease, encode
 from jepsen_like.checkers.kv_leases import SECOND
 from jepsen_like.checkers.kv_model import Rejected
 from jepsen_like.checkers.kv_oracle import KvOracle, check_read
@@ -281,3 +281,16 @@ def test_key_mapping_keeps_the_order_and_is_reversible(stem, tails):
 @given(text=st.text().filter(lambda text: "\U0010ffff" * 2 not in text))
 def test_key_of_a_native_client_is_its_utf8_encoding(text):
     assert (key_to_text(text.encode()), text_to_key(text)) == (text, text.encode())
+
+
+def test_oracle_follows_leases_that_expire_together_in_a_store_that_was_never_written():
+    store, oracle = EdgeConfig(), KvOracle()
+    for position in range(2):
+        command, at = Native(form.GRANT, SECOND), Stamp(1, position, 0, 0)
+        at.feature = FEATURE_KV - 1
+        oracle.applied(command, at, store.apply(encode(command), at))
+    ended = []
+    while (due := store.due()) is not None:
+        store.pass_time(Stamp(2, 0, due, due))
+        ended += oracle.pass_time(due, store)
+    assert len(ended) == 2
