@@ -1,4 +1,4 @@
-"""A rolling upgrade from 0.3.0 under load, with mutual TLS, ACLs, edges and a held lock."""
+"""A rolling upgrade from a release under load, with mutual TLS, ACLs, edges and a held lock."""
 
 from __future__ import annotations
 
@@ -151,13 +151,20 @@ class Deployment:
         assert self.uploaded == self.acknowledged
 
 
-@pytest.mark.parametrize("storage", release.STORAGES)
-def test_rolling_upgrade_from_0_3_0_loses_nothing_repeats_nothing_and_keeps_a_lock(
-    tmp_path: Path, unpacked: Callable[[release.Release], Path], storage: str
+@pytest.mark.parametrize(
+    ("recorded", "storage"),
+    [(release.V0_3, "segments"), (release.V0_3, "sqlite"), (release.RELEASES[-1], "segments")],
+    ids=["0.3.0-segments", "0.3.0-sqlite", "latest"],
+)
+def test_rolling_upgrade_loses_nothing_repeats_nothing_and_keeps_a_lock(
+    tmp_path: Path,
+    unpacked: Callable[[release.Release], Path],
+    recorded: release.Release,
+    storage: str,
 ) -> None:
-    old_feature = release.V0_3.features[-1]
+    old_feature = recorded.features[-1]
     rolling = found_by_release_before(
-        tmp_path, unpacked(release.V0_3), storage, feature=old_feature, entries=200, secure=True
+        tmp_path, unpacked(recorded), storage, feature=old_feature, entries=200, secure=True
     )
     deployment = Deployment(rolling)
     contender_tokens: list[int] = []
