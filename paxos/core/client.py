@@ -253,6 +253,7 @@ class Client:
         self._watches: dict[int, _Query] = {}  # sent on this connection
         self._unwatched: list[int] = []  # canceled watches whose CancelWatch is not yet sent
         self._ask_after = -math.inf  # after a refused read, send no read before this time
+        self._at_limit_since = math.inf  # since when excess reads were retried without success
         # The connection.
         self._state = _ConnectionState.DISCONNECTED
         self._here = self._endpoints[0]  # the current endpoint, or the next to connect to
@@ -603,45 +604,67 @@ class Client:
         if token == _KEEPALIVE:
             self._response_timeout_s = self._options.silence_timeout_s
             return
-        pending = self._reads.pop(token, None) or self._watches.pop(token, None)
-        if pending is None and status in _APPLIED:
-            # The read was requeued for another reason, but this response is still valid.
-            pending = self._unasked.pop(token, None)
+        if status not in _APPLIED:
+            self._handle_refused_query(token, _text(message.data), now, out)
+            return
+        pending = (
+            self._reads.pop(token, None)
+            or self._watches.pop(token, None)
+            or self._unasked.pop(token, None)  # it was requeued, but this response is still valid
+        )
         if pending is None:
             return
         asked = pending.message
         linearizable = isinstance(asked, Read) and asked.level is _LINEARIZABLE
-        if status in _APPLIED:
-            if linearizable and not isinstance(message, FreshAnswer):
-                self._progressed()
-            self._response_timeout_s = self._options.silence_timeout_s
-            if message.slot > self._seen_through:
-                self._seen_through = message.slot
-            del self._open[token]
-            outcome = _APPLIED[status](message.slot, message.data)
-            if isinstance(asked, FreshRead) and isinstance(outcome, Done):
-                told = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
-                outcome.age = told + now + self._slept - pending.sent_at
-            out.append(Ended(token, outcome))
-        elif linearizable:
-            pending.reason = _text(message.data)
-            self._unasked[token] = pending
-            self._ask_later(now)
-        else:
-            del self._open[token]
-            out.append(Ended(token, Refused(_text(message.data))))
+        if linearizable and not isinstance(message, FreshAnswer):
+            self._progressed()
+        if pending.reason:
+            self._at_limit_since = math.inf  # retrying at this replica works
+        self._response_timeout_s = self._options.silence_timeout_s
+        if message.slot > self._seen_through:
+            self._seen_through = message.slot
+        del self._open[token]
+        outcome = _APPLIED[status](message.slot, message.data)
+        if isinstance(asked, FreshRead) and isinstance(outcome, Done):
+            told = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
+            outcome.age = told + now + self._slept - pending.sent_at
+        out.append(Ended(token, outcome))
 
-    def _ask_later(self, now: float) -> None:
-        """Schedule the retry of a refused linearizable read, possibly at another endpoint."""
-        if self._ask_after != -math.inf:
-            return  # A retry is already scheduled.
-        pause = now + self._pause(0)
-        if self._leads:
+    def _handle_refused_query(
+        self, token: int, reason: str, now: float, out: list[ClientEffect]
+    ) -> None:
+        """Retry a linearizable read. End any other read or watch as Refused."""
+        pending = self._reads.get(token) or self._watches.get(token)
+        if pending is None:
+            return
+        asked = pending.message
+        if not isinstance(asked, Read) or asked.level is not _LINEARIZABLE:
+            del (self._reads if isinstance(asked, Read) else self._watches)[token]
+            del self._open[token]
+            out.append(Ended(token, Refused(reason)))
+            return
+        pending.reason = reason
+        is_scheduled = self._ask_after != -math.inf
+        stays = is_scheduled or self._is_worth_retrying_here(pending, now)
+        self._unasked[token] = self._reads.pop(token)
+        if not stays:
+            self._leave(self._next_endpoint(), now + self._pause(0))
+        elif not is_scheduled:
+            self._ask_after = now + self._pause(0)
+
+    def _is_worth_retrying_here(self, refused: _Query, now: float) -> bool:
+        """Decide whether to keep the connection after a refused read, and count the refusal."""
+        if refused is next(iter(self._reads.values())):
             # The leader may just be busy. Fail over only if it refuses again without progress.
-            self._leads = False
-            self._ask_after = pause
-        else:
-            self._leave(self._next_endpoint(), pause)
+            leads, self._leads = self._leads, False
+            return leads
+        # The replica admitted earlier reads, so it is probably at ``Limits.reads_max``. Failing
+        # over would discard them, and the next replica would refuse in the same way.
+        self._at_limit_since = min(self._at_limit_since, now)
+        if now < self._at_limit_since + self._response_timeout_s:
+            return True
+        self._back_off_timeout()
+        return False
 
     def _handle_unasked(self, message: ClientAnswer, now: float, out: list[ClientEffect]) -> None:
         """Ignore a response to a kind of request that this client never sends."""
@@ -756,6 +779,7 @@ class Client:
         self._reads, self._watches = {}, {}
         self._unwatched.clear()
         self._submit_after = self._ask_after = -math.inf
+        self._at_limit_since = math.inf
         self._leads = False
         self._state = _ConnectionState.DISCONNECTED
         self._here = endpoint

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from itertools import pairwise
 from random import Random
 from typing import get_args
@@ -31,6 +32,7 @@ from paxos.core.ids import RequestName
 from paxos.core.messages import (
     CancelWatch,
     ClientAnswer,
+    FreshAnswer,
     Level,
     OpenSession,
     Overloaded,
@@ -930,6 +932,57 @@ def test_linearizable_reads_refused_by_a_leader_are_asked_again_there_first() ->
     assert s.wake() == asked
     assert s.answer(ReadAnswer(tokens[0], Status.REFUSED, 9, b"too many reads")) == []
     assert s.wake() == [Connect(B)]
+
+
+def refuse(s: Session, *tokens: int) -> None:
+    for token in tokens:
+        assert s.answer(ReadAnswer(token, Status.REFUSED, 9, b"too many reads")) == []
+
+
+def numbers_sent(effects: list[ClientEffect]) -> list[int]:
+    """The numbers of the reads that are sent; empty if the client connects elsewhere instead."""
+    return [each.message.number for each in effects if isinstance(each, Transmit)]
+
+
+@pytest.mark.parametrize("response", [ReadAnswer, partial(FreshAnswer, age=0)])
+def test_reads_beyond_the_limit_of_a_slow_replica_all_complete_on_one_connection(response) -> None:
+    """Found by the simulator, seed 5855: each failover discarded the reads that were admitted."""
+    s = opened()
+    waiting = [s.client.read(Level.LINEARIZABLE, "m", b"", FAR) for _ in range(10)]
+    s.flush()
+    admitted = waiting.pop(0)
+    while waiting:
+        answered_at = s.now + OPTIONS.silence_timeout_s / 3
+        while s.now < answered_at:
+            refuse(s, *waiting)
+            assert numbers_sent(s.wake()) == waiting
+        assert s.answer(response(admitted, Status.DONE, 9, b"")) == [Ended(admitted, Done(9, b""))]
+        admitted = waiting.pop(0)
+
+
+@pytest.mark.parametrize("gives_up", [False, True], ids=["holds them", "refuses them later"])
+def test_replica_at_its_read_limit_that_completes_no_read_is_left(gives_up: bool) -> None:
+    s = opened()
+    admitted, excess = (s.client.read(Level.LINEARIZABLE, "m", b"", FAR) for _ in range(2))
+    s.flush()
+
+    def seconds_until_failover(endpoint: str) -> float:
+        nonlocal admitted, excess
+        began = s.now
+        for _ in range(1000):
+            refuse(s, excess)
+            if gives_up:
+                refuse(s, admitted)
+                admitted, excess = excess, admitted
+            if (effects := s.wake()) == [Connect(endpoint)]:
+                return s.now - began
+            assert excess in numbers_sent(effects)
+        raise AssertionError("the client never failed over")
+
+    first = seconds_until_failover(B)
+    assert OPTIONS.silence_timeout_s <= first <= OPTIONS.silence_timeout_s + 2 * BACKOFF[1]
+    admitted, excess = numbers_sent(s.handle(Connected(B)))
+    assert first < seconds_until_failover(C) <= 2 * OPTIONS.silence_timeout_s + 2 * BACKOFF[1]
 
 
 def test_linearizable_read_refused_on_a_new_connection_is_asked_again_there_first() -> None:

@@ -218,6 +218,12 @@ def test_swarm_seed_that_once_misled_the_checkers_finds_nothing(seed: int) -> No
 
 
 @pytest.mark.slow
+def test_client_with_more_reads_than_a_distant_replica_admits_makes_progress() -> None:
+    assert draw_plan(5855).limits.reads_max == 2
+    assert simulate(5855).number is None
+
+
+@pytest.mark.slow
 def test_leader_that_catches_up_with_a_timestamp_between_proposals_violates_nothing() -> None:
     assert simulate(1847, plan=draw_plan_of("locks", 1847)).number is None
 
