@@ -5,7 +5,7 @@ The replica detects these interfaces by their members, so each needs its own wra
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from jepsen_like.harness.instrumented_machine import Hosted, Position
 from jepsen_like.harness.log_entries import Adoption, Migration
@@ -65,13 +65,14 @@ class HostedTyped(HostedVersioned):
         if not is_restoring:  # otherwise ``restore`` follows, which adopts it on a new instance
             self._run(self._adopted)
 
-    def rehearse(self, version: int, at: Stamp) -> None:
+    def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
         """Try the migration on a copy of the state. A failure would block the upgrade forever."""
         at = self._oracle.time.shifted(at)
         try:
-            self._described.rehearse(version, at)
+            return list(self._described.rehearse(version, at))
         except Exception as error:  # noqa: BLE001 - reported as a violation
             self._failed(Migration(at.at_version(version)), error)
+            raise
 
     def _blank(self) -> StateMachine:
         machine = super()._blank()

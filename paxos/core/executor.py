@@ -327,7 +327,7 @@ class Executor:
         described = self.versions.described(machine)
         assert described is not None
         try:
-            described.rehearse(version, self._stamp(0, machine))
+            deque(described.rehearse(version, self._stamp(0, machine)), maxlen=0)
         except Exception as error:  # noqa: BLE001 - logged, and shown in the status
             self.note(machine, self._applied_through, error)
             return error

@@ -403,8 +403,8 @@ class Described(Versioned, Protocol):
             MachineIncompatible: This code differs from the schema.
         """
 
-    def rehearse(self, version: int, at: Stamp) -> None:
-        """Run the migrations to ``version`` on a copy of the state, and raise their error."""
+    def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
+        """Run the migrations to ``version`` on a copy of the state, and return its snapshot."""
 
     def disabled(self) -> Sequence[str]:
         """Return the commands and fields that this code knows, but the adopted schema lacks."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import copy
 import json
-from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from paxos.core.errors import MachineIncompatible
@@ -214,13 +214,21 @@ class Machine(Generic[S]):
         self.state = self._generation_of(at.version).migrated(self.state, at)
         self._switch(at.version)
 
-    def rehearse(self, version: int, at: Stamp) -> None:
-        """Migrate a copy of the state to ``version``, and check that it can be snapshotted."""
-        trial = copy.copy(self)
-        trial.state = self._generation.codec.copy(self.state)
+    def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
+        """Migrate a copy of the state to ``version``, and return its lazily encoded snapshot."""
+        trial = self._copy()
         for each in range(self._version + 1, version + 1):
             trial.migrate(at.at_version(each))
-        deque(trial.snapshot(), maxlen=0)
+        return trial.snapshot()
+
+    def checkpoint(self) -> Callable[[], None]:
+        """Return a function that goes back to the current version, schema and state."""
+        return partial(vars(self).update, vars(self._copy()))
+
+    def _copy(self) -> Machine[S]:
+        made = copy.copy(self)
+        made.state = self._generation.codec.copy(self.state)
+        return made
 
     # --- the check of slots that precede the first activation ---
 

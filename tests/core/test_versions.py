@@ -118,6 +118,7 @@ class Letters(Notes2):
         self.rehearsals += 1
         if self.migration_error:
             raise self.migration_error
+        return []
 
     def disabled(self):
         return [chr(letter) for letter in self.known if letter not in self.accepted]
