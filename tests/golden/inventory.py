@@ -16,8 +16,16 @@ from statemachines.task_log_client import TaskLogClient
 import paxos
 from paxos import typed
 from paxos.client.access import Access
+from paxos.core.config import FEATURE_KV
+from statemachines.edge_config.kv.client import KvClient
+from statemachines.edge_config.kv.types import Range
+from tests.golden import bank
 
 LEASES = range(1, 5)
+ETCD_LEASES = {"snapshot": 2**62, "tail": -7}
+"""The lease ID that an etcd client chose in each phase of the recording."""
+BANKS = ("upgraded", "founded")
+"""The bank that went through all its versions, and the one that started at version 2."""
 
 
 @dataclass
@@ -54,13 +62,29 @@ def _line(value: object, names: str) -> str:
     return " ".join(f"{name}={getattr(value, name)!r}" for name in names.split())
 
 
+async def _take_level_7(client: paxos.Client) -> dict[str, Any]:
+    """Read etcd's keys and leases, and the typed machines that have several versions."""
+    kv = KvClient(client)
+    keys = (await kv.range(Range(b"\0", b"\0"))).kvs
+    leases = [await kv.time_to_live(lease, keys=True) for lease in ETCD_LEASES.values()]
+    return {
+        "etcd keys": [
+            _line(key, "key value create_revision mod_revision version lease") for key in keys
+        ],
+        "etcd leases": [f"ttl={granted} keys={held}" for _, _, granted, held in leases],
+        "banks": [await typed.Client(client, name).read(bank.Statement()) for name in BANKS],
+    }
+
+
 async def take(client: paxos.Client) -> dict[str, Any]:
-    """Read the keys and their history, the leases, the tasks, the ACL and the typed machine."""
+    """Read the keys and their history, the leases, the tasks, the ACL and the typed machines."""
     config, tasks = EdgeConfigClient(client), TaskLogClient(client)
     keys = [item async for item in config.items("")]
     listed = [(await tasks.get(task.spec.id)).task async for task in tasks.tasks()]
     acl = (await Access(client).everything()).rights
+    feature = (await client.governing()).configuration.feature
     return {
+        **(await _take_level_7(client) if feature >= FEATURE_KV else {}),
         "keys": [
             _line(item, "key value content_type create_revision mod_revision version time")
             for item in keys

@@ -7,11 +7,12 @@ Run it once per release, in an unpacked wheel of that release. Never replace rec
 The version must be listed in ``release.RELEASES``. Build the wheel from ``git archive COMMIT`` with
 ``pip wheel --no-deps`` and SOURCE_DATE_EPOCH set to the commit's date. The examples are
 ``git archive COMMIT examples``. The clusters of 0.2.0 hold keys only; the version of this script
-in commit 20b0b91 wrote them.
+in commit 20b0b91 wrote them. The version in commit 7825415 wrote those of 0.3.0 to 0.5.0.
 
 Each cluster has three nodes and uses mutual TLS. The third node starts late and catches up. Every
-kind of state is written twice, before and after a snapshot. Then all nodes are killed, so the logs
-end as they do in a crash. Membership never changes, because the tests must be able to move ports.
+kind of state is written twice, before and after a snapshot. Before the snapshot, one typed
+machine is upgraded twice. At the end all nodes are killed, so the logs end as they do in a crash.
+Membership never changes, because the tests must be able to move ports.
 """
 
 from __future__ import annotations
@@ -42,13 +43,22 @@ from paxos.client.access import Access
 from paxos.net.peer_identity import Role
 from paxos.security import certificates
 from paxos.security.authority import Authority
-from paxos.testing.processes import free_base_port, replica_processes, serve_command
-from tests.golden import inventory, make_edges, make_results, release
+from paxos.testing.processes import (
+    ReplicaProcesses,
+    free_base_port,
+    replica_processes,
+    serve_command,
+)
+from statemachines.edge_config.kv import types as etcd
+from statemachines.edge_config.kv.client import KvClient
+from tests.golden import bank, inventory, make_edges, make_results, release
 
 MACHINES = {
     "config": "statemachines.edge_config:EdgeConfig",
     "tasks": "statemachines.task_log:TaskLog",
     "stock": "tests.golden.inventory:stock_machine",
+    "upgraded": "tests.golden.bank:version_1",
+    "founded": "tests.golden.bank:version_2",
 }
 DAY_S = 86_400
 CENTURY_DAYS = 36_500
@@ -118,6 +128,52 @@ async def write_state(client: paxos.Client, phase: str) -> None:
     with pytest.raises(paxos.CommandFailed):
         await stock.submit(inventory.Deliver("bolt", 0))
 
+    await write_etcd_state(KvClient(client), phase)
+    for name in inventory.BANKS:
+        await write_bank(client, name, phase)
+
+
+async def write_etcd_state(kv: KvClient, phase: str) -> None:
+    """Write keys that are not paths, a lease with a chosen ID, and a revoked lease."""
+    prefix = f"/registry/{phase}/".encode()
+    _, kept, _ = await kv.grant(DAY_S, inventory.ETCD_LEASES[phase])
+    _, revoked, _ = await kv.grant(DAY_S, kept + 1)
+    await kv.put(etcd.Put(prefix + b"\xff\x00", b"binary"))
+    await kv.put(etcd.Put(prefix + b"revoked", b"1", revoked))
+    puts = [etcd.Put(prefix + name, name, kept) for name in (b"a", b"b", b"c")]
+    await kv.txn(etcd.Txn((), puts, ()))
+    await kv.delete(etcd.DeleteRange(prefix + b"b", prefix + b"c"))
+    await kv.keep_alive(kept)
+    await kv.revoke(revoked)
+
+
+async def write_bank(client: paxos.Client, name: str, account: str) -> None:
+    """Deposit the default amount, another amount, and one that is rejected."""
+    machine = typed.Client(client, name)
+    await machine.submit(bank.Deposit(account))
+    await machine.submit(bank.Deposit(account, 600))
+    with pytest.raises(paxos.CommandFailed):
+        await machine.submit(bank.Deposit(account, 0))
+
+
+async def upgrade_bank(
+    made: cluster.ClusterFile, processes: ReplicaProcesses, client: paxos.Client, version: int
+) -> None:
+    """Restart every node with the next version of one bank, and use that version."""
+    old, new = (f'upgraded = "tests.golden.bank:version_{n}"' for n in (version - 1, version))
+    assert old in made.path.read_text()
+    made.path.write_text(made.path.read_text().replace(old, new))
+    for entry in made.nodes:
+        await processes.stop(entry.id)
+        await processes.start(entry.id)
+    with trio.fail_after(60):
+        while True:
+            nodes = [each for each in (await client.status()).values() if each["reachable"]]
+            if any(each["machines"]["upgraded"]["version"] == version for each in nodes):
+                break
+            await trio.sleep(0.1)
+    await write_bank(client, "upgraded", f"version {version}")
+
 
 async def write_cluster(made: cluster.ClusterFile, logs: Path) -> dict[str, Any]:
     """Fill a new cluster and kill it; return its inventory and the time of day."""
@@ -129,6 +185,8 @@ async def write_cluster(made: cluster.ClusterFile, logs: Path) -> dict[str, Any]
         await Access(client).grant(Grant("admin", "administer"))
         await write_state(client, "snapshot")
         await processes.start(3)
+        for version in (2, 3):
+            await upgrade_bank(made, processes, client, version)
         await client.barrier()
         for entry in made.nodes:
             await client.take_snapshot(entry.url)

@@ -36,7 +36,9 @@ class Deliveries:
 
 
 @pytest.mark.parametrize(
-    ("recorded", "storage"), [(release.V0_3, "sqlite"), (release.V0_4, "segments")], ids=["3", "4"]
+    ("recorded", "storage"),
+    [(release.V0_3, "sqlite"), (release.V0_4, "segments"), (release.V0_6, "segments")],
+    ids=["3", "4", "6"],
 )
 def test_typed_machine_keeps_every_write_through_both_upgrades(
     tmp_path, unpacked, recorded, storage
