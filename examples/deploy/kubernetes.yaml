@@ -64,7 +64,7 @@ spec:
       containers:
         - name: paxos
           # Add your registry. Without a fixed tag, any pod restart could change the release.
-          image: multipaxos:0.6.0
+          image: multipaxos:0.7.0
           command: [start.sh, /founding/$(POD), --url, "tcp://0.0.0.0:7001"]
           env:
             - name: POD

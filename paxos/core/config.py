@@ -73,7 +73,7 @@ FEATURE_KV = 7
 """The feature level at which the configuration store accepts any key and etcd's operations."""
 FEATURE_TIES_BY_USE = 7
 """The feature level at which session eviction breaks ties between owners by recency of use."""
-FEATURE = FEATURE_KV
+FEATURE = 8
 """The highest feature level that this release supports."""
 
 NODES_MAX = 99
